@@ -132,14 +132,6 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether the statement finds rows by single values. Planning then dominates its cost, and rarely depends on them.
-    pub(crate) fn is_lookup(&self) -> bool {
-        self.derived.is_some_and(|(_, derived)| {
-            derived.bindings.iter().any(|it| !it.parameters.is_empty())
-                && derived.parameters.iter().all(|it| !it.is_array)
-        })
-    }
-
     /// Whether a result of this many rows can be an arbitrary choice among rows that sort equally.
     pub(crate) fn may_omit_ties(&self, rows: usize) -> bool {
         tokenize(self.sql).windows(2).any(|pair| {

@@ -187,6 +187,17 @@ fn group(
     };
     let refusals = group.derivation.iter().flat_map(|it| it.refusals());
     let refusals = refusals.map(|(name, reason)| json!({ "name": name, "reason": reason }));
+    let listed = group
+        .definition
+        .statements()
+        .into_iter()
+        .flat_map(|it| it.texts().keys());
+    let waiting = listed.filter(|name| {
+        group
+            .derivation
+            .as_ref()
+            .is_some_and(|it| it.is_waiting(name))
+    });
     Some(json!({
         "name": &*group.name,
         "state": phase,
@@ -196,6 +207,7 @@ fn group(
         "behind": lags.is_empty() || lags.iter().any(|lag| !lag.is_current),
         "resets": progress.resets.iter().map(reset).collect::<Vec<_>>(),
         "failed_statements": refusals.collect::<Vec<_>>(),
+        "waiting_statements": waiting.collect::<Vec<_>>(),
     }))
 }
 
@@ -255,16 +267,27 @@ fn render(summary: &Value) -> String {
     text + "\n"
         + &render_groups(summary)
         + &render_problems(summary)
-        + &render_failed_statements(summary)
+        + &render_uncached_statements(summary)
 }
 
-fn render_failed_statements(summary: &Value) -> String {
+fn render_uncached_statements(summary: &Value) -> String {
     let mut text = String::new();
     for group in items(&summary["groups"]) {
         for failed in items(&group["failed_statements"]) {
             let [group, name, reason] =
                 [&group["name"], &failed["name"], &failed["reason"]].map(plain);
             let _infallible = writeln!(text, "\ngroup {group}: statement {name} fails: {reason}");
+        }
+        let waiting: Vec<_> = items(&group["waiting_statements"])
+            .iter()
+            .map(plain)
+            .collect();
+        if !waiting.is_empty() {
+            let (group, names) = (plain(&group["name"]), waiting.join(", "));
+            let _infallible = writeln!(
+                text,
+                "\ngroup {group}: uncached until their tables are checked and open writers have ended: {names}"
+            );
         }
     }
     text

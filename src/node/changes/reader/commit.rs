@@ -17,7 +17,7 @@ use crate::node::changes::roles::{Assignment, Context};
 use crate::statements::Derivation;
 use crate::task::boxed;
 use crate::topology::commands::{
-    FollowCommand, LogCommand, ReaderHeader, StartStatements, UpdateFingerprint,
+    FollowCommand, LogCommand, ReaderHeader, ReviseStatements, StartStatements, UpdateFingerprint,
 };
 use crate::topology::model::changes::Started;
 use crate::topology::model::follow::ResetReason;
@@ -107,6 +107,24 @@ impl Committer {
                 header,
                 start: start.start,
                 fingerprint,
+            })
+        };
+        self.commit_for(start.group, command).await.map(drop)
+    }
+
+    /// Replaces the derivation of a group with admissions.
+    pub(super) async fn revise(
+        &self,
+        start: GroupStart,
+        definition: Epoch,
+        derivation: Arc<Derivation>,
+    ) -> Result<(), Reason> {
+        let command = |header| {
+            LogCommand::ReviseStatements(ReviseStatements {
+                header,
+                start: start.start,
+                definition,
+                derivation,
             })
         };
         self.commit_for(start.group, command).await.map(drop)

@@ -1,5 +1,6 @@
 //! The reader's two SQL connections, which are reopened only on the server that has its slot.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,10 @@ use crate::origin::changes::{
     SettingsVersion, Slot,
 };
 use crate::origin::follow::{
-    self, FollowError, MappingError, ResolvedGroup, SchemaMonitor, SchemaVerdict, Writers,
+    self, FollowError, MappingError, ResolvedGroup, ResolvedStatements, SchemaMonitor,
+    SchemaVerdict, Writers,
 };
+use crate::statements::roster::TableWriters;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
 use crate::topology::model::databases::History;
@@ -193,6 +196,29 @@ impl Database {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await?;
         let resolved = follow::resolve(connection.client(), definition, publication);
+        let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
+        *idle = result.is_ok().then_some(connection);
+        result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
+    }
+
+    /// See [`follow::table_writers`].
+    pub(super) async fn table_writers(
+        &self,
+        relations: &[u32],
+    ) -> Result<TableWriters, FollowError> {
+        let connection = self.probes().await.map_err(transient)?;
+        with_query_timeout(follow::table_writers(connection.client(), relations)).await
+    }
+
+    /// See [`follow::resolve_statements`].
+    pub(super) async fn resolve_statements(
+        &self,
+        texts: &BTreeMap<String, String>,
+        publication: &str,
+    ) -> Result<ResolvedStatements, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_or_reconnect(&mut idle).await?;
+        let resolved = follow::resolve_statements(connection.client(), texts, publication);
         let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))

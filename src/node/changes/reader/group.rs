@@ -1,22 +1,25 @@
 //! Starts one group on the stream, and restarts it whenever its definition or its tables change.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::commit::{Committer, Start};
-use super::connection::{Database, observed, transient};
-use super::revision::{self, Revision};
-use super::settings::{self, KnownSettings};
-use crate::changes::distrust::Distrust;
+use super::commit::Start;
+use super::connection::{observed, transient};
+use super::context::{
+    CoveredGroup, Extraction, MAX_WRITERS_PAUSE, MIN_WRITERS_PAUSE, NodePositions, Request,
+    StreamContext,
+};
+use super::statements::task::AdmissionTask;
+use super::statements::{StatementGroup, can_admit};
+use super::{revision, settings};
 use crate::changes::takeover::restart;
 use crate::changes::{GroupStart, Position};
-use crate::ids::{Epoch, GroupId, NodeId};
+use crate::ids::{Epoch, GroupId};
 use crate::node::changes::roles::Context;
 use crate::node::changes::status::GroupStatus;
 use crate::origin::follow::{FollowError, ResolvedGroup, Writers};
@@ -39,72 +42,8 @@ const PAUSE_PER_STATEMENT: Duration = Duration::from_millis(200);
 /// The longest pause between checks of refused statements. PostgreSQL logs an error for each invalid one.
 const MAX_RECOVERY_PAUSE: Duration = Duration::from_mins(1);
 
-/// Backoff range for checks for open write transactions. Each check briefly blocks the server's lock manager.
-const MIN_WRITERS_PAUSE: Duration = Duration::from_millis(50);
-const MAX_WRITERS_PAUSE: Duration = Duration::from_secs(2);
-
 /// How long a group may stay started on this stream without being extracted. Meanwhile the slot cannot advance.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The connected nodes, each with the highest WAL position that it reported on connecting.
-pub(super) type NodePositions = BTreeMap<NodeId, Option<Position>>;
-
-/// A request to the driver, which owns the extractor.
-pub(super) enum Request {
-    /// Start extracting keys from the group's changes.
-    Begin {
-        group: GroupId,
-        resolved: Arc<ResolvedGroup>,
-        response: oneshot::Sender<Extraction>,
-    },
-    /// Replace the rules of a suspended group. There is no response if they contradict the latest schema check.
-    Revise {
-        start: GroupStart,
-        resolved: Arc<ResolvedGroup>,
-        response: oneshot::Sender<()>,
-    },
-    /// End the group's suspension. There is no response if the schema has changed since these rules.
-    Resume {
-        start: GroupStart,
-        resolved: Arc<ResolvedGroup>,
-        response: oneshot::Sender<()>,
-    },
-    /// Stop extracting the group's keys.
-    End(GroupId),
-    /// End the stream, because its WAL sender may omit the group's tables.
-    ReplaceSender,
-    /// End the stream once its successor can continue the other groups, because it has missed changes.
-    Distrust,
-}
-
-/// A group's rules in the extractor.
-pub(super) struct Extraction {
-    /// The id for the group's [`Started`].
-    pub(super) id: u64,
-    /// Closes when the driver removes the rules, because the fingerprint has changed. If the stream has missed changes
-    /// instead, it receives the node's report.
-    pub(super) ended: oneshot::Receiver<Distrust>,
-    /// Changes with each schema change that may leave the group's values as they are.
-    pub(super) revisions: watch::Receiver<Revision>,
-}
-
-/// A group that the stream covers.
-pub(super) struct CoveredGroup {
-    pub(super) started: Started,
-    pub(super) extraction: Extraction,
-}
-
-/// State shared by the starters of all groups on one stream.
-pub(super) struct StreamContext {
-    pub(super) committer: Arc<Committer>,
-    pub(super) database: Database,
-    pub(super) settings: Mutex<Option<KnownSettings>>,
-    pub(super) stream: u64,
-    pub(super) requests: mpsc::Sender<Request>,
-    pub(super) nodes: watch::Sender<NodePositions>,
-    /// Deadline for the nodes to connect and report their positions.
-    pub(super) connect_deadline: Instant,
-}
 
 /// Keeps one group started.
 pub(super) struct GroupStarter {
@@ -128,19 +67,20 @@ impl GroupStarter {
                 // Prometheus sees no increase in a series that begins at 1.
                 context.metrics.resets(&group.name, reason).increment(0);
             }
-            tokio::select! {
-                () = self.follow(&group, definition, continued.take()) => {}
-                () = self.until_not(|following| following.definition == definition) => {}
-            }
-            self.send(Request::End(id)).await;
+            self.follow(&group, definition, continued.take()).await;
+            self.shared.send(Request::End(id)).await;
         }
     }
 
     /// Starts the group if necessary, and returns when it needs a restart.
     async fn follow(&self, group: &CacheGroup, definition: Epoch, continued: Option<CoveredGroup>) {
+        let redefined = || self.until_not(move |following| following.definition == definition);
         let covered = match continued {
             Some(covered) => Some(covered),
-            None => self.start(group, definition).await,
+            None => tokio::select! {
+                covered = self.start(group, definition) => covered,
+                () = redefined() => return,
+            },
         };
         let Some(CoveredGroup {
             started,
@@ -153,22 +93,44 @@ impl GroupStarter {
         let is_same_start =
             |following: &Following| following.started.is_some_and(|it| it.id == started.id);
         let tracked = revision::track(&self.shared, group, started.id, extraction.revisions);
+        let statements = extraction.statements.as_ref();
         let ended = tokio::select! {
             // The revisions close together with `ended`, which may have a report.
             biased;
             ended = extraction.ended => ended.ok(),
             () = self.until_not(is_same_start) => return,
-            () = boxed(settings::until_changed(&self.shared, group)) => return,
+            () = boxed(settings::until_changed(&self.shared, group, statements.is_some())) => return,
             () = boxed(tracked) => None,
-            () = boxed(self.until_a_statement_recovers()) => None,
+            () = boxed(self.track_statements(started.id, statements)) => None,
         };
         match ended {
-            Some(distrust) => self.distrust(group, distrust.backoff()).await,
+            Some(distrust) => tokio::select! {
+                () = self.distrust(group, distrust.backoff()) => {}
+                () = redefined() => {}
+            },
             None => tracing::info!(
                 group = &*group.name,
                 "the schema of a followed group has changed"
             ),
         }
+    }
+
+    /// Returns when the group must restart because of its statements.
+    async fn track_statements(&self, start: u64, statements: Option<&StatementGroup>) {
+        let Some(statements) = statements else {
+            return self.until_a_statement_recovers().await;
+        };
+        let error = self.admission_task(start, statements).run().await;
+        tracing::info!(group = %self.id, %error, "restarting a statement group");
+    }
+
+    fn admission_task<'a>(
+        &'a self,
+        start: u64,
+        statements: &'a StatementGroup,
+    ) -> AdmissionTask<'a> {
+        let group = self.id;
+        AdmissionTask::new(&self.shared, GroupStart { group, start }, statements)
     }
 
     /// Polls the group's refused statements, because the fingerprint cannot cover an object that does not exist yet.
@@ -220,7 +182,7 @@ impl GroupStarter {
         self.publish_group_status(GroupStatus::Failed { reason });
         self.stop().await;
         sleep(backoff).await;
-        self.send(Request::Distrust).await;
+        self.shared.send(Request::Distrust).await;
         pending().await
     }
 
@@ -235,6 +197,13 @@ impl GroupStarter {
         if let Err(reason) = self.shared.committer.start(self.id, start).await {
             tracing::debug!(reason, "the leader refused to start a followed group");
             self.publish_group_status(GroupStatus::Failed { reason });
+            // An earlier start would keep the slot from advancing.
+            self.stop().await;
+            let statements = group
+                .definition
+                .statements()
+                .map_or(0, |it| it.texts().len());
+            sleep(PAUSE_PER_STATEMENT * statements as u32).await;
             return None;
         }
         Some(CoveredGroup {
@@ -249,37 +218,35 @@ impl GroupStarter {
         group: &CacheGroup,
         definition: Epoch,
     ) -> (Start, Extraction) {
-        let (context, database) = (self.context(), &self.shared.database);
         let (mut last_logged, began) = (String::new(), Instant::now());
         // The fingerprint of the rules that are extracted although the group cannot start, and their extraction.
         let mut partial: Option<(u64, Extraction)> = None;
         loop {
-            let comparison = settings::comparison(&self.shared, group, Duration::ZERO).await;
-            let resolved = database.resolve(&group.definition, &context.publication);
-            let resolved = boxed(resolved).await;
-            let error = match resolved.map(|it| Arc::new(it.with_comparison(comparison))) {
-                Ok(resolved) if resolved.problem.is_some() => {
+            let error = match boxed(self.resolve(group)).await {
+                Ok((resolved, _)) if resolved.problem.is_some() => {
                     let problem = resolved.problem.clone().unwrap_or_default();
                     if (partial.as_ref()).is_none_or(|(known, _)| *known != resolved.fingerprint) {
-                        let extraction = self.begin(&resolved).await.ok();
+                        let extraction = self.begin(&resolved, None).await.ok();
                         partial = extraction.map(|it| (resolved.fingerprint, it));
                     }
                     FollowError::Unsupported(problem)
                 }
-                Ok(resolved) => match boxed(self.prepare(resolved, definition)).await {
-                    Ok(prepared) => return prepared,
-                    Err(error) => {
-                        partial = None;
-                        error
+                Ok((resolved, statements)) => {
+                    match boxed(self.prepare(resolved, statements, definition)).await {
+                        Ok(prepared) => return prepared,
+                        Err(error) => {
+                            partial = None;
+                            error
+                        }
                     }
-                },
+                }
                 Err(error) => {
                     partial.take_if(|_| matches!(error, FollowError::Unsupported(_)));
                     error
                 }
             };
             if partial.is_none() {
-                self.send(Request::End(self.id)).await;
+                self.shared.send(Request::End(self.id)).await;
             }
             let mut pause = self.report(group, error, &mut last_logged).await;
             if let Some(statements) = group.definition.statements() {
@@ -296,6 +263,42 @@ impl GroupStarter {
                 None => sleep(pause).await,
             }
         }
+    }
+
+    /// Checks the group against the catalog. A group with admissions has its rules in the second value.
+    async fn resolve(
+        &self,
+        group: &CacheGroup,
+    ) -> Result<(Arc<ResolvedGroup>, Option<StatementGroup>), FollowError> {
+        let (context, database) = (self.context(), &self.shared.database);
+        let comparison = settings::comparison(&self.shared, group, Duration::ZERO).await;
+        let whole = || boxed(database.resolve(&group.definition, &context.publication));
+        let Some(listed) = group.definition.statements().filter(|_| can_admit(context)) else {
+            return Ok((Arc::new(whole().await?.with_comparison(comparison)), None));
+        };
+        let resolved = database
+            .resolve_statements(listed.texts(), &context.publication)
+            .await?;
+        // A group without any table that is set up fails as a whole, with the remedy.
+        if resolved
+            .statements
+            .values()
+            .filter(|it| it.is_err())
+            .count()
+            == listed.texts().len()
+            && let Some(problem) = whole().await?.problem
+        {
+            return Err(FollowError::Unsupported(problem));
+        }
+        let base = resolved.base.with_comparison(comparison);
+        let statements = StatementGroup::new(
+            group,
+            &base,
+            resolved.statements,
+            false,
+            context.clock.now(),
+        );
+        Ok((Arc::new(base), statements))
     }
 
     /// Publishes why the group cannot start, and returns the pause before the next attempt.
@@ -323,14 +326,19 @@ impl GroupStarter {
     }
 
     /// Replaces the group's rules in the extractor.
-    async fn begin(&self, resolved: &Arc<ResolvedGroup>) -> Result<Extraction, FollowError> {
+    async fn begin(
+        &self,
+        resolved: &Arc<ResolvedGroup>,
+        statements: Option<StatementGroup>,
+    ) -> Result<Extraction, FollowError> {
         let (response, extraction) = oneshot::channel();
         let begin = Request::Begin {
             group: self.id,
             resolved: Arc::clone(resolved),
+            statements,
             response,
         };
-        self.send(begin).await;
+        self.shared.send(begin).await;
         extraction.await.map_err(transient)
     }
 
@@ -338,18 +346,21 @@ impl GroupStarter {
     async fn prepare(
         &self,
         resolved: Arc<ResolvedGroup>,
+        statements: Option<StatementGroup>,
         definition: Epoch,
     ) -> Result<(Start, Extraction), FollowError> {
         let (context, shared) = (self.context(), &*self.shared);
-        let is_outdated = shared.database.is_sender_outdated(&context.publication);
-        if is_outdated.await.map_err(transient)? {
-            self.send(Request::ReplaceSender).await;
-            return pending().await;
-        }
-        let mut extraction = self.begin(&resolved).await?;
-        tokio::select! {
-            finished = self.wait_for_writers(&resolved) => finished?,
-            _ = &mut extraction.ended => return Err(transient("the schema has changed")),
+        shared.require_current_sender().await?;
+        let mut extraction = self.begin(&resolved, statements.clone()).await?;
+        if let Some(statements) = &statements {
+            self.admission_task(extraction.id, statements)
+                .list_writers()
+                .await?;
+        } else {
+            tokio::select! {
+                finished = self.wait_for_writers(&resolved) => finished?,
+                _ = &mut extraction.ended => return Err(transient("the schema has changed")),
+            }
         }
         // Read the nodes' LSNs before the primary's. Otherwise the WAL could appear to have gone backwards.
         let highest = self.node_positions().await;
@@ -372,7 +383,9 @@ impl GroupStarter {
             },
             keep_entries: restart.keep_entries,
             reason: restart.reason,
-            derivation: resolved.derivation.clone(),
+            derivation: statements
+                .map(|it| it.derivation())
+                .or_else(|| resolved.derivation.clone()),
         };
         Ok((start, extraction))
     }
@@ -426,10 +439,6 @@ impl GroupStarter {
     async fn until_not(&self, condition: impl Fn(&Following) -> bool) {
         let has_ended = |view: &View| !view.following(self.id).is_some_and(&condition);
         self.context().until_view(has_ended).await;
-    }
-
-    async fn send(&self, request: Request) {
-        let _receiver_dropped = self.shared.requests.send(request).await;
     }
 
     fn publish_waiting(&self, waits_for: String) {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
+use super::context::StreamContext;
 use super::error::ReaderError;
-use super::group::StreamContext;
+use super::statements::StatementGroup;
 use crate::ids::{Epoch, GroupId};
 use crate::origin::changes::{BlockingTransaction, Health, Probe};
 use crate::origin::follow::{FollowError, MappingError, ResolvedGroup, SchemaVerdict};
@@ -19,9 +21,18 @@ pub(super) enum Job {
     Health,
     ListBlocking,
     Flush,
-    Fingerprints(Vec<(GroupId, Arc<ResolvedGroup>)>),
+    Fingerprints(Vec<CheckedGroup>),
     Map(Mapping),
+    /// Takes the place of `Map` for a statement group, with the key prefixes of dependencies.
+    Withdraw(StatementGroup, Vec<Bytes>),
     Reset(GroupId, ResetReason),
+}
+
+/// A group to compare with the catalog.
+pub(super) struct CheckedGroup {
+    pub(super) group: GroupId,
+    pub(super) resolved: Arc<ResolvedGroup>,
+    pub(super) statements: Option<StatementGroup>,
 }
 
 /// One run of a mapping query.
@@ -40,6 +51,7 @@ pub(super) enum Outcome {
     Flush(Result<(), ReaderError>),
     Fingerprints(Result<Vec<Fingerprint>, FollowError>),
     Map(GroupId, Result<Vec<Bytes>, MappingError>),
+    Withdraw { is_committed: bool },
     Reset(GroupId, Option<Epoch>),
 }
 
@@ -66,6 +78,9 @@ impl Job {
                 Outcome::Fingerprints(boxed(fingerprints(&shared, groups)).await)
             }
             Self::Map(mapping) => boxed(map(&shared, mapping)).await,
+            Self::Withdraw(group, prefixes) => Outcome::Withdraw {
+                is_committed: group.reset(&prefixes).await,
+            },
             Self::Reset(group, reason) => {
                 let reset = boxed(shared.committer.reset(group, reason)).await;
                 Outcome::Reset(group, reset.ok())
@@ -78,21 +93,51 @@ async fn flush(shared: &StreamContext) -> Result<(), ReaderError> {
     Ok(shared.database.probes().await?.emit_message().await?)
 }
 
+/// Omits a group while nodes may serve one of its changed statements.
 async fn fingerprints(
     shared: &StreamContext,
-    groups: Vec<(GroupId, Arc<ResolvedGroup>)>,
+    groups: Vec<CheckedGroup>,
 ) -> Result<Vec<Fingerprint>, FollowError> {
-    let resolved: Vec<_> = groups
-        .iter()
-        .map(|(_, resolved)| Arc::clone(resolved))
-        .collect();
-    let verdicts = boxed(shared.database.check_schemas(&resolved)).await?;
-    let fingerprint = |((group, resolved), verdict)| Fingerprint {
-        group,
-        resolved,
-        verdict,
-    };
-    Ok(groups.into_iter().zip(verdicts).map(fingerprint).collect())
+    let (mut all, mut analyses) = (Vec::new(), Vec::new());
+    for group in &groups {
+        let statements = group
+            .statements
+            .as_ref()
+            .map(StatementGroup::analyses)
+            .unwrap_or_default();
+        all.extend(statements.iter().map(|(_, it)| Arc::clone(it)));
+        all.push(Arc::clone(&group.resolved));
+        analyses.push(statements);
+    }
+    let mut remaining = boxed(shared.database.check_schemas(&all))
+        .await?
+        .into_iter();
+    let mut fingerprints = Vec::new();
+    for (checked, analyses) in groups.into_iter().zip(analyses) {
+        let mut verdicts: Vec<_> = remaining.by_ref().take(analyses.len() + 1).collect();
+        fingerprints.push(async move {
+            let (
+                CheckedGroup {
+                    group,
+                    resolved,
+                    statements,
+                },
+                verdict,
+            ) = (checked, verdicts.pop()?);
+            if let Some(statements) = statements
+                && !matches!(verdict, SchemaVerdict::Changed)
+                && !statements.compare(&analyses, verdicts).await
+            {
+                return None;
+            }
+            Some(Fingerprint {
+                group,
+                resolved,
+                verdict,
+            })
+        });
+    }
+    Ok(join_all(fingerprints).await.into_iter().flatten().collect())
 }
 
 async fn map(shared: &StreamContext, mapping: Mapping) -> Outcome {

@@ -1,11 +1,12 @@
 //! The reader: streams from one replication slot for one term, and resigns when it loses the slot or the node leaves.
 //!
 //! `setup` obtains the slot, and `driver` connects [`crate::changes::reader`] to the stream and the nodes. `jobs` has
-//! the driver's queries, `group` starts each group, `revision` keeps it started across harmless schema changes, and
-//! `commit` writes to the Raft log.
+//! the driver's queries, `group` starts each group, `revision` keeps it started across harmless schema changes,
+//! `statements` admits the statements of a started group, and `commit` writes to the Raft log.
 
 mod commit;
 mod connection;
+mod context;
 mod driver;
 mod error;
 mod group;
@@ -14,6 +15,7 @@ mod progress;
 mod revision;
 mod settings;
 mod setup;
+mod statements;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

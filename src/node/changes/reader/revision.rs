@@ -7,8 +7,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connection::transient;
-// A cycle: a group's starter runs this.
-use super::group::{Request, StreamContext};
+use super::context::{Request, Revision, StreamContext};
 use crate::changes::GroupStart;
 use crate::origin::follow::{FollowError, ResolvedGroup};
 use crate::task::boxed;
@@ -19,15 +18,6 @@ const SUSPENSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause after a lock timeout or a lost connection.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The driver's response to the latest schema change of a group.
-#[derive(Clone)]
-pub(super) enum Revision {
-    /// The group continues with this fingerprint.
-    Accepted(u64),
-    /// Barriers omit the group until it has been resolved again and compared with this.
-    Suspended(Arc<ResolvedGroup>),
-}
 
 /// Handles the revisions of the group's start with this ID. Returns when the group must restart.
 pub(super) async fn track(
@@ -123,6 +113,6 @@ async fn request(
     request: Request,
     response: oneshot::Receiver<()>,
 ) -> Result<(), FollowError> {
-    let _receiver_dropped = shared.requests.send(request).await;
+    shared.send(request).await;
     response.await.map_err(transient)
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{Database, transient, with_query_timeout};
-// A cycle: a group's starter runs this.
-use super::group::StreamContext;
+use super::context::StreamContext;
+use super::statements::can_admit;
 use crate::origin::changes::{SessionSettings, SettingNames, SettingsVersion};
 use crate::origin::follow::FollowError;
 use crate::statements::comparison::{COMPARISON_VERSION, Comparison};
@@ -33,14 +33,21 @@ pub(super) struct KnownSettings {
     checked_at: Instant,
 }
 
-/// Returns when the group is a statement group that must restart with another comparison.
-pub(super) async fn until_changed(shared: &StreamContext, group: &CacheGroup) {
+/// Returns when the group is a statement group that must restart with another comparison, or with admissions.
+pub(super) async fn until_changed(
+    shared: &StreamContext,
+    group: &CacheGroup,
+    has_admissions: bool,
+) {
     let (Some(follow), Some(_)) = (&group.definition.follow, group.definition.statements()) else {
         return pending().await;
     };
     let interval = MAX_CHECK_INTERVAL.min(follow.max_staleness / 2);
     loop {
         sleep(interval).await;
+        if !has_admissions && can_admit(&shared.committer.context) {
+            return;
+        }
         if comparison(shared, group, interval).await != published(shared, group) {
             return tracing::info!(
                 group = &*group.name,

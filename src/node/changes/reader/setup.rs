@@ -1,5 +1,6 @@
 //! Opens the reader's stream, from the slot copy that the node made as the spare, or else from a new slot.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::connection::{CHECK_TIMEOUT, Connections, Database, observed, timed_out};
 use super::error::{ReaderError, check_health};
 use super::progress::publish_blocking;
+use super::statements::{StatementGroup, can_admit};
 use crate::changes::Lsn;
 use crate::changes::takeover::{continues, is_usable};
 use crate::ids::GroupId;
@@ -25,6 +27,9 @@ use crate::topology::model::group::CacheGroup;
 /// How long a takeover retries groups whose tables are locked before it restarts them. The retries delay all groups.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
+
+/// How many statements are tried to show that their group is set up.
+const SAMPLED_STATEMENTS: usize = 8;
 
 /// The interval at which a slot is checked while it is being created.
 const BLOCKING_INTERVAL: Duration = Duration::from_millis(500);
@@ -47,6 +52,7 @@ pub(super) struct ContinuedGroup {
     pub(super) group: GroupId,
     pub(super) started: Started,
     pub(super) resolved: ResolvedGroup,
+    pub(super) statements: Option<StatementGroup>,
 }
 
 /// Makes one attempt to open the stream. Keeps `copy` if a retry can still use it.
@@ -90,7 +96,11 @@ pub(super) async fn open(
     let position = slot.position();
     let mut stream = slot.start(&context.publication).await?;
     for group in &continued {
-        (stream.extractor()).set_group(group.group, &group.resolved.rules);
+        let admitted = group.statements.as_ref().map(StatementGroup::rules);
+        (stream.extractor()).set_group(
+            group.group,
+            admitted.as_ref().unwrap_or(&group.resolved.rules),
+        );
     }
     tracing::info!(
         slot = session.slot,
@@ -134,15 +144,15 @@ async fn continued_groups(
         let (Some(group), Some(started)) = (view.cache_group(id), progress.started) else {
             continue;
         };
-        let Ok(resolved) = resolve(context, &connections.queries, group, deadline).await else {
+        let resolved = boxed(resolve_started(
+            context,
+            &connections.queries,
+            group,
+            deadline,
+        ));
+        let Ok((resolved, statements)) = resolved.await else {
             continue;
         };
-        // The group's starter notices if the settings have changed.
-        let comparison = group
-            .derivation
-            .as_ref()
-            .and_then(|it| it.comparison.clone());
-        let resolved = resolved.with_comparison(comparison);
         if resolved.problem.is_none()
             && continues(
                 &started,
@@ -154,6 +164,7 @@ async fn continued_groups(
                 group: id,
                 started,
                 resolved,
+                statements,
             });
         }
     }
@@ -184,8 +195,10 @@ async fn create_slot(
     {
         return Err(ReaderError::SynchronousStandby);
     }
+    // A refused connection is the more basic error, but an idle one would not outlast a slow check.
+    let checked = check_any_group(context, &connections.queries).await;
     let connection = source.replication_connection().await?;
-    check_any_group(context, &connections.queries).await?;
+    checked?;
     let hub = &context.hub;
     hub.update_status(|status| status.phase = Phase::CreatingSlot);
     tokio::select! {
@@ -209,7 +222,7 @@ async fn check_any_group(
         let Some(group) = view.cache_group(*id) else {
             continue;
         };
-        let Err(error) = resolve(context, connection, group, Instant::now()).await else {
+        let Err(error) = boxed(check_group(context, connection, group)).await else {
             context.hub.update_status(|status| status.groups.clear());
             return Ok(());
         };
@@ -223,17 +236,75 @@ async fn check_any_group(
     Err(ReaderError::NoGroup(reason))
 }
 
-/// Retries transient failures until `deadline`.
-async fn resolve(
+/// Fails unless some part of the group can be followed.
+async fn check_group(
+    context: &Context,
+    connection: &ProbeConnection,
+    group: &CacheGroup,
+) -> Result<(), FollowError> {
+    let (client, publication, now) = (connection.client(), &*context.publication, Instant::now());
+    // The start analyzes all statements, and does not wait for a locked table.
+    if let Some(listed) = group.definition.statements().filter(|_| can_admit(context)) {
+        let sample: BTreeMap<_, _> = listed
+            .texts()
+            .clone()
+            .into_iter()
+            .take(SAMPLED_STATEMENTS)
+            .collect();
+        let resolved = retry(connection, now, || {
+            follow::resolve_statements(client, &sample, publication)
+        })
+        .await;
+        if resolved
+            .is_ok_and(|it| it.statements.values().filter(|it| it.is_err()).count() < sample.len())
+        {
+            return Ok(());
+        }
+    }
+    retry(connection, now, || {
+        follow::resolve(client, &group.definition, publication)
+    })
+    .await
+    .map(drop)
+}
+
+/// Resolves a group in the form in which it was started.
+async fn resolve_started(
     context: &Context,
     connection: &ProbeConnection,
     group: &CacheGroup,
     deadline: Instant,
-) -> Result<ResolvedGroup, FollowError> {
+) -> Result<(ResolvedGroup, Option<StatementGroup>), FollowError> {
+    let (client, publication) = (connection.client(), &*context.publication);
+    let published = group.derivation.as_ref();
+    // The group's starter notices if the settings have changed.
+    let comparison = published.and_then(|it| it.comparison.clone());
+    let has_admissions = published.is_some_and(|it| it.admissions.is_some());
+    let Some(listed) = group.definition.statements().filter(|_| has_admissions) else {
+        let resolved = retry(connection, deadline, || {
+            follow::resolve(client, &group.definition, publication)
+        })
+        .await?;
+        return Ok((resolved.with_comparison(comparison), None));
+    };
+    let resolved = retry(connection, deadline, || {
+        follow::resolve_statements(client, listed.texts(), publication)
+    })
+    .await?;
+    let base = resolved.base.with_comparison(comparison);
+    let statements =
+        StatementGroup::new(group, &base, resolved.statements, true, context.clock.now());
+    Ok((base, statements))
+}
+
+/// Retries the transient failures of a check on `connection` until `deadline`.
+async fn retry<T, F: Future<Output = Result<T, FollowError>> + Send>(
+    connection: &ProbeConnection,
+    deadline: Instant,
+    check: impl Fn() -> F,
+) -> Result<T, FollowError> {
     loop {
-        let resolved =
-            follow::resolve(connection.client(), &group.definition, &context.publication);
-        let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
+        let result = timeout(CHECK_TIMEOUT, boxed(check())).await;
         match result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT))) {
             Err(FollowError::Transient(_))
                 if Instant::now() < deadline && !connection.is_closed() => {}

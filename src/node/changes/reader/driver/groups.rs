@@ -13,11 +13,12 @@ use crate::changes::GroupStart;
 use crate::changes::distrust::Distrust;
 use crate::changes::reader::ReaderView;
 use crate::ids::GroupId;
+use crate::node::changes::reader::context::{CoveredGroup, Extraction, Request, Revision};
 use crate::node::changes::reader::error::ReaderError;
-use crate::node::changes::reader::group::{CoveredGroup, Extraction, GroupStarter, Request};
-use crate::node::changes::reader::jobs::Fingerprint;
-use crate::node::changes::reader::revision::Revision;
+use crate::node::changes::reader::group::GroupStarter;
+use crate::node::changes::reader::jobs::{CheckedGroup, Fingerprint};
 use crate::node::changes::reader::setup::ContinuedGroup;
+use crate::node::changes::reader::statements::StatementGroup;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::view::View;
@@ -36,6 +37,7 @@ struct Rules {
     ended: oneshot::Sender<Distrust>,
     is_suspended: bool,
     revisions: watch::Sender<Revision>,
+    statements: Option<StatementGroup>,
 }
 
 impl Driver {
@@ -66,7 +68,14 @@ impl Driver {
             start: started.id,
         };
         (self.machine).resume_group(start, mapping_count(&continued.resolved));
-        let (rules, extraction) = Rules::new(Arc::new(continued.resolved), started.id);
+        // Until the statements that were not restored are withdrawn.
+        self.machine
+            .set_suspended(group, continued.statements.is_some());
+        let (rules, extraction) = Rules::new(
+            Arc::new(continued.resolved),
+            continued.statements,
+            started.id,
+        );
         let covered = CoveredGroup {
             started,
             extraction,
@@ -113,9 +122,19 @@ impl Driver {
                     let _receiver_dropped = response.send(());
                 }
             }
+            Request::Install {
+                start,
+                committed,
+                response,
+            } => {
+                if self.install(start, committed).is_some() {
+                    let _receiver_dropped = response.send(());
+                }
+            }
             Request::Begin {
                 group,
                 resolved,
+                statements,
                 response,
             } => {
                 self.check_database()?;
@@ -125,13 +144,30 @@ impl Driver {
                     if resolved.problem.is_some() {
                         self.machine.mark_partial(group);
                     }
-                    let (rules, extraction) = Rules::new(resolved, id);
+                    let (rules, extraction) = Rules::new(resolved, statements, id);
                     followed.rules = Some(rules);
+                    self.install(GroupStart { group, start: id }, None);
                     let _receiver_dropped = response.send(extraction);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Implements [`Request::Install`]. Returns `None` unless this is the current start of a group with admissions.
+    fn install(&mut self, start: GroupStart, committed: Option<u64>) -> Option<()> {
+        let statements = rules_of(&mut self.groups, start)?.statements.clone()?;
+        if let Some(revision) = committed {
+            // Makes barriers require this view, so that none covers a withdrawn statement.
+            self.machine.set_suspended(start.group, true);
+            (self.machine).set_view(&ReaderView::of(&self.context.view(), self.shared.stream));
+            self.machine.set_suspended(start.group, false);
+            statements.committed(revision);
+        }
+        self.stream
+            .extractor()
+            .set_group(start.group, &statements.rules());
+        Some(())
     }
 
     fn remove_rules(&mut self, id: GroupId) -> Option<Rules> {
@@ -154,6 +190,21 @@ impl Driver {
 
     pub(super) fn resolved(&self, group: GroupId) -> Option<&Arc<ResolvedGroup>> {
         Some(&self.groups.get(&group)?.rules.as_ref()?.resolved)
+    }
+
+    pub(super) fn statements(&self, group: GroupId) -> Option<&StatementGroup> {
+        self.groups.get(&group)?.rules.as_ref()?.statements.as_ref()
+    }
+
+    pub(super) fn checked_groups(&self) -> Vec<CheckedGroup> {
+        let checked = self.groups.keys().filter_map(|&group| {
+            Some(CheckedGroup {
+                group,
+                resolved: Arc::clone(self.resolved(group)?),
+                statements: self.statements(group).cloned(),
+            })
+        });
+        checked.collect()
     }
 
     pub(super) fn compare(&mut self, fingerprints: Vec<Fingerprint>) {
@@ -207,7 +258,11 @@ fn rules_of(
 }
 
 impl Rules {
-    fn new(resolved: Arc<ResolvedGroup>, id: u64) -> (Self, Extraction) {
+    fn new(
+        resolved: Arc<ResolvedGroup>,
+        statements: Option<StatementGroup>,
+        id: u64,
+    ) -> (Self, Extraction) {
         let (sender, ended) = oneshot::channel();
         let (revisions, receiver) = watch::channel(Revision::Accepted(resolved.fingerprint));
         let rules = Self {
@@ -216,6 +271,7 @@ impl Rules {
             ended: sender,
             is_suspended: false,
             revisions,
+            statements: statements.clone(),
         };
         (
             rules,
@@ -223,6 +279,7 @@ impl Rules {
                 id,
                 ended,
                 revisions: receiver,
+                statements,
             },
         )
     }

@@ -18,13 +18,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use self::groups::FollowedGroup;
 use self::problems::Problems;
 use super::commit::Committer;
+use super::context::{Request, StreamContext};
 use super::error::{ReaderError, check_health};
-use super::group::{Request, StreamContext};
 use super::jobs::{Job, Mapping, Outcome};
 use super::progress::{Stopwatch, publish_blocking};
 use super::setup::OpenedStream;
 use super::{SpareReports, has_spare, is_settled, spare_status};
-use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use crate::changes::reader::{
+    Action, MappingFailure, ProbeResult, Reader, ReaderSettings, ReaderView,
+};
 use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
@@ -249,10 +251,11 @@ impl Driver {
             Action::Probe => self.start_job(Job::Probe),
             Action::Flush => self.start_job(Job::Flush),
             Action::Reset { group, reason } => self.start_job(Job::Reset(group, reason)),
-            Action::CheckFingerprints => {
-                let resolved = |group: &GroupId| Some((*group, Arc::clone(self.resolved(*group)?)));
-                let groups = self.groups.keys().filter_map(resolved).collect();
-                self.start_job(Job::Fingerprints(groups));
+            Action::CheckFingerprints => self.start_job(Job::Fingerprints(self.checked_groups())),
+            Action::Map { group, inputs, .. }
+                if let Some(statements) = self.statements(group).cloned() =>
+            {
+                self.start_job(Job::Withdraw(statements, inputs));
             }
             Action::Map {
                 group,
@@ -363,6 +366,10 @@ impl Driver {
                 self.problems.record_mapping(name, keys.as_ref().err());
                 (self.machine).mapping_finished(now, keys.map_err(|error| error.failure));
             }
+            Outcome::Withdraw { is_committed } => {
+                let result = is_committed.then(Vec::new).ok_or(MappingFailure::Transient);
+                self.machine.mapping_finished(now, result);
+            }
             Outcome::Reset(group, epoch) => self.machine.reset_finished(group, epoch),
         }
         Ok(())
@@ -428,7 +435,10 @@ impl Driver {
     /// Lists the oldest write transactions while a group is not covered or the slot retains more WAL than usual.
     fn list_blocking(&mut self, retained: u64) {
         let threshold = NORMAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
-        let is_covered = self.groups.keys().all(|id| self.machine.is_covered(*id));
+        let is_covered = self.groups.keys().all(|id| {
+            self.machine.is_covered(*id)
+                && self.statements(*id).is_none_or(|it| !it.awaits_writers())
+        });
         if is_covered && retained <= threshold {
             publish_blocking(&self.context.hub, Vec::new());
         } else if (self

@@ -172,7 +172,7 @@ async fn a_table_that_is_not_set_up_fails_only_its_own_statements() {
 }
 
 #[tokio::test]
-async fn replacing_the_function_of_an_operator_resets_the_group() {
+async fn replacing_the_function_of_an_operator_resets_its_statement() {
     let function =
         |value| format!("create or replace function f(int) returns int immutable return {value};");
     let sql = function(1) + "create operator ## (rightarg = int, function = f)";
@@ -210,7 +210,8 @@ async fn values_never_appear_under_the_names_of_other_columns() {
 
 #[tokio::test]
 async fn a_prepared_lookup_takes_the_parameter_type_of_an_altered_column() {
-    let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
+    let unique = "create unique index on reviews (product)";
+    let f = start(1, unique, &group("shop", "", &STATEMENTS)).await;
     for product in 10..30 {
         f.cached("shop", &format!("titles/{product}"), "[]").await;
     }

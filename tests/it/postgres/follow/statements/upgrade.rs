@@ -104,4 +104,9 @@ async fn a_group_of_the_statements_release_and_this_one_gets_its_comparison_by_f
     })
     .await;
     commit_reaches(&f, &[1]).await;
+
+    let generation = f.generation("shop").await;
+    f.apply(&group("shop", "", &STATEMENTS)).await;
+    commit_reaches(&f, &[1]).await;
+    assert_eq!(f.generation("shop").await, generation);
 }

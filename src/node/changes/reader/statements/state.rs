@@ -1,0 +1,234 @@
+//! What the reader knows about each listed statement of a group, and when to analyze it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::changes::rules::{DependencyId, RuleAction, TableRule};
+use crate::ids::Millis;
+use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
+use crate::statements::Derivation;
+use crate::statements::roster::{Analysis, Roster};
+
+/// The backoff range for a statement whose table is locked.
+const LOCKED_BACKOFF_MS: (u64, u64) = (250, 2_000);
+
+/// The backoff range for a refused statement. PostgreSQL logs an error for each analysis of an invalid one.
+const REFUSED_BACKOFF_MS: (u64, u64) = (2_000, 60_000);
+
+/// The rate limit for a statement that is withdrawn again and again, as on a table that is often truncated.
+const ADMISSION_INTERVAL_MS: u64 = 10_000;
+const ADMISSION_BURST: u64 = 16;
+
+/// The analyses or refusals of some statements, by name. One whose table is locked is absent.
+pub(super) type Outcomes = BTreeMap<String, Result<ResolvedGroup, String>>;
+
+/// One statement, resolved as a group of its own.
+pub(super) type Resolved = Arc<ResolvedGroup>;
+
+impl Analysis for Resolved {
+    fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    fn signatures(&self) -> Vec<u64> {
+        let signatures = ResolvedGroup::signatures(self);
+        bound_rules(self).map(|index| signatures[index]).collect()
+    }
+
+    fn relations(&self) -> Vec<u32> {
+        ResolvedGroup::relations(self)
+    }
+}
+
+/// The index of each binding's rule.
+fn bound_rules(resolved: &ResolvedGroup) -> impl Iterator<Item = usize> {
+    let derived = resolved
+        .derivation
+        .iter()
+        .flat_map(|it| it.statements.values().flatten());
+    derived.flat_map(|it| &it.bindings).map(|it| it.dependency)
+}
+
+#[derive(Default)]
+struct Listed {
+    sql: String,
+    /// The last derivation or refusal. It outlasts a withdrawal, so that the statement is still matched.
+    outcome: Option<Result<Arc<Derivation>, String>>,
+    /// The earliest time for another analysis.
+    due: Millis,
+    backoff_ms: u64,
+    /// When the whole burst of admissions is available again.
+    refilled_at: Millis,
+}
+
+impl Listed {
+    fn back_off(&mut self, now: Millis, (min_ms, max_ms): (u64, u64)) {
+        self.backoff_ms = (2 * self.backoff_ms).clamp(min_ms, max_ms);
+        self.due = now.plus(self.backoff_ms);
+    }
+
+    fn count_admission(&mut self, now: Millis) {
+        self.backoff_ms = 0;
+        self.refilled_at = self.refilled_at.max(now).plus(ADMISSION_INTERVAL_MS);
+        self.due =
+            Millis((self.refilled_at.0).saturating_sub(ADMISSION_BURST * ADMISSION_INTERVAL_MS));
+    }
+}
+
+pub(super) struct State {
+    pub(super) group: Arc<str>,
+    pub(super) roster: Roster<Resolved>,
+    /// The group's derivation without any statement.
+    pub(super) base: Arc<Derivation>,
+    listed: BTreeMap<String, Listed>,
+}
+
+impl State {
+    pub(super) fn new(group: Arc<str>, base: Arc<Derivation>) -> Self {
+        Self {
+            group,
+            roster: Roster::new(),
+            base,
+            listed: BTreeMap::new(),
+        }
+    }
+
+    /// Applies a new definition.
+    pub(super) fn define(&mut self, texts: &BTreeMap<String, String>) {
+        for (name, _) in (self.listed).extract_if(.., |name, it| texts.get(name) != Some(&it.sql)) {
+            self.roster.remove(&name);
+        }
+        for (name, sql) in texts {
+            let listed = self.listed.entry(name.clone()).or_default();
+            listed.sql.clone_from(sql);
+        }
+        self.roster.mark_changed();
+    }
+
+    fn unresolved(&self) -> impl Iterator<Item = (&String, &Listed)> {
+        let (listed, roster) = (self.listed.iter(), &self.roster);
+        listed.filter(|(name, _)| roster.get(name).is_none() || roster.suspended(name).is_some())
+    }
+
+    pub(super) fn next_analysis_at(&self) -> Option<Millis> {
+        self.unresolved().map(|(_, it)| it.due).min()
+    }
+
+    /// The texts of the statements whose analysis is due.
+    pub(super) fn due(&self, now: Millis) -> BTreeMap<String, String> {
+        let due = self.unresolved().filter(|(_, it)| it.due <= now);
+        due.map(|(name, it)| (name.clone(), it.sql.clone()))
+            .collect()
+    }
+
+    /// Whether the statement still has the text that it has in `texts`.
+    pub(super) fn is_listed(&self, name: &str, texts: &BTreeMap<String, String>) -> bool {
+        self.listed.get(name).map(|it| &it.sql) == texts.get(name)
+    }
+
+    /// Records the analysis of `texts`, and returns the accepted statements, which the caller adds to the roster.
+    pub(super) fn record(
+        &mut self,
+        texts: &BTreeMap<String, String>,
+        mut outcomes: Outcomes,
+        now: Millis,
+    ) -> Vec<(String, Resolved)> {
+        let mut accepted = Vec::new();
+        for (name, sql) in texts {
+            let Some(listed) = self.listed.get_mut(name).filter(|it| it.sql == *sql) else {
+                continue;
+            };
+            match outcomes.remove(name) {
+                None => listed.back_off(now, LOCKED_BACKOFF_MS),
+                Some(Ok(resolved)) => {
+                    listed.count_admission(now);
+                    listed.outcome = resolved.derivation.clone().map(Ok);
+                    accepted.push((name.clone(), Arc::new(resolved)));
+                }
+                Some(Err(reason)) => {
+                    listed.back_off(now, REFUSED_BACKOFF_MS);
+                    if !matches!(&listed.outcome, Some(Err(known)) if *known == reason) {
+                        tracing::warn!(
+                            group = &*self.group,
+                            statement = name,
+                            reason,
+                            "cannot cache a statement"
+                        );
+                        listed.outcome = Some(Err(reason));
+                        self.roster.remove(name);
+                        self.roster.mark_changed();
+                    }
+                }
+            }
+        }
+        accepted
+    }
+
+    /// Applies the result of comparing `checked` with the catalog. Returns whether the statement has lost its results.
+    pub(super) fn compare(
+        &mut self,
+        name: &str,
+        checked: &Resolved,
+        verdict: SchemaVerdict,
+    ) -> bool {
+        let Some(current) = self.roster.get(name) else {
+            return false;
+        };
+        match (verdict, Arc::ptr_eq(current, checked)) {
+            (SchemaVerdict::Unchanged, _) | (SchemaVerdict::Equivalent(_), false) => {}
+            (SchemaVerdict::Equivalent(resolved), true) => self.roster.update(name, resolved),
+            (SchemaVerdict::NeedsAnalysis(resolved), true) => {
+                self.roster.suspend(name);
+                self.roster.update(name, resolved);
+            }
+            (SchemaVerdict::NeedsAnalysis(_) | SchemaVerdict::Changed, _) => {
+                self.roster.remove(name)
+            }
+        }
+        self.roster.get(name).is_none()
+    }
+
+    /// The derivation of the roster's current revision.
+    pub(super) fn derivation(&self) -> Arc<Derivation> {
+        let mut derivation = Derivation::clone(&self.base);
+        for (name, listed) in &self.listed {
+            match &listed.outcome {
+                Some(Ok(derived)) => derivation.extend(derived),
+                Some(Err(reason)) => drop(
+                    derivation
+                        .statements
+                        .insert(name.clone(), Err(reason.clone())),
+                ),
+                None => {}
+            }
+        }
+        derivation.admissions = Some(self.roster.admissions());
+        Arc::new(derivation)
+    }
+
+    /// The distinct rules of the extracted dependencies.
+    pub(super) fn rules(&self) -> Vec<TableRule> {
+        let (mut distinct, mut partitions) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<u32>>::new());
+        for (resolved, ids) in self.roster.extracted() {
+            for (index, id) in bound_rules(resolved).zip(ids) {
+                let rule = &resolved.rules[index];
+                let table = resolved
+                    .derivation
+                    .as_ref()
+                    .map(|it| &it.dependencies[index].table);
+                partitions.entry(table).or_default().extend(&rule.relations);
+                distinct.insert((*id, table, &rule.partition_shape), rule);
+            }
+        }
+        let rules = distinct.into_iter().map(|((id, table, _), rule)| {
+            let mut rule = rule.clone();
+            // The extractor no longer recognizes a new partition by its shape once any rule names it.
+            rule.relations = partitions[&table].iter().copied().collect();
+            if let RuleAction::Version { of, .. } = &mut rule.action {
+                *of = DependencyId::Admitted(id);
+            }
+            rule
+        });
+        rules.collect()
+    }
+}
