@@ -5,6 +5,7 @@ mod gate;
 mod http;
 mod isolation;
 mod nodes;
+mod payoff;
 mod ports;
 mod request;
 mod resp;

@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use metrics::Counter;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -36,10 +37,12 @@ pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near_cache::LocalReads;
 use self::near_cache::{FillMode, near_cache_key};
+pub(super) use self::statements::Access;
 use self::statements::StatementMetrics;
 use super::gate::{Gate, WhenFull};
 use super::isolation::Isolation;
 use super::nodes::Routing;
+use super::payoff::{Advice, Payoff};
 use super::request::{ReadMode, RouteError};
 use super::retry_budget::RetryBudget;
 use crate::clock::Clock;
@@ -51,7 +54,6 @@ use crate::rpc::pipeline::CallError;
 use crate::rpc::pipeline::etag::{self, Validator};
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
-use crate::statements::keys::Format;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
@@ -66,6 +68,8 @@ pub(super) struct Routed {
     pub(super) role: Role,
     /// The value's [`content_hash`](crate::hash::content_hash), if it is known.
     pub(super) content_hash: Option<ContentHash>,
+    /// For the client of a `GCACHE.QUERY`.
+    pub(super) advice: Advice,
 }
 
 impl Routed {
@@ -73,6 +77,7 @@ impl Routed {
     pub(super) fn new(reply: Reply, role: Role) -> Self {
         Self {
             content_hash: etag::hash_of(&reply.answer),
+            advice: Advice::default(),
             reply,
             role,
         }
@@ -110,6 +115,7 @@ pub(super) struct Router {
     isolation: Isolation,
     budget: Arc<RetryBudget>,
     gate: Arc<Gate>,
+    payoff: Arc<Mutex<Payoff>>,
     clock: Clock,
     near_cache: Arc<NearCache>,
     metrics: Metrics,
@@ -148,6 +154,7 @@ impl Router {
             isolation,
             budget: Arc::new(budget),
             gate: Arc::new(gate),
+            payoff: Arc::default(),
             clock: near_cache.clock,
             near_cache,
             metrics,
@@ -277,14 +284,8 @@ impl Router {
     ) -> Result<Routed, RouteError> {
         let (gate, group) = (&self.gate, target.1);
         if group.definition.statements().is_some() {
-            return Box::pin(self.read_statement(
-                target,
-                key,
-                Format::Objects,
-                ctx,
-                miss.when_full,
-            ))
-            .await;
+            return Box::pin(self.read_statement(target, key, Access::ByName, ctx, miss.when_full))
+                .await;
         }
         let _permit = match gate.try_acquire(group.id, 1, miss.when_full) {
             Ok(permit) => permit,

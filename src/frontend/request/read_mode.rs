@@ -44,11 +44,23 @@ impl ReadMode {
     pub(in crate::frontend) fn after(self, after: Option<After>) -> Self {
         match after {
             Some(after) if self.allows_cached() => {
-                let cached_only = self.call(Role::Owner).0 == Op::Cached;
+                let cached_only = self.is_cached_only();
                 Self::After { after, cached_only }
             }
             _ => self,
         }
+    }
+
+    /// Returns the equivalent mode that loads nothing.
+    pub(in crate::frontend) fn cached_only(self) -> Self {
+        match self {
+            Self::After { after, .. } => Self::CachedOnly.after(Some(after)),
+            _ => Self::CachedOnly,
+        }
+    }
+
+    pub(in crate::frontend) fn is_cached_only(self) -> bool {
+        self.call(Role::Owner).0 == Op::Cached
     }
 
     /// Whether a value loaded before the request may be served.

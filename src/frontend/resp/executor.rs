@@ -16,10 +16,9 @@ use super::record::Recorder;
 use super::schedule::Schedule;
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{Core, Problem, ReadMode, RouteError};
-use crate::frontend::route::{Lookups, Routed};
+use crate::frontend::route::{Access, Lookups, Routed};
 use crate::overload::permits::Permits;
 use crate::rpc::proto::Op;
-use crate::statements::keys::Format;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
@@ -108,14 +107,18 @@ impl<'a> Executor<'a> {
         }
         let (group, span) = (Arc::clone(&slot.group), context.span.clone());
         if !verb.is_invalidation() {
+            let wait_until = progress
+                .wait_ms
+                .map(|ms| now + Duration::from_millis(ms.get().into()));
             let deadline = now + self.read_timeout;
+            let deadline = wait_until.map_or(deadline, |at| at.min(deadline));
             return self.futures.push(Box::pin(async move {
                 let untraced = Span::default();
                 let ctx = (deadline, span.as_deref().unwrap_or(&untraced));
                 let (router, target) = (&core.router, (mode, &*group));
                 let read = if verb.is_query() {
                     router
-                        .read_statement(target, &key, Format::Table, ctx, when_full)
+                        .read_statement(target, &key, Access::ByText(wait_until), ctx, when_full)
                         .await
                 } else {
                     router.get(target, key, ctx, when_full).await

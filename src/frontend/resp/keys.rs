@@ -2,6 +2,7 @@
 //!
 //! An invalid key rejects a read. An invalidation skips it, because the other keys would otherwise stay stale.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -35,6 +36,8 @@ impl KeyBuffer {
 /// The properties that all keys of a command share.
 pub(super) struct ResolvedCommand<'a> {
     pub(super) mode: ReadMode,
+    /// A query's `WAIT`.
+    pub(super) wait_ms: Option<NonZeroU16>,
     /// The name of the token, if one was needed.
     pub(super) token: Option<&'a str>,
     /// The error of the first key that an invalidation has skipped.
@@ -139,6 +142,7 @@ fn visit<'a>(
     let token = last.and_then(|admitted| core.guard.name(admitted.grant));
     Ok(ResolvedCommand {
         mode,
+        wait_ms: None,
         token,
         skipped,
     })
@@ -191,6 +195,7 @@ fn visit_query<'a>(
     };
     Ok(ResolvedCommand {
         mode: mode.after(after),
+        wait_ms: query.wait_ms,
         token: core.guard.name(grant),
         skipped: None,
     })

@@ -1,15 +1,22 @@
 //! `GCACHE.QUERY` and `GCACHE.SESSION`, with which driver hooks read statement groups.
 
+use std::num::NonZeroU16;
+
+use bytes::BytesMut;
 use serde_json::{Value, json};
 
 use super::errors::ErrorReply;
 use super::parser::Args;
+use crate::frontend::payoff::{Advice, Skip};
 use crate::frontend::request::Core;
 use crate::ids::as_millis;
 use crate::origin::OUTPUT_SETTINGS;
 use crate::statements::SESSION_SETTINGS;
 use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
 use crate::topology::model::group::CacheGroup;
+
+/// The longest `WAIT`. A larger one counts as this.
+const MAX_WAIT_MS: u16 = 60_000;
 
 /// The arguments of `GCACHE.QUERY`.
 pub(super) struct Query<'a> {
@@ -18,6 +25,7 @@ pub(super) struct Query<'a> {
     pub(super) after: Option<&'a [u8]>,
     pub(super) has_status: bool,
     pub(super) is_cached_only: bool,
+    pub(super) wait_ms: Option<NonZeroU16>,
     pub(super) arguments: Args<'a>,
 }
 
@@ -32,10 +40,15 @@ impl<'a> Query<'a> {
         next += usize::from(has_status);
         let is_cached_only = is_at(next, "cached");
         next += usize::from(is_cached_only);
+        let has_wait = is_at(next, "wait") && next + 1 < args.len();
+        let wait_ms = has_wait
+            .then(|| parse_wait(args.at(next + 1)))
+            .transpose()?;
+        next += 2 * usize::from(has_wait);
         if is_at(next, "args") {
             next += 1;
         } else if next != args.len() {
-            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [ARGS value ...]";
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [ARGS value ...]";
             return Err(ErrorReply::generic(usage));
         }
         Ok(Self {
@@ -44,9 +57,32 @@ impl<'a> Query<'a> {
             after: has_after.then(|| if is_at(3, "now") { b"now" } else { args.at(3) }),
             has_status,
             is_cached_only,
+            wait_ms,
             arguments: args.slice(next..args.len()),
         })
     }
+}
+
+fn parse_wait(text: &[u8]) -> Result<NonZeroU16, ErrorReply> {
+    let ms = str::from_utf8(text)
+        .ok()
+        .and_then(|it| it.parse::<u64>().ok());
+    ms.and_then(|ms| NonZeroU16::new(ms.min(MAX_WAIT_MS.into()) as u16))
+        .ok_or_else(|| ErrorReply::generic("WAIT must be a positive number of milliseconds"))
+}
+
+/// Adds the parameters that the `Cache-Status` of a query with `WAIT` has.
+pub(super) fn append_advice(advice: Advice, status: &mut BytesMut) {
+    if let Some(ms) = advice.load_ms {
+        status.extend_from_slice(b"; load=");
+        status.extend_from_slice(itoa::Buffer::new().format(ms).as_bytes());
+    }
+    status.extend_from_slice(match advice.skip {
+        Some(Skip::Arguments) => b"; skip=arguments",
+        Some(Skip::Statement) => b"; skip=statement",
+        Some(Skip::Briefly) => b"; skip=briefly",
+        None => b"",
+    });
 }
 
 pub(super) fn require_statements(group: &CacheGroup) -> Result<(), ErrorReply> {
@@ -75,6 +111,7 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
         "server_started_us": database.server.map(|server| server.started_at_unix_us.to_string()),
         "schemas": &*database.schemas,
         "max_staleness_ms": as_millis(group.definition.follow.as_ref()?.max_staleness),
+        "max_wait_ms": MAX_WAIT_MS,
         "settings": settings.collect::<Value>(),
         "comparison": derivation.comparison.as_deref().map(describe_comparison),
     });

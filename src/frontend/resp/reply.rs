@@ -1,5 +1,6 @@
 //! Collects the per-key results of an in-flight command, and encodes its reply. Pure.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -9,6 +10,7 @@ use super::command::Verb;
 use super::errors::ErrorReply;
 use super::order::Ticket;
 use super::output::{self, Output, Version};
+use super::query::append_advice;
 use crate::frontend::request::{Op, Outcome, ReadMode, cache_status};
 use crate::frontend::route::Routed;
 use crate::rpc::proto::{Status, Via};
@@ -86,6 +88,8 @@ impl Slot {
 pub(super) struct Progress {
     pub(super) verb: Verb,
     pub(super) mode: ReadMode,
+    /// A query's `WAIT`.
+    pub(super) wait_ms: Option<NonZeroU16>,
     /// The connection's version when the command arrived.
     pub(super) version: Version,
     pub(super) keys: usize,
@@ -103,6 +107,7 @@ impl Progress {
         Self {
             verb,
             mode,
+            wait_ms: None,
             version,
             keys,
             pending: keys,
@@ -149,9 +154,13 @@ impl Progress {
             Verb::GetWithStatus | Verb::QueryWithStatus => slots.for_each(|slot| {
                 let response = slot.response.as_ref();
                 let age_ms = response.map_or(0, |routed| routed.reply.answer.age_ms);
+                let mut status = slot.cache_status();
+                if let Some(routed) = response.filter(|_| self.wait_ms.is_some()) {
+                    append_advice(routed.advice, &mut status);
+                }
                 output::array(output.tail(), 3);
                 slot.take_value(self.version, output);
-                output::bulk(output.tail(), &slot.cache_status());
+                output::bulk(output.tail(), &status);
                 output::integer(output.tail(), age_ms / 1000);
             }),
             Verb::Exists => {

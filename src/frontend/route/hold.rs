@@ -190,6 +190,7 @@ mod tests {
             },
             role: Role::Owner,
             content_hash: None,
+            advice: crate::frontend::payoff::Advice::default(),
         })
     }
 

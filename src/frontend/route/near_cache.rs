@@ -2,6 +2,7 @@
 
 use super::{Routed, Router};
 use crate::frontend::nodes::Routing;
+use crate::frontend::payoff::Advice;
 use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
@@ -48,6 +49,7 @@ impl From<LocalHit> for Routed {
             reply: hit.reply,
             role: Role::Owner,
             content_hash: hit.content_hash,
+            advice: Advice::default(),
         }
     }
 }

@@ -1,8 +1,11 @@
 //! Reads a statement group: first the versions of a request's dependencies, then the result under their digest.
 
+mod query;
+
 use bytes::{Buf, Bytes};
 use futures_util::future::try_join_all;
 use metrics::Counter;
+use tokio::time::Instant;
 
 use super::{FillMode, RequestContext, Routed, Router, near_cache_key};
 use crate::frontend::gate::WhenFull;
@@ -10,7 +13,7 @@ use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::metrics::{ByGroup, Registry};
 use crate::rpc::pipeline::kinds::Mark;
-use crate::rpc::proto::{Answer, Op, Role, Status, Via};
+use crate::rpc::proto::{Answer, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::statements::keys::{Format, ResultKey, Stamp};
 use crate::statements::request::{Request, RequestError};
@@ -61,6 +64,14 @@ impl StatementMetrics {
     }
 }
 
+/// How a client reads a statement.
+#[derive(Clone, Copy)]
+pub(in crate::frontend) enum Access {
+    ByName,
+    /// `GCACHE.QUERY`, with the end of its `WAIT`.
+    ByText(Option<Instant>),
+}
+
 /// One read of a statement.
 struct StatementRead<'a> {
     router: &'a Router,
@@ -68,6 +79,8 @@ struct StatementRead<'a> {
     mode: ReadMode,
     format: Format,
     ctx: RequestContext<'a>,
+    /// Replaces the deadline in `ctx` for the result.
+    wait_until: Option<Instant>,
 }
 
 impl Router {
@@ -95,36 +108,34 @@ impl Router {
         key.map(Bytes::from)
     }
 
-    /// Reads a statement's result by its name and arguments, under one permit. In the table format, a result that is
-    /// invalid or cannot be cached is absent, because the client can query the database itself. Cancel-safe.
+    /// Reads a statement's result by its name and arguments, under one permit. In a read by text, a result that is
+    /// invalid or declined is absent, because the client can query the database itself. Cancel-safe.
     pub(in crate::frontend) async fn read_statement(
         &self,
         (mode, group): (ReadMode, &CacheGroup),
         key: &[u8],
-        format: Format,
+        access: Access,
         ctx: RequestContext<'_>,
         when_full: WhenFull,
     ) -> Result<Routed, RouteError> {
+        let (format, wait_until) = match access {
+            Access::ByName => (Format::Objects, None),
+            Access::ByText(wait_until) => (Format::Table, wait_until),
+        };
         let read = StatementRead {
             router: self,
             group,
             mode,
             format,
             ctx,
+            wait_until,
         };
-        let (served, result) = match read.run(key, when_full).await {
-            Ok((_, routed))
-                if format == Format::Table
-                    && matches!(
-                        routed.reply.answer.status(),
-                        Status::BadKey | Status::TooLarge | Status::OriginTimeout
-                    ) =>
-            {
-                (
-                    ResultLabel::Uncached,
-                    Ok(local(Status::Absent, String::new())),
-                )
-            }
+        let outcome = read.run(key, when_full).await.map(|(served, routed)| {
+            let null = (format == Format::Table).then(|| read.decline(&routed));
+            null.flatten()
+                .map_or((served, routed), |null| (ResultLabel::Uncached, null))
+        });
+        let (served, result) = match outcome {
             Ok((served, mut routed)) => {
                 let value = &mut routed.reply.value;
                 value.advance(RESULT_HEADER_BYTES.min(value.len()));
@@ -138,7 +149,7 @@ impl Router {
             Err(error) => (ResultLabel::Failed, Err(error)),
         };
         // A hook repeats a prefetch that has missed as an ordinary read.
-        if !matches!(served, ResultLabel::Uncached) || mode.call(Role::Owner).0 != Op::Cached {
+        if !matches!(served, ResultLabel::Uncached) || !mode.is_cached_only() {
             self.metrics.statements.add(group, served, 1);
         }
         result
@@ -180,10 +191,7 @@ impl StatementRead<'_> {
                 (ResultLabel::Hit, routed)
             }
             Some(routed) => (ResultLabel::Load, routed),
-            None if self.format == Format::Table => {
-                return Ok((ResultLabel::Uncached, local(Status::Absent, String::new())));
-            }
-            None if self.mode.call(Role::Owner).0 == Op::Cached => {
+            None if self.format == Format::Table || self.mode.is_cached_only() => {
                 return Ok((
                     ResultLabel::Uncached,
                     local(Status::NotCached, String::new()),
@@ -195,7 +203,10 @@ impl StatementRead<'_> {
                     .await?,
             ),
         };
-        router.record_load_time(group, &routed.reply.answer, started_at);
+        // A long wait for a report says nothing about when other clients should retry.
+        if self.wait_until.is_none() {
+            router.record_load_time(group, &routed.reply.answer, started_at);
+        }
         router.count_local_hits((routed.reply.answer.mark() == Mark::NearCache).into());
         Ok((served, routed))
     }
@@ -204,7 +215,9 @@ impl StatementRead<'_> {
     async fn cached(&self, request: &Request<'_>) -> Result<Option<Routed>, RouteError> {
         let Some((derivation, keys)) = request.version_keys().filter(|_| self.mode.allows_cached())
         else {
-            return Ok(None);
+            // With an ID, the cause lies in the arguments and will last.
+            let is_refused = self.format == Format::Table && request.id().is_some();
+            return Ok(is_refused.then(|| local(Status::BadKey, String::new())));
         };
         let replies = match &keys[..] {
             [key] => vec![self.entry(self.mode, key).await?],
@@ -221,15 +234,18 @@ impl StatementRead<'_> {
                 (Status::Ok, Some(version)) if response.stored || response.via() == Via::Hit => {
                     versions.add(version)
                 }
+                (Status::NotCached, _) if self.is_probe() => {
+                    return Box::pin(self.find_load(request, derivation))
+                        .await
+                        .map(Some);
+                }
                 (Status::Ok | Status::Absent | Status::NotCached, _) => return Ok(None),
                 _ => return Ok(Some(routed)),
             }
             mark = worse(mark, response.mark());
-            mark = if routed.role == Role::Owner {
-                mark
-            } else {
-                worse(mark, Mark::Standby)
-            };
+            if routed.role != Role::Owner {
+                mark = worse(mark, Mark::Standby);
+            }
         }
         let mode = match (self.mode, mark) {
             (ReadMode::Normal | ReadMode::Unmarked, Mark::Behind) => ReadMode::Behind,
@@ -239,14 +255,20 @@ impl StatementRead<'_> {
             derivation,
             digest: versions.digest(),
         };
-        let mut result = self
-            .entry(mode, &self.result_key(request, Some(stamp)))
-            .await?;
+        let mut result = match self.format {
+            Format::Table => self.query_result(mode, request, stamp).await?,
+            Format::Objects => {
+                self.entry(mode, &self.result_key(request, Some(stamp)))
+                    .await?
+            }
+        };
         let response = &mut result.reply.answer;
         mark = worse(response.mark(), mark);
         match response.status() {
             // A node also refuses the key if its session has other settings. An invalid argument fails again uncached.
-            Status::NotCached | Status::BadKey => return Ok(None),
+            Status::NotCached | Status::BadKey if self.format == Format::Objects => {
+                return Ok(None);
+            }
             // `CACHED` refreshes nothing, and its reply may have no place for the mark.
             Status::Ok
                 if mark == Mark::Behind
@@ -273,8 +295,21 @@ impl StatementRead<'_> {
         .encode()
     }
 
+    fn entry(
+        &self,
+        mode: ReadMode,
+        key: &Bytes,
+    ) -> impl Future<Output = Result<Routed, RouteError>> {
+        self.entry_until(mode, key, self.ctx.0)
+    }
+
     /// Reads a version or a result, from the near cache or with failover.
-    async fn entry(&self, mode: ReadMode, key: &Bytes) -> Result<Routed, RouteError> {
+    async fn entry_until(
+        &self,
+        mode: ReadMode,
+        key: &Bytes,
+        deadline: Instant,
+    ) -> Result<Routed, RouteError> {
         let (router, group) = (self.router, self.group);
         let (hash, now, mut fill_mode) = (
             KeyHash::of(group.id, key),
@@ -288,10 +323,17 @@ impl StatementRead<'_> {
             }
         }
         router.budget.first_attempt(now);
-        let find = || router.find((mode, group), (key, hash, fill_mode), self.ctx);
+        let find = || {
+            router.find(
+                (mode, group),
+                (key, hash, fill_mode),
+                (deadline, self.ctx.1),
+            )
+        };
         let routed = find().await;
-        if router.holds(&routed) {
-            return Box::pin(router.hold(routed, self.ctx.0, find)).await;
+        // `WAIT` is for a load. Without one, its client is better served by the database.
+        if self.wait_until.is_none() && router.holds(&routed) {
+            return Box::pin(router.hold(routed, deadline, find)).await;
         }
         routed
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Lookups;
 use crate::frontend::gate::WhenFull;
-use crate::statements::keys::Format;
+use crate::frontend::route::Access;
 use crate::trace::Span;
 
 impl Lookups<'_> {
@@ -35,7 +35,7 @@ impl Lookups<'_> {
                     (
                         read.tag,
                         router
-                            .read_statement((mode, &group), &key, Format::Objects, ctx, when_full)
+                            .read_statement((mode, &group), &key, Access::ByName, ctx, when_full)
                             .await,
                     )
                 }));

@@ -1,0 +1,133 @@
+//! The steps that only `GCACHE.QUERY` has. Its client can query the database itself, so a read may be declined.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{StatementRead, local};
+use crate::frontend::payoff::{Advice, Outcome, Read, Skip};
+use crate::frontend::request::{ReadMode, RouteError};
+use crate::frontend::route::Routed;
+use crate::hash::KeyHash;
+use crate::rpc::proto::{Status, Via};
+use crate::statements::keys::Stamp;
+use crate::statements::request::Request;
+
+/// An origin timeout that comes sooner than this is that of a locked table.
+const LOCK_TIMEOUT_MAX: Duration = Duration::from_millis(500);
+
+impl StatementRead<'_> {
+    /// Reads a result, and loads it only if that pays.
+    pub(super) async fn query_result(
+        &self,
+        mode: ReadMode,
+        request: &Request<'_>,
+        stamp: Stamp,
+    ) -> Result<Routed, RouteError> {
+        let (router, started_at) = (self.router, Instant::now());
+        let key = self.result_key(request, Some(stamp));
+        let deadline = self.wait_until.unwrap_or(self.ctx.0);
+        let seed = stamp.derivation ^ u64::from(self.group.id.0);
+        let read = Read {
+            statement: xxh3_64_with_seed(request.name.as_bytes(), seed),
+            request: KeyHash::of(self.group.id, &key).0,
+            digest: stamp.digest as u64,
+            wait: deadline.saturating_duration_since(started_at),
+            takes_advice: self.wait_until.is_some(),
+        };
+        // A result that is behind needs its refresh.
+        let is_declined = !mode.is_cached_only()
+            && mode != ReadMode::Behind
+            && !router.payoff.lock().admits(&read, router.clock.now());
+        let mode = if is_declined {
+            mode.cached_only()
+        } else {
+            mode
+        };
+        let mut result = self.entry_until(mode, &key, deadline).await;
+        let outcome = match &result {
+            Ok(routed) if is_declined && routed.reply.answer.status() == Status::NotCached => {
+                Some(Outcome::Declined)
+            }
+            Ok(routed) => self.outcome(routed, started_at.elapsed()),
+            Err(RouteError::Deadline) => Some(Outcome::TimedOut(read.wait)),
+            Err(_) => None,
+        };
+        if let Some(outcome) = outcome.filter(|_| !self.is_probe()) {
+            let advice = router
+                .payoff
+                .lock()
+                .record(&read, outcome, router.clock.now());
+            if let Ok(routed) = &mut result {
+                routed.advice = advice;
+            }
+        }
+        result
+    }
+
+    /// `None` if the response says nothing about the statement.
+    fn outcome(&self, routed: &Routed, time: Duration) -> Option<Outcome> {
+        let (response, bytes) = (&routed.reply.answer, routed.reply.value.len());
+        Some(match response.status() {
+            Status::Ok if matches!(response.via(), Via::Hit | Via::Stale) => Outcome::Hit,
+            Status::Ok if bytes as u64 > self.group.definition.max_value_bytes => {
+                Outcome::TooLarge(time)
+            }
+            Status::Ok if response.collapsed => Outcome::Joined(time),
+            Status::Ok => Outcome::Loaded { time, bytes },
+            Status::TooLarge => Outcome::TooLarge(time),
+            Status::OriginTimeout if time < LOCK_TIMEOUT_MAX => return None,
+            Status::OriginTimeout | Status::Deadline => Outcome::TimedOut(time),
+            _ => return None,
+        })
+    }
+
+    /// Whether this is a waiting client's question whether its load is still running.
+    pub(super) fn is_probe(&self) -> bool {
+        self.mode == ReadMode::CachedOnly && self.wait_until.is_some()
+    }
+
+    /// Asks for a load under any versions, because a commit may have deleted those under which it began.
+    pub(super) async fn find_load(
+        &self,
+        request: &Request<'_>,
+        derivation: u64,
+    ) -> Result<Routed, RouteError> {
+        let key = self.result_key(
+            request,
+            Some(Stamp {
+                derivation,
+                digest: 0,
+            }),
+        );
+        let response = self.entry(ReadMode::CachedOnly, &key).await?.reply.answer;
+        let mut routed = local(Status::NotCached, String::new());
+        routed.reply.answer.collapsed = response.collapsed;
+        routed.reply.answer.age_ms = response.age_ms;
+        Ok(routed)
+    }
+
+    /// The null reply that replaces this response, if any.
+    pub(super) fn decline(&self, routed: &Routed) -> Option<Routed> {
+        let response = &routed.reply.answer;
+        let skip = match response.status() {
+            // Without `WAIT`, a client backs off only after an error.
+            Status::Deadline | Status::Overloaded if self.wait_until.is_none() => return None,
+            Status::BadKey | Status::TooLarge | Status::Overloaded => Skip::Arguments,
+            Status::NotCached | Status::OriginTimeout | Status::Deadline => Skip::Briefly,
+            _ => return None,
+        };
+        let mut null = local(Status::Absent, String::new());
+        if !self.mode.is_cached_only() {
+            null.advice = Advice {
+                skip: routed.advice.skip.or(Some(skip)),
+                load_ms: None,
+            };
+        } else if self.is_probe() && response.collapsed {
+            null.reply.answer.collapsed = true;
+            null.advice.load_ms = Some(u16::try_from(response.age_ms).unwrap_or(u16::MAX));
+        }
+        Some(null)
+    }
+}
