@@ -1,22 +1,51 @@
 // Sends commands to gcache, behind a circuit breaker.
 const { counts, warnOnce } = require("./report.cjs");
-const { RespPool } = require("./resp.cjs");
+const { ReplyError, RespPool } = require("./resp.cjs");
 const { Expected } = require("./settings.cjs");
 const { MAX_REMEMBERED } = require("./sql.cjs");
+const { SLEEPER, StalledError, Wait, WaiterError } = require("./waiting.cjs");
 
 const SESSION_MS = 1000;
 const RETRY_MS = 1000;
-// Limits how long one statement that always fails can keep the others from the cache.
-const REPLAY_MS = 30000;
+// For how long WAIT is omitted after a frontend has rejected it.
+const OLD_FRONTEND_MS = 10000;
 // Errors of one statement, which say nothing about gcache's health.
 const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
+const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
 
 /**
  * @typedef {{text: string, values: string[]}} Statement
  * @typedef {{columns: {name: string, type: number}[], rows: (string | null)[][], isHit: boolean}} Answer
+ * @typedef {object} Reply
+ * @property {Answer | null} answer
+ * @property {string} skip That of gcache's status, or `stalled` if the reply was overdue.
+ * @property {number | null} loadMs
  */
 
-/** Methods return null instead of failing. */
+/** @type {(skip: string) => Reply} */
+const decline = (skip) => ({ answer: null, skip, loadMs: null });
+/** @type {(error: unknown) => string} The detail of a query's error can quote an argument. */
+const reasonOf = (error) => String(Object(error).message).split(/[:'"]/)[0];
+/** @type {(error: unknown) => boolean} */
+const rejectsWait = (error) => reasonOf(error).startsWith("ERR syntax error");
+
+/**
+ * Empty if the error may be an outage.
+ * @param {unknown} error
+ */
+function skipFor(error) {
+  if (error instanceof StalledError) return "stalled";
+  if (LOAD_ERROR.test(reasonOf(error))) return "briefly";
+  return STATEMENT_ERROR.test(reasonOf(error)) ? "arguments" : "";
+}
+
+/** @param {string} status */
+function adviceOf(status) {
+  const load = /; load=(\d+)/.exec(status);
+  return { skip: /; skip=(\w+)/.exec(status)?.[1] ?? "", loadMs: load && Number(load[1]) };
+}
+
+/** Methods decline or return null instead of failing. */
 class Gcache {
   /** @type {Set<string>} */
   unmatched = new Set();
@@ -28,7 +57,8 @@ class Gcache {
   #sessionCommand;
   #sessionExpiresAt = 0;
   #retryAt = 0;
-  /** @type {{command: string[], at: number} | null} */
+  #omitWaitUntil = 0;
+  /** @type {string[] | null} While the breaker is open: a command that loads nothing, and whose success closes it. */
   #failure = null;
 
   /** @param {Required<import("./types.cjs").Options>} options */
@@ -41,10 +71,12 @@ class Gcache {
   /** The last reply to GCACHE.SESSION, or null while gcache is unavailable. */
   session() {
     if (!this.#failure) return this.#session;
-    const [now, { at, command }] = [performance.now(), this.#failure];
-    // A frontend without working nodes still answers GCACHE.SESSION.
-    if (now >= this.#retryAt) this.#probe(now < at + REPLAY_MS ? command : this.#sessionCommand);
+    if (performance.now() >= this.#retryAt) this.#recover(this.#failure);
     return null;
+  }
+
+  isDown() {
+    return Boolean(this.#failure) && !this.session();
   }
 
   get needsRefresh() {
@@ -55,7 +87,10 @@ class Gcache {
     return (this.#refresh ??= this.#pool
       .send(this.#sessionCommand)
       .then((reply) => this.#setSession(reply))
-      .catch((error) => this.#fail(this.#sessionCommand, error))
+      .catch((error) => {
+        counts.errors++;
+        this.#openBreaker(this.#sessionCommand, error.message);
+      })
       .finally(() => (this.#refresh = null)));
   }
 
@@ -69,52 +104,123 @@ class Gcache {
   }
 
   /**
+   * Rejects only with a WaiterError.
    * @param {Statement} statement
    * @param {string} after
-   * @returns {Promise<Answer | null>}
+   * @param {import("./waiting.cjs").Waiter | null} waiter
+   * @returns {Promise<Reply>}
    */
-  async query({ text, values }, after) {
-    const command = ["GCACHE.QUERY", this.options.group, text, "AFTER", after, "STATUS"];
-    if (values.length) command.push("ARGS", ...values);
+  async query(statement, after, waiter = null) {
+    const { mode, timeoutMs } = this.options;
+    // Without WAIT, gcache also loads what does not pay, which `verify` needs.
+    const mayWait = waiter && mode === "serve" && performance.now() >= this.#omitWaitUntil;
+    const limitMs = mayWait ? Math.min(this.#session?.maxWaitMs ?? 0, waiter.statementTimeoutMs + timeoutMs) : 0;
+    const option = limitMs ? ["WAIT", String(Math.ceil(limitMs))] : [];
+    const wait = new Wait(waiter ?? SLEEPER, () => this.#findLoad(statement, option), timeoutMs, limitMs);
     try {
-      const reply = await this.#pool.send(command);
-      if (!Array.isArray(reply)) {
-        if (this.unmatched.size >= MAX_REMEMBERED) this.unmatched.clear();
-        this.unmatched.add(text);
-        return null;
-      }
-      this.unmatched.delete(text);
-      return reply[0] && { ...JSON.parse(reply[0]), isHit: reply[1].includes("; hit") };
+      const reply = await this.#pool.send(this.#command(statement, "AFTER", after, "STATUS", ...option), wait);
+      this.#setMatched(statement, Array.isArray(reply));
+      if (!Array.isArray(reply)) return decline("arguments");
+      const { skip, loadMs } = adviceOf(reply[1]);
+      if (!reply[0]) return decline(skip || "briefly");
+      return { answer: { ...JSON.parse(reply[0]), isHit: reply[1].includes("; hit") }, skip, loadMs };
     } catch (error) {
-      return this.#fail(command, /** @type {Error} */ (error));
+      if (error instanceof WaiterError) throw error;
+      if (!limitMs || !rejectsWait(error)) return this.#fail(statement, error);
+      this.#omitWaitUntil = performance.now() + OLD_FRONTEND_MS;
+      return this.query(statement, after, waiter);
     }
   }
 
   /**
-   * @param {string[]} command
-   * @param {Error} error
+   * Whether the group lists the statement. It loads nothing.
+   * @param {Statement} statement
    */
-  #fail(command, error) {
-    counts.errors++;
-    // The detail of a query's error can quote an argument.
-    const reason = command[0] === "GCACHE.QUERY" ? error.message.split(/[:'"]/)[0] : error.message;
-    if (this.#failure || STATEMENT_ERROR.test(reason)) return null;
-    this.#failure = { command, at: performance.now() };
-    this.#retryAt = performance.now() + RETRY_MS;
-    console.warn(`gcache is unavailable, so reads use the database: ${reason}`);
-    return null;
+  async matches(statement) {
+    await this.#pool.send(this.#command(statement, "STATUS", "CACHED")).then(
+      (reply) => this.#setMatched(statement, Array.isArray(reply)),
+      (error) => this.#fail(statement, error),
+    );
+    return !this.unmatched.has(statement.text);
   }
 
-  /** @param {string[]} command */
-  async #probe(command) {
+  /**
+   * @param {Statement} statement
+   * @param {string[]} options
+   */
+  #command({ text, values }, ...options) {
+    return ["GCACHE.QUERY", this.options.group, text, ...options, "ARGS", ...values];
+  }
+
+  /**
+   * @param {Statement} statement
+   * @param {boolean} isMatched
+   */
+  #setMatched({ text }, isMatched) {
+    if (isMatched) return void this.unmatched.delete(text);
+    if (this.unmatched.size >= MAX_REMEMBERED) this.unmatched.clear();
+    this.unmatched.add(text);
+  }
+
+  /**
+   * @param {Statement} statement
+   * @param {string[]} waitOption
+   */
+  async #findLoad(statement, waitOption) {
+    const reply = await this.#probe(this.#command(statement, "STATUS", "CACHED", ...waitOption));
+    return Array.isArray(reply) && reply[1].includes("; collapsed") ? adviceOf(reply[1]).loadMs : null;
+  }
+
+  /**
+   * Rejects unless gcache is working.
+   * @param {string[]} command
+   */
+  #probe(command) {
+    return this.#pool.send(command).catch((error) => {
+      if (!skipFor(error) && !rejectsWait(error)) throw error;
+    });
+  }
+
+  /** @param {string[]} probe */
+  #isWorking(probe) {
+    return this.#probe(probe).then(
+      () => true,
+      () => false,
+    );
+  }
+
+  /**
+   * @param {Statement} statement
+   * @param {unknown} error
+   */
+  async #fail(statement, error) {
+    counts.errors++;
+    const skip = skipFor(error);
+    if (skip) return decline(skip);
+    // A frontend without working nodes still answers GCACHE.SESSION.
+    const probe = this.#command(statement, "STATUS", "CACHED");
+    if (!(error instanceof ReplyError && (await this.#isWorking(probe)))) this.#openBreaker(probe, reasonOf(error));
+    return decline("briefly");
+  }
+
+  /**
+   * @param {string[]} probe
+   * @param {string} reason
+   */
+  #openBreaker(probe, reason) {
+    if (this.#failure) return;
+    [this.#failure, this.#retryAt] = [probe, performance.now() + RETRY_MS];
+    console.warn(`gcache is unavailable, so reads use the database: ${reason}`);
+  }
+
+  /** @param {string[]} probe */
+  async #recover(probe) {
     this.#retryAt = Infinity;
-    try {
-      await this.#pool.send(command);
+    if (await this.#isWorking(probe)) {
       this.#failure = null;
       console.warn("gcache is available again");
-    } catch {
-      this.#retryAt = performance.now() + RETRY_MS;
     }
+    this.#retryAt = performance.now() + RETRY_MS;
   }
 }
 

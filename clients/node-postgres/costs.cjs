@@ -1,28 +1,54 @@
-// Chooses between the database and `AFTER now` for reads that share no token, by their measured times.
-const { MAX_REMEMBERED, parameterize } = require("./sql.cjs");
+// Chooses between the database and gcache for reads that share no token, by their measured times.
 
 // A statement starts with gcache. Its 8th, 16th and 32nd read, and then every 64th, measure the other route.
 const FIRST_TRIALS = [8, 16, 32];
 const TRIAL_INTERVAL = 64;
 // The weight of a new sample in a moving average.
 const WEIGHT = 0.25;
+// An execution of this time, and of this many hits, is never repeated for a trial.
+const SLOW_MS = 100;
+const SLOW_HITS = 10;
+// A hit of unknown load time may be a slow report's, so it counts as this share of a read before the first trial.
+const UNKNOWN_SHARE = 1 / 128;
+// In hits: the price of a token, and a request's first and greatest credit.
+const TOKEN_PRICE = 2;
+const FIRST_CREDIT = 3;
+const MAX_CREDIT = 16;
+// A statement gets no credit after this many of its tokens in a row, besides a request's first, served one read each.
+const MAX_LONE_TOKENS = 8;
+// This many cacheable reads in a row suggest that more will follow and share a token.
+const MAX_DIVERTED = 4;
+// A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
+const FUTILE_WAIT_MS = 50;
+const LONG_WAIT_MS = 250;
 
 // Mostly the time of the barrier and the session check, which is the same for all statements.
 let hitMs = 1;
-/** @type {Map<string, Cost>[]} */
-const [byText, byShape] = [new Map(), new Map()];
 
 /** @type {(old: number, sample: number) => number} */
 const average = (old, sample) => (old === Infinity ? sample : old + (sample - old) * WEIGHT);
 
 class Cost {
+  loneTokens = 0;
   #reads = 0;
   #databaseMs = Infinity;
 
   prefersCache() {
-    if (++this.#reads < FIRST_TRIALS[0]) return true;
+    // The first reads count when they end, because concurrent ones may all be waiting for one slow load.
+    if (this.#reads < FIRST_TRIALS[0] - 1) return true;
+    this.#reads = Math.floor(this.#reads) + 1;
     const isTrial = FIRST_TRIALS.includes(this.#reads) || this.#reads % TRIAL_INTERVAL === 0;
     return this.#databaseMs >= hitMs !== isTrial;
+  }
+
+  /**
+   * Returns whether it was slow.
+   * @param {number} ms
+   */
+  recordExecution(ms) {
+    if (ms < SLOW_MS || ms < SLOW_HITS * hitMs) return false;
+    this.#reads = 0;
+    return true;
   }
 
   /** @param {number} ms */
@@ -32,28 +58,70 @@ class Cost {
 
   /**
    * @param {number} ms
-   * @param {import("./client.cjs").Answer | null} answer
+   * @param {import("./client.cjs").Reply} reply
    */
-  recordCache(ms, answer) {
+  recordCache(ms, { answer, loadMs }) {
+    if (this.#reads < FIRST_TRIALS[0] - 1) this.#reads += answer?.isHit && loadMs === null ? UNKNOWN_SHARE : 1;
     // A miss is an upper bound for a hit.
     if (answer && (answer.isHit || ms < hitMs)) hitMs = average(hitMs, ms);
   }
 }
 
 /**
- * Texts that differ only in comments or inlined arguments have one cost.
- * @param {string} text
+ * What one request may still lose to gcache.
+ *
+ * Each statement on the database makes the next hit take a new token, which costs more than a cheap read.
  */
-function costOf(text) {
-  let cost = byText.get(text);
-  if (!cost) {
-    const shape = parameterize(text);
-    cost = byShape.get(shape) ?? new Cost();
-    for (const costs of [byText, byShape]) if (costs.size >= MAX_REMEMBERED) costs.clear();
-    byText.set(text, cost);
-    byShape.set(shape, cost);
+class Budget {
+  pausedUntil = 0;
+  #pauseMs;
+  #longWaitAt = -Infinity;
+  #credit = FIRST_CREDIT;
+  #diverted = 0;
+  #needsToken = false;
+  /** @type {Cost | null} The statement that took the current token. */
+  #payer = null;
+
+  /** @param {number} pauseMs */
+  constructor(pauseMs) {
+    this.#pauseMs = pauseMs;
   }
-  return cost;
+
+  /**
+   * @param {string} skip
+   * @param {number} sentAt
+   * @param {number} now
+   */
+  recordDecline(skip, sentAt, now) {
+    let shouldPause = ["briefly", "stalled"].includes(skip) && now - sentAt >= FUTILE_WAIT_MS;
+    if (now - sentAt >= LONG_WAIT_MS) {
+      shouldPause ||= sentAt < this.#longWaitAt + this.#pauseMs;
+      this.#longWaitAt = now;
+    }
+    if (shouldPause) this.pausedUntil = now + this.#pauseMs;
+  }
+
+  /** @param {Cost} cost */
+  affordsToken(cost) {
+    const hasCredit = !this.#payer || (this.#credit > 0 && cost.loneTokens < MAX_LONE_TOKENS);
+    return !this.#needsToken || hasCredit || this.#diverted >= MAX_DIVERTED;
+  }
+
+  /** @param {boolean} isDiverted */
+  recordDatabase(isDiverted) {
+    [this.#needsToken, this.#diverted] = [true, isDiverted ? this.#diverted + 1 : 0];
+  }
+
+  /**
+   * @param {Cost} cost
+   * @param {boolean} isServed
+   */
+  recordCache(cost, isServed) {
+    if (this.#payer && !this.#needsToken) this.#payer.loneTokens = 0;
+    else if (isServed) [cost.loneTokens, this.#payer] = [cost.loneTokens + (this.#payer ? 1 : 0), cost];
+    const credit = this.#credit + Number(isServed) - (this.#needsToken ? TOKEN_PRICE : 0);
+    [this.#credit, this.#needsToken, this.#diverted] = [Math.max(0, Math.min(credit, MAX_CREDIT)), false, 0];
+  }
 }
 
-module.exports = { Cost, costOf };
+module.exports = { Budget, Cost };

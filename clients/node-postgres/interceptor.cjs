@@ -4,15 +4,17 @@
 // does any instrumentation of `Client.query`.
 const { counts, nameUncached, record, reportFailure } = require("./report.cjs");
 const { decode, serialize, toMessages } = require("./results.cjs");
+const { routeOf } = require("./routes.cjs");
 const { bind } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
 const { customNames } = require("./settings.cjs");
 const { Effect, classify } = require("./sql.cjs");
 const { verify } = require("./verify.cjs");
+const { WaiterError } = require("./waiting.cjs");
 const { Wire } = require("./wire.cjs");
 
 /** @import { Gcache, Statement } from "./client.cjs" */
-/** @import { Cost } from "./costs.cjs" */
+/** @import { Read } from "./session.cjs" */
 /** @import { Client, ClientClass, Message, Query } from "./internals.cjs" */
 /**
  * @typedef {object} Call What the hook has found out about one query.
@@ -20,7 +22,7 @@ const { Wire } = require("./wire.cjs");
  * @property {number} effect
  * @property {string} [readText] Set if it looks like a read of a table.
  * @property {Statement} [statement] Set if gcache might answer it.
- * @property {Cost | null} cost
+ * @property {Read} [read]
  * @property {number} sentAt
  */
 
@@ -59,11 +61,14 @@ class Interceptor {
     query.submit = bind(() => {
       query.submit = submit;
       /** @type {Call} */
-      const call = { query, effect: Effect.UNKNOWN, cost: null, sentAt: 0 };
+      const call = { query, effect: Effect.UNKNOWN, sentAt: 0 };
       try {
         this.#inspect(call);
-        if (call.statement && this.#mayRead(call, call.statement, timeoutMs))
-          return void this.#read(call, call.statement);
+        if (call.statement && this.#mayRead(call, call.statement)) {
+          const { route, key } = routeOf(call.statement);
+          call.read = { route, key, budget: this.#session.budget };
+          if (this.#session.shouldAsk(call.read, timeoutMs)) return void this.#read(call, call.statement, call.read);
+        }
       } catch (error) {
         reportFailure(error);
       }
@@ -92,27 +97,25 @@ class Interceptor {
   /**
    * @param {Call} call
    * @param {Statement} statement
-   * @param {number} timeoutMs
    */
-  #mayRead(call, statement, timeoutMs) {
+  #mayRead(call, statement) {
     const [{ mode }, { name }] = [this.#gcache.options, call.query];
-    if (mode === "record" || this.#client.pipeline || !this.#session.mayRead(timeoutMs)) return false;
+    if (mode === "record" || this.#client.pipeline) return false;
     // A later call may give only the name, so the database must have prepared the statement.
-    if (name && this.#client.connection.parsedStatements[name] !== statement.text) return false;
-    call.cost = this.#session.cost(statement);
-    return !call.cost || mode === "verify" || call.cost.prefersCache();
+    return !name || this.#client.connection.parsedStatements[name] === statement.text;
   }
 
   /**
    * @param {Call} call
    * @param {Statement} statement
+   * @param {Read} read
    */
-  async #read(call, statement) {
+  async #read(call, statement, read) {
     const wire = this.#wire;
     /** @type {Message[] | undefined} */
     let response;
     try {
-      const found = await this.#session.read(statement, call.cost);
+      const found = await this.#session.read(statement, read);
       if (found) {
         const isVerifying = this.#gcache.options.mode === "verify";
         // The session does not see a verified read, which thus leaves the shared token as a served one would.
@@ -124,8 +127,9 @@ class Interceptor {
         }
       }
     } catch (error) {
-      // The transaction has failed, and the read would only report a consequence of that.
-      if (wire.status === "E") response ??= [/** @type {Message} */ (error), { name: "readyForQuery", status: "E" }];
+      // The wait or the transaction has failed, and the read would only report a consequence of that.
+      const failure = error instanceof WaiterError ? error.cause : wire.status === "E" && error;
+      if (failure) response ??= [/** @type {Message} */ (failure), { name: "readyForQuery", status: wire.status }];
       else if (wire.status) reportFailure(error);
     }
     // Outside the promise, so that a listener's exception is uncaught as usual.
@@ -143,6 +147,7 @@ class Interceptor {
    */
   #run(call) {
     if (call.readText || call.effect === Effect.READ) counts.uncached++;
+    if (call.effect) this.#session.budget.recordDatabase(Boolean(call.read?.isDiverted));
     call.sentAt = performance.now();
     const error = this.#send(call);
     if (!this.#client.pipeline) this.#running.length = 0;
@@ -169,7 +174,9 @@ class Interceptor {
     // A malformed statement would corrupt the recording.
     if (call && !this.#wire.status) call.readText = undefined;
     if (!call?.readText) return;
-    call.cost?.recordDatabase(performance.now() - call.sentAt);
+    const ms = performance.now() - call.sentAt;
+    call.read?.route.recordTime(call.read.key, ms);
+    call.read?.cost?.recordDatabase(ms);
     const { options } = this.#gcache;
     try {
       if (call.statement && options.mode === "record") record(call.readText, options);

@@ -7,6 +7,8 @@ const { ownSockets } = require("./scopes.cjs");
 // The timeout is counted in ticks, so that a stalled event loop uses up only one of them.
 const TIMEOUT_TICKS = 10;
 
+class ReplyError extends Error {}
+
 /** Each connection carries one command at a time, so that a miss delays no other read. */
 class RespPool {
   /** @type {Socket[]} */
@@ -18,20 +20,20 @@ class RespPool {
     this.timeoutMs = timeoutMs;
   }
 
-  /** @param {string[]} command */
-  async send(command) {
+  /**
+   * @param {string[]} command
+   * @param {import("./waiting.cjs").Wait} [wait] Replaces the timeout.
+   */
+  async send(command, wait) {
     this.#idle = this.#idle.filter((socket) => socket.writable);
     const reused = this.#idle.pop();
     const socket = reused ?? this.#connect();
     let ticks = 0;
     const tick = () => ++ticks === TIMEOUT_TICKS && socket.destroy(new Error("timeout"));
-    const timer = setInterval(tick, this.timeoutMs / TIMEOUT_TICKS);
+    const timer = wait ? undefined : setInterval(tick, this.timeoutMs / TIMEOUT_TICKS);
     try {
-      const { username, password } = this.url;
-      if (!reused && password) {
-        await exchange(socket, ["AUTH", username || "default", password].map(decodeURIComponent));
-      }
-      const reply = await exchange(socket, command);
+      const pending = reused ? exchange(socket, command) : this.#logIn(socket).then(() => exchange(socket, command));
+      const reply = await (wait ? wait.until(pending) : pending);
       this.#idle.push(socket);
       return reply;
     } catch (error) {
@@ -40,6 +42,12 @@ class RespPool {
     } finally {
       clearInterval(timer);
     }
+  }
+
+  /** @param {Socket} socket */
+  async #logIn(socket) {
+    const { username, password } = this.url;
+    if (password) await exchange(socket, ["AUTH", username || "default", password].map(decodeURIComponent));
   }
 
   #connect() {
@@ -90,7 +98,7 @@ function parse(buffer, start) {
   const [type, line] = [String.fromCharCode(buffer[start]), buffer.toString("utf8", start + 1, lineEnd)];
   let end = lineEnd + 2;
   if (type === "+" || type === ":") return { value: line, end };
-  if (type !== "$" && type !== "*") throw new Error(type === "-" ? line : "invalid reply");
+  if (type !== "$" && type !== "*") throw new ReplyError(type === "-" ? line : "invalid reply");
   const length = Number(line);
   if (length < 0) return { value: null, end };
   if (type === "$") {
@@ -107,4 +115,4 @@ function parse(buffer, start) {
   return { value, end };
 }
 
-module.exports = { RespPool };
+module.exports = { ReplyError, RespPool };

@@ -1,13 +1,17 @@
 // A scope is a read-only request or job, whose reads may share a token.
 const { asyncHooks, net } = require("./builtins.cjs");
+const { Budget } = require("./costs.cjs");
 const tokens = require("./tokens.cjs");
 
 const SAFE_METHODS = ["GET", "HEAD", "OPTIONS"];
+// For how long a request bypasses gcache after a futile wait.
+const PAUSE_MS = 10000;
 
 /**
  * @typedef {object} Context A request or a call of `scope`.
  * @property {boolean} isScope
  * @property {boolean} isOpen Timers and sockets keep the context after it has ended.
+ * @property {Budget} [budget]
  */
 /** @type {import("node:async_hooks").AsyncLocalStorage<Context>} */
 const storage = new asyncHooks.AsyncLocalStorage();
@@ -19,6 +23,12 @@ const ownSockets = new WeakSet();
 function isInScope() {
   const context = storage.getStore();
   return Boolean(context?.isScope && context.isOpen);
+}
+
+/** That of the current request of any method, or scope. */
+function currentBudget() {
+  const context = storage.getStore();
+  return context?.isOpen ? (context.budget ??= new Budget(PAUSE_MS)) : null;
 }
 
 /** A POST's read can arrive in a GET's scope, so the token must be newer than whatever the POST has learned. */
@@ -73,4 +83,4 @@ function middleware(request, response, next) {
   storage.run(inner, next);
 }
 
-module.exports = { bind, isInScope, middleware, ownSockets, scope, watchUnscopedCode };
+module.exports = { bind, currentBudget, isInScope, middleware, ownSockets, scope, watchUnscopedCode };

@@ -1,17 +1,25 @@
 // Tracks a database connection, and decides whether and after which token gcache may answer for it.
-const { costOf } = require("./costs.cjs");
+const { Budget } = require("./costs.cjs");
 const { warnOnce } = require("./report.cjs");
 const { contents } = require("./results.cjs");
-const { isInScope } = require("./scopes.cjs");
+const { currentBudget, isInScope } = require("./scopes.cjs");
 const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts } = require("./settings.cjs");
 const { Effect } = require("./sql.cjs");
 const tokens = require("./tokens.cjs");
 
-/** @import { Gcache, Statement } from "./client.cjs" */
+/** @import { Gcache, Reply, Statement } from "./client.cjs" */
 /** @import { Cost } from "./costs.cjs" */
 /** @import { Client } from "./internals.cjs" */
 /** @import { Expected } from "./settings.cjs" */
 /** @import { Wire } from "./wire.cjs" */
+/**
+ * @typedef {object} Read
+ * @property {import("./routes.cjs").Route} route
+ * @property {number} key
+ * @property {Budget} budget
+ * @property {Cost} [cost] Set if the measured times decide between gcache and the database.
+ * @property {boolean} [isDiverted]
+ */
 
 // Reveals a write that the text did not, such as one by a function in a view.
 const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
@@ -20,7 +28,8 @@ const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN
 const FACTS = `session_user AS user, current_schemas(false)::text AS schemas, pg_is_in_recovery() AS replica,
   pg_my_temp_schema() AS temporary_schema,
   (SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
-  (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us`;
+  (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us,
+  has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep`;
 const LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock";
 // After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
 const RECHECK_MS = 1000;
@@ -29,6 +38,10 @@ const IDLE_SHARE = 0.01;
 const MAX_IDLE_IN_TRANSACTION_MS = 1000;
 // A read can wait for GCACHE.SESSION, for a token and for its result.
 const MAX_WAITS = 3;
+// For how long a connection outside any request bypasses gcache after a futile wait.
+const CONNECTION_PAUSE_MS = 1000;
+// It fails as the application's statement would have, which also undoes the setting.
+const TIME_OUT = "SET LOCAL statement_timeout = 1; SELECT pg_catalog.pg_sleep(10)";
 
 let lastDdlAt = -Infinity;
 
@@ -42,6 +55,8 @@ class Session {
   #checkedAt = 0;
   #failedChecks = 0;
   #isSuitable = false;
+  #maySleep = false;
+  #budget = new Budget(CONNECTION_PAUSE_MS);
   #tokenSql = TOKEN;
   #customNames;
   #timeouts = timeouts(["0", "0", "0"]);
@@ -84,44 +99,69 @@ class Session {
     if (status === "I") this.#transaction = Effect.NONE;
   }
 
-  /**
-   * Null if the read may share a token.
-   * @param {Statement} statement
-   */
-  cost({ text }) {
-    return this.#gcache.options.shareTokens && this.#tokenSql === TOKEN && isInScope() ? null : costOf(text);
+  get budget() {
+    return currentBudget() ?? this.#budget;
   }
 
-  /** @param {number} timeoutMs The read's `query_timeout`. */
-  mayRead(timeoutMs) {
+  get #mayShare() {
+    return this.#gcache.options.shareTokens && this.#tokenSql === TOKEN && isInScope();
+  }
+
+  /**
+   * Whether to try gcache.
+   * @param {Read} read
+   * @param {number} timeoutMs The read's `query_timeout`.
+   */
+  shouldAsk(read, timeoutMs) {
+    const [{ route, key, budget }, now, isServing] = [read, performance.now(), this.#gcache.options.mode === "serve"];
+    if ((isServing && route.skips(key, now)) || this.#gcache.isDown() || now < budget.pausedUntil) return false;
     if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return false;
-    if (this.#failedChecks > 1 && performance.now() < this.#checkedAt + RECHECK_MS) return false;
-    return this.#canWait(timeoutMs, "a query_timeout");
+    if (this.#failedChecks > 1 && now < this.#checkedAt + RECHECK_MS) return false;
+    if (!this.#canWait(timeoutMs, "a query_timeout")) return false;
+    if (this.#mayShare && budget.affordsToken(route.cost)) return true;
+    read.cost = route.cost;
+    read.isDiverted = isServing && !route.slow.has(key) && !route.cost.prefersCache();
+    return !read.isDiverted;
   }
 
   /**
    * Returns gcache's answer, if any, and whether its token was older than the read.
    * @param {Statement} statement
-   * @param {Cost | null} cost
+   * @param {Read} read
    */
-  async read(statement, cost) {
-    const [gcache, startedAt] = [this.#gcache, performance.now()];
+  async read(statement, read) {
+    const [gcache, startedAt, mayShare] = [this.#gcache, performance.now(), this.#mayShare];
     const expected = gcache.session();
     // The check precedes any wait for gcache, because it reads the timeouts.
-    let token = await this.#after(statement, expected, !cost);
+    let token = await this.#after(statement, expected, mayShare);
     if (gcache.needsRefresh) {
       if (!this.#checkedAgainst) this.#timeouts = timeouts(Object.values(await this.#send(SELECT_TIMEOUTS)));
       if (await this.#keepAlive()) await gcache.refresh();
-      if (gcache.session() !== expected) token = await this.#after(statement, gcache.session(), !cost);
+      if (gcache.session() !== expected) token = await this.#after(statement, gcache.session(), mayShare);
     }
     const { after, hasSharedToken = false } = token;
+    if (!after && gcache.unmatched.has(statement.text)) read.route.recordAdvice(read.key, "arguments", false);
     if (!after || !(await this.#keepAlive())) return null;
-    const answer = await gcache.query(statement, after);
-    const ms = performance.now() - startedAt;
-    cost?.recordCache(ms, answer);
-    if (!answer || ms > this.#timeouts.statement) return null;
+    const sentAt = performance.now();
+    const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter() : null);
+    record(read, reply, startedAt, sentAt);
+    // The wait has already applied the timeout to a load that reports its time.
+    const isLate = performance.now() - startedAt > this.#timeouts.statement;
+    if (!reply.answer || (isLate && (reply.answer.isHit || reply.loadMs === null))) return null;
     await this.#keepAlive();
-    return { answer, hasSharedToken };
+    return { answer: reply.answer, hasSharedToken };
+  }
+
+  /**
+   * It sleeps in the database, where a cancel request reaches the session and no idle timeout does.
+   * @returns {import("./waiting.cjs").Waiter}
+   */
+  #waiter() {
+    return {
+      statementTimeoutMs: this.#timeouts.statement,
+      pause: (ms) => this.#send(`SELECT pg_catalog.pg_sleep(${(ms / 1000).toFixed(4)})`),
+      timeOut: () => this.#send(TIME_OUT),
+    };
   }
 
   /**
@@ -171,7 +211,7 @@ class Session {
     }
     // An unlisted statement is not worth a token, and gcache rejects it without a database query.
     const isUnlisted = this.#gcache.unmatched.has(statement.text);
-    if (isUnlisted && (await this.#keepAlive()) && !(await this.#gcache.query(statement, "now"))) return {};
+    if (isUnlisted && (await this.#keepAlive()) && !(await this.#gcache.matches(statement))) return {};
     return { after: await this.#takeToken(this.#send(`SELECT ${WROTE}, ${this.#tokenSql}`)) };
   }
 
@@ -204,7 +244,7 @@ class Session {
       causes = wanted.filter(([name, value]) => row[name] !== String(value)).map(([name]) => name);
       if (!this.#gcache.options.roles.includes(row.user)) causes.push("roles");
       if (!causes.length) causes = differences;
-      this.#timeouts = limits;
+      [this.#timeouts, this.#maySleep] = [limits, row.may_sleep === "t"];
     }
     for (const cause of causes) warnOnce(`a connection bypasses gcache because of: ${cause}`);
     [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];
@@ -236,6 +276,21 @@ class Session {
     if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
     return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0][index] ?? ""]));
   }
+}
+
+/**
+ * @param {Read} read
+ * @param {Reply} reply
+ * @param {number} startedAt
+ * @param {number} sentAt
+ */
+function record({ route, key, budget, cost }, reply, startedAt, sentAt) {
+  const [{ answer, skip, loadMs }, now] = [reply, performance.now()];
+  route.recordAdvice(key, skip, Boolean(answer));
+  budget.recordCache(route.cost, Boolean(answer));
+  cost?.recordCache(now - startedAt, reply);
+  if (!answer) budget.recordDecline(skip, sentAt, now);
+  else if (loadMs !== null || !answer.isHit) route.recordTime(key, loadMs ?? now - sentAt);
 }
 
 module.exports = { Session };

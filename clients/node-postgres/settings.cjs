@@ -28,9 +28,11 @@ class Expected {
 
   /** @param {string} reply */
   constructor(reply) {
-    const { max_staleness_ms, database_oid, server_started_us, schemas, settings, comparison } = JSON.parse(reply);
+    const fields = JSON.parse(reply);
+    const { max_staleness_ms, database_oid, server_started_us, schemas, settings, comparison } = fields;
     this.reply = reply;
     this.maxStalenessMs = Number(max_staleness_ms);
+    this.maxWaitMs = Number(fields.max_wait_ms ?? 0);
     // The start time identifies the server, even among copies that share a system identifier.
     this.facts = { database_oid, server_started_us, schemas };
     /** @type {Record<string, string>} */

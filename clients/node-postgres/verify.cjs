@@ -42,7 +42,7 @@ async function verify(gcache, { statement, answer, hasSharedToken }, response, d
   const [left, right] = [answer, actual].map(({ rows }) => rows.map((row) => JSON.stringify(row)).sort());
   if (isDeepStrictEqual(left, right)) return report("reordered");
   // A commit between the two reads also changes gcache's answer, or at least invalidates it.
-  const again = await gcache.query(statement, "now");
+  const { answer: again } = await gcache.query(statement, "now");
   if (!again || (again.isHit && isDeepStrictEqual(again.rows, answer.rows))) return report("mismatches");
   counts.raced++;
   if (hasSharedToken) report("stale");

@@ -1,26 +1,30 @@
 """Sends commands to gcache, behind a circuit breaker."""
 
 import json
+import math
 import re
 import threading
 import time
-from functools import lru_cache
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from typing import Any, Literal, NamedTuple
 
 from .failures import is_interruption
 from .options import Options
 from .report import count, log, warn_once
 from .resp import Command, ReplyError, RespPool
 from .settings import Expected
+from .waiting import SLEEPER, StalledError, Wait, Waiter
 
 SESSION_SECONDS = 1
 RETRY_SECONDS = 1
-# Limits how long one statement that always fails can keep the others from the cache.
-REPLAY_SECONDS = 30
+# For how long WAIT is omitted after a frontend has rejected it.
+OLD_FRONTEND_SECONDS = 10
 MAX_UNMATCHED = 2048
 FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeError)
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
+LOAD_ERROR = re.compile(r" (overloaded|origin-[a-z]*)$")
 
 
 class Statement(NamedTuple):
@@ -36,19 +40,31 @@ class Answer(NamedTuple):
     rows: list[list[str | None]]
     is_hit: bool
     size: int
+    skip: str = ""
+    load_seconds: float | None = None
+
+
+@dataclass(frozen=True)
+class Decline:
+    """No answer. `skip` is that of gcache's status, or `stalled` if the reply was overdue."""
+
+    skip: str
+
+    def __bool__(self) -> Literal[False]:
+        return False
 
 
 class Client:
-    """Safe across threads and forks. Methods return None instead of failing."""
+    """Safe across threads and forks. Methods decline or return None instead of failing."""
 
     def __init__(self, options: Options) -> None:
         self.options = options
         self.unmatched: set[str] = set()
         self._pool = RespPool(options.url, options.timeout)
-        self._session_command = ("GCACHE.SESSION", options.group)
         self._session: Expected | None = None
-        self._session_expires_at = self._retry_at = 0.0
-        self._failure: tuple[list[Command], float] | None = None
+        self._session_expires_at = self._retry_at = self._omit_wait_until = 0.0
+        # While the breaker is open: a command that loads nothing, and whose success closes it.
+        self._failure: Command | None = None
 
     def session(self) -> Expected | None:
         """The last reply to GCACHE.SESSION, or None while gcache is unavailable. It never waits."""
@@ -56,79 +72,154 @@ class Client:
             return self._session
         if (now := time.monotonic()) >= self._retry_at:
             self._retry_at = now + RETRY_SECONDS
-            # A frontend without working nodes still answers GCACHE.SESSION.
-            probe = failure[0] if now < failure[1] + REPLAY_SECONDS else [self._session_command]
-            threading.Thread(target=self._probe, args=[probe, failure], daemon=True).start()
+            threading.Thread(target=self._recover, args=[failure], daemon=True).start()
         return None
+
+    def is_down(self) -> bool:
+        return self._failure is not None and not self.session()
 
     def needs_refresh(self) -> bool:
         return not self._failure and time.monotonic() >= self._session_expires_at
 
     def refresh(self) -> None:
+        command = ("GCACHE.SESSION", self.options.group)
         try:
-            reply, session = self._pool.send(self._session_command), self._session
+            reply, session = self._pool.send(command), self._session
             if not session or reply != session.reply:
                 session = Expected(reply) if reply else None
         except FAILURES as error:
-            return self._fail([self._session_command], error)
+            _count(error)
+            return self._open_breaker(command, str(error))
         if session and not session.comparison:
             warn_once("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`")
             session = None
         self._session, self._session_expires_at = session, time.monotonic() + SESSION_SECONDS
 
-    def query(self, statement: Statement, after: str) -> Answer | None:
-        return self.query_all([statement], after)[0]
+    def query(self, statement: Statement, after: str, waiter: Waiter | None = None) -> Answer | Decline:
+        return self.query_all([statement], after, waiter)[0]
 
-    def query_all(self, statements: list[Statement], after: str) -> list[Answer | None]:
-        """Takes one round trip. Only the first statement may be loaded."""
-        commands: list[Command] = []
-        for text, arguments, _ in statements:
-            options = ("STATUS", "CACHED") if commands else ("STATUS",)
-            commands.append(("GCACHE.QUERY", self.options.group, text, "AFTER", after, *options, "ARGS", *arguments))
+    def query_all(self, statements: list[Statement], after: str, waiter: Waiter | None) -> list[Answer | Decline]:
+        """Takes one round trip. Only the first statement may be loaded. Raises the waiter's errors."""
+        first, timeout, session, limit = statements[0], self.options.timeout, self._session, 0.0
+        # Without WAIT, gcache also loads what does not pay, which `verify` needs.
+        if waiter and session and self.options.mode == "serve" and time.monotonic() >= self._omit_wait_until:
+            limit = min(session.max_wait, waiter.statement_timeout + timeout)
+        option = ("WAIT", str(math.ceil(limit * 1000))) if limit else ()
+        commands = [self._command(first, "AFTER", after, "STATUS", *option)]
+        commands += [self._command(it, "AFTER", after, "STATUS", "CACHED", *option) for it in statements[1:]]
+        wait = Wait(waiter or SLEEPER, partial(self._find_load, first, option), timeout, limit)
         try:
-            replies = self._pool.send_all(commands)
-            if replies[0] is None:
-                if len(self.unmatched) >= MAX_UNMATCHED:
-                    self.unmatched.clear()
-                self.unmatched.add(statements[0].text)
-            else:
-                self.unmatched.discard(statements[0].text)
+            replies = self._pool.send_all(commands, wait)
+            self._set_matched(first, replies[0] is not None)
             return list(map(_decode, statements, replies))
         except FAILURES as error:
-            self._fail(commands, error)
-            return [None] * len(statements)
+            if limit and _rejects_wait(error):
+                self._omit_wait_until = time.monotonic() + OLD_FRONTEND_SECONDS
+                return self.query_all(statements, after, waiter)
+            return [self._fail(first, error)] * len(statements)
 
-    def _fail(self, commands: list[Command], error: Exception) -> None:
-        if is_interruption(error):
-            raise error
-        count("errors")
-        # The detail of a query's error can quote an argument.
-        reason = re.split("[:'\"]", str(error))[0] if commands[0][0] == "GCACHE.QUERY" else str(error)
-        if self._failure or STATEMENT_ERROR.search(reason):
-            return
-        self._retry_at = time.monotonic() + RETRY_SECONDS
-        self._failure = (commands, time.monotonic())
-        log.warning("gcache is unavailable, so reads use the database: %s", reason)
-
-    def _probe(self, commands: list[Command], failure: object) -> None:
+    def matches(self, statement: Statement) -> bool:
+        """Whether the group lists the statement. It loads nothing."""
         try:
-            self._pool.send_all(commands)
-        except FAILURES:
-            return
-        if self._failure is failure:  # A late probe says nothing about a newer failure.
+            self._set_matched(statement, self._pool.send(self._command(statement, "STATUS", "CACHED")) is not None)
+        except FAILURES as error:
+            self._fail(statement, error)
+        return statement.text not in self.unmatched
+
+    def _command(self, statement: Statement, *options: str) -> Command:
+        return ("GCACHE.QUERY", self.options.group, statement.text, *options, "ARGS", *statement.arguments)
+
+    def _set_matched(self, statement: Statement, is_matched: bool) -> None:
+        if is_matched:
+            return self.unmatched.discard(statement.text)
+        if len(self.unmatched) >= MAX_UNMATCHED:
+            self.unmatched.clear()
+        self.unmatched.add(statement.text)
+
+    def _find_load(self, statement: Statement, wait_option: tuple[str, ...]) -> float | None:
+        reply = self._probe(self._command(statement, "STATUS", "CACHED", *wait_option))
+        return _advice(reply[1])[1] if reply and b"; collapsed" in reply[1] else None
+
+    def _probe(self, command: Command) -> Any:
+        """Raises unless gcache is working."""
+        try:
+            return self._pool.send(command)
+        except ReplyError as error:
+            if not (_skip_for(error) or _rejects_wait(error)):
+                raise
+            return None
+
+    def _is_working(self, probe: Command) -> bool:
+        try:
+            self._probe(probe)
+        except FAILURES as error:
+            if is_interruption(error):
+                raise
+            return False
+        return True
+
+    def _fail(self, statement: Statement, error: Exception) -> Decline:
+        _count(error)
+        if skip := _skip_for(error):
+            return Decline(skip)
+        # A frontend without working nodes still answers GCACHE.SESSION.
+        probe = self._command(statement, "STATUS", "CACHED")
+        if not (isinstance(error, ReplyError) and self._is_working(probe)):
+            self._open_breaker(probe, _reason(error))
+        return Decline("briefly")
+
+    def _open_breaker(self, probe: Command, reason: str) -> None:
+        if not self._failure:
+            self._retry_at, self._failure = time.monotonic() + RETRY_SECONDS, probe
+            log.warning("gcache is unavailable, so reads use the database: %s", reason)
+
+    def _recover(self, probe: Command) -> None:
+        if self._is_working(probe) and self._failure is probe:  # A late probe says nothing about a newer failure.
             self._failure = None
             log.warning("gcache is available again")
 
 
-def _decode(statement: Statement, reply: Any) -> Answer | None:
-    if not reply or isinstance(reply, ReplyError) or not reply[0]:
-        return None
+def _count(error: Exception) -> None:
+    if is_interruption(error):
+        raise error
+    count("errors")
+
+
+def _reason(error: Exception) -> str:
+    """The detail of a query's error can quote an argument."""
+    return re.split("[:'\"]", str(error))[0]
+
+
+def _skip_for(error: Exception) -> str:
+    """Empty if the error may be an outage."""
+    if isinstance(error, StalledError):
+        return "stalled"
+    if LOAD_ERROR.search(_reason(error)):
+        return "briefly"
+    return "arguments" if STATEMENT_ERROR.search(_reason(error)) else ""
+
+
+def _rejects_wait(error: Exception) -> bool:
+    return str(error).startswith("ERR syntax error")
+
+
+def _advice(status: bytes) -> tuple[str, float | None]:
+    load_ms = status.partition(b"; load=")[2].partition(b";")[0]
+    return status.partition(b"; skip=")[2].partition(b";")[0].decode(), int(load_ms) / 1000 if load_ms else None
+
+
+def _decode(statement: Statement, reply: Any) -> Answer | Decline:
+    if not reply or isinstance(reply, ReplyError):
+        return Decline("arguments")
+    skip, load_seconds = _advice(reply[1])
+    if not reply[0]:
+        return Decline(skip or "briefly")
     # Inside a JSON string, these quotes would be escaped.
     header, _, rows = reply[0].decode().partition(',"rows":')
     names, types = _columns(header)
     if not statement.added_types.isdisjoint(names):
-        return None
-    return Answer(names, types, json.loads(rows[:-1]), b"; hit" in reply[1], len(reply[0]))
+        return Decline("arguments")
+    return Answer(names, types, json.loads(rows[:-1]), b"; hit" in reply[1], len(reply[0]), skip, load_seconds)
 
 
 @lru_cache(2048)

@@ -1,16 +1,30 @@
-"""Chooses between the database and `AFTER now` for reads that share no token, by their measured times."""
+"""Chooses between the database and gcache for reads that share no token, by their measured times."""
 
 import math
-from functools import lru_cache
 
 from .client import Answer
-from .sql import parameterize
 
 # A statement starts with gcache. Its 8th, 16th and 32nd read, and then every 64th, measure the other route.
 FIRST_TRIALS = (8, 16, 32)
 TRIAL_INTERVAL = 64
 # The weight of a new sample in a moving average.
 WEIGHT = 0.25
+# An execution of this time, and of this many hits, is never repeated for a trial.
+SLOW_SECONDS = 0.1
+SLOW_HITS = 10
+# A hit of unknown load time may be a slow report's, so it counts as this share of a read before the first trial.
+UNKNOWN_SHARE = 1 / 128
+# In hits: the price of a token, and a request's first and greatest credit.
+TOKEN_PRICE = 2
+FIRST_CREDIT = 3
+MAX_CREDIT = 16
+# A statement gets no credit after this many of its tokens in a row, besides a request's first, served one read each.
+MAX_LONE_TOKENS = 8
+# This many cacheable reads in a row suggest that more will follow and share a token.
+MAX_DIVERTED = 4
+# A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
+FUTILE_WAIT_SECONDS = 0.05
+LONG_WAIT_SECONDS = 0.25
 
 
 def _average(old: float, sample: float) -> float:
@@ -22,31 +36,69 @@ class Cost:
     hit_seconds = 0.001
 
     def __init__(self) -> None:
-        self._reads = 0
+        self.lone_tokens = 0
+        self._reads = 0.0
         self._database_seconds = math.inf
 
     def prefers_cache(self) -> bool:
-        self._reads += 1
-        if self._reads < FIRST_TRIALS[0]:
+        # The first reads count when they end, because concurrent ones may all be waiting for one slow load.
+        if self._reads < FIRST_TRIALS[0] - 1:
             return True
+        self._reads = int(self._reads) + 1
         is_trial = self._reads in FIRST_TRIALS or self._reads % TRIAL_INTERVAL == 0
         return (self._database_seconds >= Cost.hit_seconds) != is_trial
+
+    def record_execution(self, seconds: float) -> bool:
+        """Returns whether it was slow."""
+        if seconds < SLOW_SECONDS or seconds < SLOW_HITS * Cost.hit_seconds:
+            return False
+        self._reads = 0
+        return True
 
     def record_database(self, seconds: float) -> None:
         self._database_seconds = _average(self._database_seconds, seconds)
 
     def record_cache(self, seconds: float, answer: Answer | None) -> None:
+        if self._reads < FIRST_TRIALS[0] - 1:
+            self._reads += UNKNOWN_SHARE if answer and answer.is_hit and answer.load_seconds is None else 1
         # A miss is an upper bound for a hit.
         if answer and (answer.is_hit or seconds < Cost.hit_seconds):
             Cost.hit_seconds = _average(Cost.hit_seconds, seconds)
 
 
-@lru_cache(2048)
-def cost_of(text: str) -> Cost:
-    """Texts that differ only in comments or inlined arguments have one cost."""
-    return _cost_of_shape(parameterize(text))
+class Budget:
+    """What one request may still lose to gcache.
 
+    Each statement on the database makes the next hit take a new token, which costs more than a cheap read.
+    """
 
-@lru_cache(2048)
-def _cost_of_shape(_shape: str) -> Cost:
-    return Cost()
+    def __init__(self, pause_seconds: float) -> None:
+        self.paused_until, self._pause_seconds = 0.0, pause_seconds
+        self._credit, self._diverted, self._needs_token = FIRST_CREDIT, 0, False
+        self._long_wait_at = -math.inf
+        # The statement that took the current token.
+        self._payer: Cost | None = None
+
+    def record_decline(self, skip: str, sent_at: float, now: float) -> None:
+        should_pause = skip in ("briefly", "stalled") and now - sent_at >= FUTILE_WAIT_SECONDS
+        if now - sent_at >= LONG_WAIT_SECONDS:
+            should_pause |= sent_at < self._long_wait_at + self._pause_seconds
+            self._long_wait_at = now
+        if should_pause:
+            self.paused_until = now + self._pause_seconds
+
+    def affords_token(self, cost: Cost) -> bool:
+        has_credit = not self._payer or (self._credit > 0 and cost.lone_tokens < MAX_LONE_TOKENS)
+        return not self._needs_token or has_credit or self._diverted >= MAX_DIVERTED
+
+    def record_database(self, is_diverted: bool) -> None:
+        self._needs_token, self._diverted = True, self._diverted + 1 if is_diverted else 0
+
+    def record_cache(self, cost: Cost, is_served: bool) -> None:
+        if self._payer and not self._needs_token:
+            self._payer.lone_tokens = 0
+        elif is_served:
+            cost.lone_tokens += bool(self._payer)
+            self._payer = cost
+        self._credit = max(0, min(self._credit + is_served - TOKEN_PRICE * self._needs_token, MAX_CREDIT))
+        self._needs_token, self._diverted = False, 0

@@ -11,13 +11,15 @@ from psycopg import pq
 from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
-from . import failures, report, settings, verify
+from . import failures, report, scopes, settings, verify
 from .binding import bind
 from .client import Answer, Statement
-from .costs import Cost
+from .costs import Budget
 from .results import CachedResult, RowLoader
-from .session import Session
-from .sql import Effect, classify, is_query
+from .routes import inspect, key_of
+from .session import Read, Session
+from .sql import Effect
+from .waiting import WaiterError
 
 
 @lru_cache(16)  # Some backends make a class per connection.
@@ -34,11 +36,12 @@ class Call:
 
     query: Any
     params: Any
+    budget: Budget
     text: str = ""
     effect: Effect = Effect.UNKNOWN
     is_read: bool = False
     statement: Statement | None = None
-    cost: Cost | None = None
+    read: Read | None = None
     answer: Answer | None = None
     has_shared_token: bool = False
 
@@ -48,14 +51,16 @@ class CachingCursor(psycopg.Cursor[Any]):
         session: Session | None = vars(self.connection).get("gcache")
         if not session:
             return super().execute(query, params, **kwargs)
-        call, mode, was_usable = Call(query, params), session.client.options.mode, session.is_usable
+        call, mode = Call(query, params, scopes.budget(session.budget)), session.client.options.mode
         try:
-            self._look_up(session, call, is_binary=self.format == pq.Format.BINARY or bool(kwargs.get("binary")))
+            self._look_up(session, call, kwargs)
             if call.answer and mode == "serve":
                 self.serve(call.answer, query, params)
+        except WaiterError as error:
+            raise error.args[0] from None
         except Exception as error:
             # The connection or transaction has failed, and the read would only report a consequence of that.
-            if was_usable and not session.is_usable:
+            if call.statement and call.read and not session.is_usable:
                 raise
             call.answer = None
             failures.absorb(error)
@@ -73,8 +78,13 @@ class CachingCursor(psycopg.Cursor[Any]):
             raise
         finally:
             session.running = None
-        if call.cost and self.pgresult:
-            call.cost.record_database(time.monotonic() - started_at)
+        if (read := call.read) and self.pgresult:
+            seconds = time.monotonic() - started_at
+            read.route.record_time(read.key, seconds)
+            if read.cost:
+                read.cost.record_database(seconds)
+        if call.effect:
+            call.budget.record_database(read is not None and read.is_diverted)
         if mode != "serve":
             try:
                 self._record_or_verify(session, call)
@@ -87,22 +97,30 @@ class CachingCursor(psycopg.Cursor[Any]):
             session.watch(settings.custom_names(query, None))
         super().executemany(query, *args, **kwargs)
 
-    def _look_up(self, session: Session, call: Call, is_binary: bool) -> None:
-        text = call.query.as_string(self) if isinstance(call.query, Composable) else call.query
+    def _look_up(self, session: Session, call: Call, options: dict[str, Any]) -> None:
+        if (text := call.query if type(call.query) is str else self._text(call.query)) is None:
+            return
+        call.text = text
+        call.effect, call.is_read, route = inspect(text)
+        if not route:
+            if call.effect >= Effect.WRITE:
+                session.watch(settings.custom_names(text, call.params))
+            return
+        if session.client.options.mode != "record":
+            call.read = Read(route, key_of(text, call.params), call.budget)
+            if not session.should_ask(call.read):
+                return
+        if not (self.closed or self.format == pq.Format.BINARY or options.get("binary")):
+            call.statement = bind(self, text, call.params)
+        if call.statement and call.read:
+            call.answer, call.has_shared_token = session.read(call.statement, call.read)
+
+    def _text(self, query: Any) -> str | None:
+        text = query.as_string(self) if isinstance(query, Composable) else query
         if isinstance(text, bytes):
             with suppress(UnicodeError):
                 text = text.decode()
-        if not isinstance(text, str):
-            return
-        call.text, call.effect = text, classify(text)
-        call.is_read = call.effect == Effect.READ or (call.effect == Effect.UNKNOWN and is_query(text))
-        if call.effect >= Effect.WRITE:
-            session.watch(settings.custom_names(text, call.params))
-        elif call.is_read and not (self.closed or is_binary):
-            call.statement = bind(self, text, call.params)
-        if call.statement and session.client.options.mode != "record":
-            call.cost = session.cost(call.statement)
-            call.answer, call.has_shared_token = session.read(call.statement, call.cost)
+        return text if isinstance(text, str) else None
 
     def _record_or_verify(self, session: Session, call: Call) -> None:
         options = session.client.options

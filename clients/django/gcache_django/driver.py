@@ -1,5 +1,6 @@
 """Checks that the hook works with the installed psycopg, and observes all of its connections."""
 
+from collections.abc import Callable
 from functools import cache, wraps
 from typing import Any
 
@@ -22,11 +23,12 @@ def install() -> None:
 
     @wraps(wait)
     def observe(connection: psycopg.Connection[Any], gen: Any, *args: Any, **kwargs: Any) -> Any:
-        _watch_notifications(connection)
+        if "gcache_notify" not in (attributes := vars(connection)):
+            _watch_notifications(connection)
         try:
             return wait(connection, gen, *args, **kwargs)
         finally:
-            if session := vars(connection).get("gcache"):
+            if session := attributes.get("gcache"):
                 session.observe(getattr(gen, "__name__", ""))
             else:
                 tokens.invalidate()
@@ -41,6 +43,23 @@ def install() -> None:
 
     psycopg.Connection.wait = observe  # type: ignore[assignment]
     psycopg.AsyncConnection.wait = observe_async  # type: ignore[assignment]
+    for name in {"cancel", "cancel_safe"}.intersection(dir(psycopg.Connection)):
+        setattr(psycopg.Connection, name, _noting_cancel(getattr(psycopg.Connection, name)))
+
+
+def _noting_cancel(cancel: Callable[..., None]) -> Callable[..., None]:
+    """The server ignores a cancel request that arrives between the pauses of a waiting read."""
+
+    @wraps(cancel)
+    def note(connection: psycopg.Connection[Any], *args: Any, **kwargs: Any) -> None:
+        session = vars(connection).get("gcache")
+        read = session and session.last_read
+        cancel(connection, *args, **kwargs)
+        # Not sooner, or the request could reach the statement after the read.
+        if read:
+            read.is_cancelled = True
+
+    return note
 
 
 def attach(connection: object, client: Client, is_new: bool) -> None:
@@ -75,6 +94,7 @@ def _self_check() -> None:
         _watch_notifications(connection)
         psycopg.Cursor(connection).execute(query, [0])
         connection.commit()
+        connection._start_query().close()
         _expect("operations", len(operations), 2)
         for base in psycopg.Cursor, psycopg.ClientCursor:
             # The C adapters of some releases crash on a connection without a server, but accept none at all.

@@ -6,7 +6,8 @@ Every answer is requested after the token under which it is used, so the guarant
 import time
 from collections.abc import Container
 
-from .client import Answer, Client, Statement
+from .client import Answer, Client, Decline, Statement
+from .waiting import Waiter
 
 # Reuse ends after this time, even if new tokens are equal, so that a long job notices a reset.
 REUSE_SECONDS = 1
@@ -38,12 +39,13 @@ class Answers:
     def serves(self, token: str) -> bool:
         return token == self._token and self._bytes < MAX_REUSED_BYTES and time.monotonic() < self._expires_at
 
-    def read(self, client: Client, statement: Statement) -> Answer | None:
-        if not (answer := self._answers.get(statement)):
+    def read(self, client: Client, statement: Statement, waiter: Waiter | None) -> Answer | Decline:
+        answer: Answer | Decline | None = self._answers.get(statement)
+        if answer is None:
             predicted = _predict(statement, self._requested) if self._discarded < MAX_DISCARDED else []
             statements = [statement, *predicted]
             self._requested.update(statements)
-            answers = client.query_all(statements, self._token)
+            answers = client.query_all(statements, self._token, waiter)
             for key, value in zip(statements, answers, strict=True):
                 if value:
                     self._answers[key] = value if value.is_hit else value._replace(is_hit=True)

@@ -7,7 +7,11 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from .failures import is_interruption
+from .waiting import Wait
+
 Command = tuple[str | bytes, ...]
+RECEIVE_BYTES = 65536
 
 
 class ReplyError(Exception):
@@ -20,28 +24,52 @@ def _encode(command: Command) -> bytes:
 
 
 class Connection:
-    def __init__(self, stream: socket.socket) -> None:
-        self._socket, self._reader = stream, stream.makefile("rb")
+    def __init__(self, stream: socket.socket, timeout: float) -> None:
+        self._socket, self._timeout, self._buffer = stream, timeout, bytearray()
 
-    def exchange(self, commands: list[Command]) -> list[Any]:
+    def exchange(self, commands: list[Command], wait: Wait | None = None) -> list[Any]:
         """Raises the first command's error, and returns those of the others.
 
         Closes the connection after any failure, so that no later command gets these replies.
         """
         try:
+            self._socket.settimeout(self._timeout)
             self._socket.sendall(b"".join(map(_encode, commands)))
+            if wait:
+                wait.until(self._receive)
             if isinstance(first := self._read(), ReplyError):
                 raise first
             return [first, *(self._read() for _ in commands[1:])]
         except BaseException:
-            self._reader.close()
             self._socket.close()
             raise
 
-    def _read(self) -> Any:
-        if not (line := self._reader.readline()):
+    def _receive(self, timeout: float) -> bool:
+        self._socket.settimeout(timeout)
+        try:
+            data = self._socket.recv(RECEIVE_BYTES)
+        except (TimeoutError, BlockingIOError, ssl.SSLWantReadError) as error:
+            if is_interruption(error):
+                raise
+            return False
+        if not data:
             raise ConnectionError("connection closed")
-        kind, rest = line[:1], line[1:-2]
+        self._buffer += data
+        return True
+
+    def _take(self, length: int | None = None) -> bytes:
+        """Consumes a line, or that many bytes, and the line ending."""
+        buffer = self._buffer
+        while not 0 <= (end := buffer.find(b"\r\n") if length is None else length) <= len(buffer) - 2:
+            if not self._receive(self._timeout):
+                raise TimeoutError("timed out")
+        data = bytes(buffer[:end])
+        del buffer[: end + 2]
+        return data
+
+    def _read(self) -> Any:
+        line = self._take()
+        kind, rest = line[:1] or b"?", line[1:]
         if kind in b"+:":
             return rest
         if kind == b"-":
@@ -50,7 +78,7 @@ class Connection:
             raise ReplyError("invalid reply")
         if (length := int(rest)) < 0:
             return None
-        return self._reader.read(length + 2)[:-2] if kind == b"$" else [self._read() for _ in range(length)]
+        return self._take(length) if kind == b"$" else [self._read() for _ in range(length)]
 
 
 class RespPool:
@@ -65,11 +93,11 @@ class RespPool:
     def send(self, command: Command) -> Any:
         return self.send_all([command])[0]
 
-    def send_all(self, commands: list[Command]) -> list[Any]:
+    def send_all(self, commands: list[Command], wait: Wait | None = None) -> list[Any]:
         idle = self._idle.setdefault(os.getpid(), [])
 
         def exchange(connection: Connection) -> list[Any]:
-            replies = connection.exchange(commands)
+            replies = connection.exchange(commands, wait)
             idle.append(connection)
             return replies
 
@@ -82,7 +110,9 @@ class RespPool:
         url = self._url
         stream = socket.create_connection((url.hostname, url.port or 9379), self._timeout)
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection = Connection(self._tls.wrap_socket(stream, server_hostname=url.hostname) if self._tls else stream)
+        if self._tls:
+            stream = self._tls.wrap_socket(stream, server_hostname=url.hostname)
+        connection = Connection(stream, self._timeout)
         if url.password:
             connection.exchange([("AUTH", unquote(url.username or "default"), unquote(url.password))])
         return connection

@@ -3,21 +3,25 @@
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 from django.utils.decorators import sync_and_async_middleware
 
 from . import tokens
+from .costs import Budget
 from .prefetch import Answers
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+# For how long a request bypasses gcache after a futile wait.
+PAUSE_SECONDS = 10
 
 
 @dataclass
 class Scope:
     is_open: bool
+    budget: Budget = field(default_factory=lambda: Budget(PAUSE_SECONDS))
     _answers: Answers | None = None
 
     def answers(self, token: str) -> Answers:
@@ -32,6 +36,12 @@ _current: ContextVar[Scope | None] = ContextVar("gcache_scope", default=None)
 def current() -> Scope | None:
     found = _current.get()
     return found if found and found.is_open else None
+
+
+def budget(default: Budget) -> Budget:
+    """That of the current request of any method, or scope."""
+    found = _current.get()
+    return found.budget if found else default
 
 
 @contextmanager

@@ -2,6 +2,8 @@
 
 import math
 import time
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import psycopg
@@ -10,11 +12,13 @@ from psycopg.generators import execute
 from psycopg.pq import ExecStatus, TransactionStatus
 
 from . import scopes, settings, tokens
-from .client import Answer, Client, Statement
-from .costs import Cost, cost_of
+from .client import Answer, Client, Decline, Statement
+from .costs import Budget, Cost
 from .report import warn_once
+from .routes import Route
 from .settings import Expected
 from .sql import Effect
+from .waiting import Waiter, WaiterError
 
 # Reveals a write that the text did not, such as one by a function in a view.
 WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
@@ -23,7 +27,8 @@ TOKEN = """CASE WHEN NOT pg_is_in_recovery() THEN
 FACTS = """session_user AS user, current_schemas(false)::text AS schemas, pg_is_in_recovery() AS replica,
     pg_my_temp_schema() AS temporary_schema"""
 IDENTITY = """(SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
-    (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us"""
+    (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us,
+    has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep"""
 LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock"
 # After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
 RECHECK_SECONDS = 1
@@ -32,6 +37,11 @@ IDLE_SHARE = 0.01
 MAX_IDLE_IN_TRANSACTION_SECONDS = 1
 # A read can wait for a connection to gcache, for GCACHE.SESSION and for its result.
 MAX_WAITS = 3
+# For how long a connection outside any request bypasses gcache after a futile wait.
+CONNECTION_PAUSE_SECONDS = 1
+# These fail as the application's statement would have, which also undoes the setting.
+TIME_OUT = "SET LOCAL statement_timeout = 1; SELECT pg_catalog.pg_sleep(10)"
+CANCEL = "SELECT pg_cancel_backend(pg_backend_pid()), pg_catalog.pg_sleep(10)"
 # psycopg's operations besides execute(). Any other, such as COPY or declaring a cursor, has unknown effects.
 OPERATIONS = {
     "_commit_gen": Effect.NONE,
@@ -42,6 +52,17 @@ OPERATIONS = {
 IN_PROGRESS = (TransactionStatus.ACTIVE, TransactionStatus.INTRANS, TransactionStatus.INERROR)
 
 
+@dataclass(slots=True)
+class Read:
+    route: Route
+    key: int
+    budget: Budget
+    # Set if the measured times decide between gcache and the database.
+    cost: Cost | None = None
+    is_diverted: bool = False
+    is_cancelled: bool = False
+
+
 class Session:
     last_ddl_at = -math.inf
 
@@ -49,6 +70,8 @@ class Session:
         self.client = client
         # The effect of the statement in progress, if its text is known.
         self.running: Effect | None = None
+        self.budget = Budget(CONNECTION_PAUSE_SECONDS)
+        self.last_read: Read | None = None
         self._connection = connection
         self._transaction = Effect.UNKNOWN if connection.pgconn.transaction_status in IN_PROGRESS else Effect.NONE
         self._checked_against: Expected | None = None
@@ -74,6 +97,11 @@ class Session:
 
     def observe(self, operation: str) -> None:
         """Called after each of psycopg's operations, before the application sees its outcome."""
+        if self.running is Effect.READ and not self._transaction:  # The usual case, in fewer steps.
+            self._active_at = time.monotonic()
+            if self._connection.pgconn.transaction_status in IN_PROGRESS:
+                self._transaction = Effect.READ
+            return tokens.invalidate()
         effect = OPERATIONS.get(operation, Effect.UNKNOWN) if self.running is None else self.running
         self._transaction = max(self._transaction, effect)
         self._may_hold_lock |= effect >= Effect.UNKNOWN
@@ -89,24 +117,35 @@ class Session:
         if has_ended:
             self._transaction = Effect.NONE
 
-    def cost(self, statement: Statement) -> Cost | None:
-        """None if the read may share a token."""
-        may_share = self.client.options.share_tokens and self._token_sql == TOKEN and scopes.current()
-        return None if may_share else cost_of(statement.text)
-
-    def read(self, statement: Statement, cost: Cost | None) -> tuple[Answer | None, bool]:
-        """Returns gcache's answer, if any, and whether its token was older than the read."""
-        connection, client = self._connection, self.client
+    def should_ask(self, read: Read) -> bool:
+        """Whether to try gcache. Reads that bypass it pay only for this, so the cheapest tests come first."""
+        now, connection, is_serving = time.monotonic(), self._connection, self.client.options.mode == "serve"
         if (
-            self._transaction >= Effect.WRITE
-            or not self.is_usable
-            or connection.pgconn.pipeline_status
-            or time.monotonic() < self._bypass_until
-            or connection.isolation_level not in (None, psycopg.IsolationLevel.READ_COMMITTED)
-            or (cost and client.options.mode == "serve" and not cost.prefers_cache())
+            (is_serving and read.route.skips(read.key, now))
+            or self.client.is_down()
+            or now < read.budget.paused_until
+            or now < self._bypass_until
+            or self._transaction >= Effect.WRITE
         ):
-            return None, False
-        started_at, expected, known = time.monotonic(), client.session(), "now" if cost else tokens.shared()
+            return False
+        if not (self._sharing_scope() and read.budget.affords_token(read.route.cost)):
+            read.cost = read.route.cost
+            read.is_diverted = is_serving and read.key not in read.route.slow and not read.cost.prefers_cache()
+        return (
+            not read.is_diverted
+            and self.is_usable
+            and not connection.pgconn.pipeline_status
+            and connection.isolation_level in (None, psycopg.IsolationLevel.READ_COMMITTED)
+        )
+
+    def _sharing_scope(self) -> scopes.Scope | None:
+        return scopes.current() if self.client.options.share_tokens and self._token_sql == TOKEN else None
+
+    def read(self, statement: Statement, read: Read) -> tuple[Answer | None, bool]:
+        """Returns gcache's answer, if any, and whether its token was older than the read."""
+        client, scope = self.client, self._sharing_scope()
+        self.last_read = read
+        started_at, expected, known = time.monotonic(), client.session(), tokens.shared() if scope else "now"
         # The check precedes any wait for gcache, because it reads the timeouts.
         after = self._after(statement, expected, known)
         if client.needs_refresh():
@@ -117,18 +156,37 @@ class Session:
             if client.session() is not expected:
                 after = self._after(statement, client.session(), known)
         if not after or not self._keep_alive():
+            if statement.text in client.unmatched:
+                read.route.record_advice(read.key, "arguments", is_served=False)
             return None, False
-        if not cost and after != "now" and (scope := scopes.current()):
-            answer = scope.answers(after).read(client, statement)
-        elif answer := client.query(statement, after):
+        sent_at, waiter = time.monotonic(), None
+        if self._facts["may_sleep"] == "t":
+            pause, time_out = partial(self._pause, read), partial(self._stand_in, TIME_OUT)
+            waiter = Waiter(self._timeouts.statement, pause, time_out)
+        if scope and after != "now":
+            answer = scope.answers(after).read(client, statement, waiter)
+        elif answer := client.query(statement, after, waiter):
             tokens.invalidate()  # The result can be newer than the shared token.
-        seconds = time.monotonic() - started_at
-        if cost:
-            cost.record_cache(seconds, answer)
-        if not answer or seconds > self._timeouts.statement:
+        _record(read, answer, started_at, sent_at)
+        if not answer and read.is_cancelled and waiter:
+            self._stand_in(CANCEL)
+        # The wait has already applied the timeout to a load that reports its time.
+        is_late = time.monotonic() - started_at > self._timeouts.statement
+        if not answer or (is_late and (answer.is_hit or answer.load_seconds is None)):
             return None, False
         self._keep_alive()
-        return answer, not cost and after == known
+        return answer, bool(scope) and after == known
+
+    def _pause(self, read: Read, seconds: float) -> None:
+        """Sleeps in the database, where a cancel request reaches the session and no idle timeout does."""
+        self._stand_in(CANCEL if read.is_cancelled else f"SELECT pg_catalog.pg_sleep({seconds:.4f})")
+
+    def _stand_in(self, text: str) -> None:
+        """Runs in place of the application's read, so it begins the same transaction and its error is the read's."""
+        try:
+            self._send(text, begins_transaction=True)
+        except Exception as error:
+            raise WaiterError(error) from error
 
     def _idle_limit(self) -> float | None:
         """How long reads may leave the session idle. None if an idle timeout leaves no time to wait for gcache."""
@@ -164,7 +222,7 @@ class Session:
         elif known and not self._transaction:
             return known
         # An unlisted statement is not worth a token, and gcache rejects it without a database query.
-        elif statement.text in self.client.unmatched and self._keep_alive() and not self.client.query(statement, "now"):
+        elif statement.text in self.client.unmatched and self._keep_alive() and not self.client.matches(statement):
             return None
         else:
             row = self._send(f"SELECT {WROTE}, {self._token_sql}")
@@ -214,12 +272,14 @@ class Session:
                 return {}
             raise
 
-    def _send(self, text: str) -> dict[str, str]:
+    def _send(self, text: str, begins_transaction: bool = False) -> dict[str, str]:
         """Returns the first row as text. A cursor would begin a transaction, and apply the application's loaders."""
         connection = self._connection
         with connection.lock:
             self.running = Effect.NONE
             try:
+                if begins_transaction:
+                    connection.wait(connection._start_query())
                 connection.pgconn.send_query(text.encode())
                 results: list[Any] = connection.wait(execute(connection.pgconn))
             finally:
@@ -231,3 +291,17 @@ class Session:
             for column in range(result.nfields):
                 row[result.fname(column).decode()] = (result.get_value(0, column) or b"").decode(errors="replace")
         return row
+
+
+def _record(read: Read, answer: Answer | Decline, started_at: float, sent_at: float) -> None:
+    now = time.monotonic()
+    read.route.record_advice(read.key, answer.skip, bool(answer))
+    read.budget.record_cache(read.route.cost, bool(answer))
+    if read.cost:
+        read.cost.record_cache(now - started_at, answer or None)
+    if not answer:
+        read.budget.record_decline(answer.skip, sent_at, now)
+    elif answer.load_seconds is not None:
+        read.route.record_time(read.key, answer.load_seconds)
+    elif not answer.is_hit:
+        read.route.record_time(read.key, now - sent_at)

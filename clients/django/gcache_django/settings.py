@@ -46,6 +46,7 @@ class Expected:
     def __init__(self, reply: bytes) -> None:
         self.reply, fields = reply, json.loads(reply)
         self.max_staleness: float = fields["max_staleness_ms"] / 1000
+        self.max_wait: float = fields.get("max_wait_ms", 0) / 1000
         # The start time identifies the server, even among copies that share a system identifier.
         self.facts = {name: str(fields[name]) for name in ("database_oid", "server_started_us", "schemas")}
         self.fixed: dict[str, str] = REQUIRED | fields["settings"]
@@ -102,6 +103,8 @@ def timeouts(values: Iterable[str]) -> Timeouts:
 def custom_names(text: str, params: Any) -> set[str]:
     """The dotted names that a statement may set. PostgreSQL has no way to list them."""
     lower = text.lower()
+    if "." not in lower and "set_config" not in lower:
+        return set()
     names = re.findall(r'set\s+(?:session\s+|local\s+)?([\w$"]+\.[\w$".]+)\s*(?:=|to\b)', lower)
     for match in SET_CONFIG.finditer(text) if "set_config" in lower else ():
         name = match["literal"]

@@ -3,7 +3,6 @@
 import itertools
 import re
 from enum import IntEnum
-from functools import lru_cache
 
 MAX_CHARS = 65536
 
@@ -88,7 +87,6 @@ def _unquoted(text: str) -> str:
     return " ".join([*parts, text[position:]])
 
 
-@lru_cache(2048)
 def _classify_all(text: str) -> Effect:
     effects = [_classify_one(part.strip()) for part in outline(text).rstrip("; ").split(";")]
     return effects[0] if len(effects) == 1 else max(Effect.UNKNOWN, *effects)

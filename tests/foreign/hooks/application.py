@@ -117,7 +117,7 @@ class Connection(socketserver.BaseRequestHandler):
             commands, replies = hiredis.Reader(), hiredis.Reader()
             while True:
                 command, _ = receive(self.request, commands)
-                if command[0] == b"GCACHE.QUERY":
+                if command[0] == b"GCACHE.QUERY" and command[3] == b"AFTER":
                     self.server.afters.append(command[4].decode())
                     self.server.before_query()
                 gcache.sendall(hiredis.pack_command(tuple(command)))

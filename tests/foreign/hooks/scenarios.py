@@ -16,6 +16,9 @@ SINCE = "SELECT id FROM samples WHERE moment < %s"
 DIVIDE = "SELECT 6 / (id - %s) FROM items WHERE id = 1"
 REPORT = "SELECT count(*)::int FROM items, generate_series(1, 500000) WHERE id = %s"
 LISTED = [(NAME, 1), (SINCE, "2030-01-01 00:00:00+00"), (DIVIDE, 0), (REPORT, 0), ("SELECT %s FROM items", 1)]
+GATED = "SELECT passed FROM gated WHERE id = %s"
+PADDED = "SELECT rpad(name, %s) AS padded FROM items WHERE id = 1"
+LISTED += [(GATED, 1), (PADDED, 1)]
 UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 
@@ -80,9 +83,10 @@ def rename_elsewhere(app):
     return value
 
 
-def database_statements(app):
+def database_statements(app, like="%"):
+    """Omits the pauses of reads that a busy machine has delayed."""
     query = "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE userid = 'app'::regrole"
-    return app.site.database.execute(query).fetchone()[0]
+    return app.site.database.execute(f"{query} AND query !~ 'pg_sleep.[$]' AND query LIKE %s", [like]).fetchone()[0]
 
 
 def cost_of_hits(app, action, hits):

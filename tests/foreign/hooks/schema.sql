@@ -35,3 +35,12 @@ CREATE FUNCTION tune() RETURNS text LANGUAGE sql AS $$SELECT set_config('pg_trgm
 
 CREATE TABLE wallets (id int PRIMARY KEY, balance int, version int);
 INSERT INTO wallets SELECT id, 0, 0 FROM generate_series(0, 49) AS id;
+
+-- A read of this view is slow for as long as a test holds the advisory lock 99.
+CREATE TABLE reports (id int PRIMARY KEY);
+INSERT INTO reports SELECT generate_series(1, 1000);
+CREATE FUNCTION gate(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+    WHILE NOT pg_try_advisory_xact_lock_shared(99) LOOP PERFORM pg_sleep(0.02); END LOOP;
+    RETURN id;
+END $$;
+CREATE VIEW gated AS SELECT id, gate(id) AS passed FROM reports;

@@ -17,6 +17,7 @@ import signal
 import sys
 import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from unittest import TestCase
 
 import django
@@ -225,6 +226,32 @@ def sql(alias, text, values):
         return {"error": error.__cause__.sqlstate or str(error)}
 
 
+def repeat(count, *statements):
+    for _ in range(count):
+        for text, *values in statements:
+            fetch(text, values or None, "main")
+
+
+def start_reads(count, text, values):
+    def read(is_scoped):
+        with contextlib.closing(connections["default"]):
+            return scoped("sql", "default", text, values) if is_scoped else sql("default", text, values)
+
+    threads = ThreadPoolExecutor(count)
+    started[:] = [threads.submit(read, index % 2) for index in range(count)]
+
+
+def finish_reads():
+    return [it.result() for it in started]
+
+
+def cancel_in_atomic(text, values):
+    """psycopg has not begun the transaction when the read starts. SIGUSR1 cancels it."""
+    signal.signal(signal.SIGUSR1, lambda *_: connections["main"].connection.cancel())
+    with transaction.atomic("main"):
+        return [sql("main", text, values), sql("main", NAME, [1])]
+
+
 def refresh(method="refresh_from_db"):
     item = Item(id=2)
     (async_to_sync(item.arefresh_from_db) if method == "arefresh_from_db" else item.refresh_from_db)()
@@ -314,7 +341,7 @@ def serve():
         print(json.dumps(globals()[function](*arguments)), flush=True)
 
 
-opened, others, loop = {}, {}, asyncio.new_event_loop()
+opened, others, started, loop = {}, {}, [], asyncio.new_event_loop()
 stats, spans = gcache_django.stats, django_startup.spans
 gc.freeze()
 gc.enable()

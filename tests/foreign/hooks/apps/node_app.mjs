@@ -31,7 +31,7 @@ const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 const reply = (value) => console.log(JSON.stringify(value ?? null));
 const nameOf = async (source, id) => (await source.query(NAME, [id])).rows[0]?.name;
 const withoutScope = AsyncResource.bind((action) => action());
-let notification, otherRequest;
+let notification, otherRequest, started;
 
 function handle(method, view) {
   const response = new EventEmitter();
@@ -162,6 +162,19 @@ const calls = {
       (error) => ({ error: error.code ?? error.stack }),
     );
   },
+
+  async repeat(count, ...statements) {
+    while (count--) for (const [text, ...values] of statements) await calls.sql("main", text, values);
+  },
+
+  start_reads(count, text, values) {
+    started = Array.from({ length: count }, async (_, name) => {
+      await calls.connect(name, parameters);
+      return name % 2 ? calls.scoped("sql", name, text, values) : calls.sql(name, text, values);
+    });
+  },
+
+  finish_reads: () => Promise.all(started),
 
   // The copy loads after the hook was installed.
   async other_connections() {

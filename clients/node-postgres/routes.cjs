@@ -1,0 +1,110 @@
+// Remembers what gcache has declined, so that those reads cost no round trip and no token.
+const { Cost } = require("./costs.cjs");
+const { MAX_REMEMBERED, parameterize } = require("./sql.cjs");
+
+// More consecutive declines than these skip the statement, whatever its arguments.
+const TOLERATED_DECLINES = 3;
+// A skip ends after a number of reads or a time. Both double with each decline.
+const FIRST_SKIP_READS = 16;
+const FIRST_SKIP_MS = 250;
+const MAX_DOUBLINGS = 5;
+const MAX_KEYS = 256;
+
+/** @type {Map<string, {route: Route, seed: number}>} */
+const byText = new Map();
+/** @type {Map<string, Route>} */
+const byShape = new Map();
+
+/** The reads of one statement. A key stands for its arguments. */
+class Route {
+  cost = new Cost();
+  /** @type {Map<number, null>} These are worth a round trip whatever the statement's other arguments are. */
+  slow = new Map();
+  /** @type {Map<number, {until: number, doublings: number}>} */
+  #declined = new Map();
+  /** @type {Map<number, number>} Sent during a skip, until this many declines. gcache could see no reuse otherwise. */
+  #sampled = new Map();
+  #declines = 0;
+  #skippedReads = 0;
+  #skipUntil = 0;
+
+  /**
+   * @param {number} key
+   * @param {number} now
+   */
+  skips(key, now) {
+    if (now < (this.#declined.get(key)?.until ?? 0)) return true;
+    return now < this.#skipUntil && !this.#sampled.has(key) && !this.slow.has(key) && this.#skippedReads-- > 0;
+  }
+
+  /**
+   * @param {number} key
+   * @param {number} ms The time of an execution, by gcache or by the application.
+   */
+  recordTime(key, ms) {
+    if (this.cost.recordExecution(ms)) put(this.slow, key, null);
+    else this.slow.delete(key);
+  }
+
+  /**
+   * @param {number} key
+   * @param {string} skip The parameter of gcache's status, or empty.
+   * @param {boolean} isServed
+   */
+  recordAdvice(key, skip, isServed) {
+    const [declined, chances, now] = [this.#declined.get(key), this.#sampled.get(key), performance.now()];
+    this.#declined.delete(key);
+    this.#sampled.delete(key);
+    if (!skip) {
+      this.#declines = this.#skippedReads = 0;
+      return;
+    }
+    if (skip === "arguments" || skip === "stalled") {
+      const doublings = declined ? Math.min(declined.doublings + 1, MAX_DOUBLINGS) : 2;
+      put(this.#declined, key, { until: now + (FIRST_SKIP_MS << doublings), doublings });
+      if (declined) return;
+    } else if (skip === "statement") {
+      if (isServed || chances !== 1) put(this.#sampled, key, isServed ? 2 : 1);
+      if (isServed || chances) return;
+      this.#declines = Math.max(this.#declines, TOLERATED_DECLINES);
+    }
+    const doublings = Math.min(this.#declines++ - TOLERATED_DECLINES, MAX_DOUBLINGS);
+    if (doublings < 0) return;
+    this.#skippedReads = FIRST_SKIP_READS << doublings;
+    this.#skipUntil = now + (FIRST_SKIP_MS << (skip === "briefly" ? 0 : doublings));
+  }
+}
+
+/** @type {<T>(table: Map<number, T>, key: number, value: T) => void} */
+function put(table, key, value) {
+  if (table.size >= MAX_KEYS) table.delete(Number(table.keys().next().value));
+  table.set(key, value);
+}
+
+/**
+ * FNV-1a. A collision only changes a route.
+ * @param {number} seed
+ * @param {string} text
+ */
+function hash(seed, text) {
+  for (let index = 0; index <= text.length; index++) seed = Math.imul(seed ^ (text.charCodeAt(index) || 0), 16777619);
+  return seed;
+}
+
+/**
+ * Texts that differ only in comments or inlined arguments have one route.
+ * @param {import("./client.cjs").Statement} statement
+ */
+function routeOf({ text, values }) {
+  let known = byText.get(text);
+  if (!known) {
+    const shape = parameterize(text);
+    known = { route: byShape.get(shape) ?? new Route(), seed: hash(1, text) };
+    for (const routes of [byText, byShape]) if (routes.size >= MAX_REMEMBERED) routes.clear();
+    byText.set(text, known);
+    byShape.set(shape, known.route);
+  }
+  return { route: known.route, key: values.reduce(hash, known.seed) };
+}
+
+module.exports = { Route, routeOf };

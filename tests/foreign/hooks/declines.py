@@ -1,0 +1,68 @@
+"""Reads that gcache declines, or that are not worth asking for."""
+
+import time
+
+from testkit import until
+
+from .scenarios import NAME, PADDED, UNLISTED, cost_of_hits, database_statements, name, queries_only, scenario, served
+
+
+def declining(skip):
+    status = b"gcache; fwd=miss; ttl=0; skip=" + skip
+    return b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status)
+
+
+def lookups(app, count, *statements):
+    app.relay.afters.clear()
+    app.call("scoped", "repeat", count, *statements)
+    return len(app.relay.afters)
+
+
+@scenario()
+def a_declined_statement_takes_no_round_trip_or_token_until_it_pays_again(app):
+    app.relay.tamper = queries_only(lambda _: declining(b"statement"))
+
+    def is_skipped():
+        before = len(app.relay.afters), database_statements(app)
+        for _ in range(20):
+            name(app)
+        return (len(app.relay.afters), database_statements(app)) == (before[0], before[1] + 20)
+
+    until("the statement is skipped", is_skipped)
+    app.relay.tamper = None
+    served(app)
+    cost_of_hits(app, lambda: [name(app, key) for key in (1, 2, 3)], hits=3)
+
+
+@scenario(mode="verify")
+def verify_skips_nothing(app):
+    app.relay.tamper = queries_only(lambda _: declining(b"statement"))
+    assert lookups(app, 20, [NAME, 1]) == 20
+
+
+@scenario()
+def an_oversized_result_is_skipped_but_not_its_statement(app):
+    until("the arguments are skipped", lambda: not lookups(app, 2, [PADDED, 1_100_000]))
+    assert lookups(app, 1, [PADDED, 5]) == 1
+
+
+@scenario()
+def a_request_waits_for_a_lagging_stream_once(app):
+    app.relay.tamper = queries_only(lambda _: time.sleep(0.1) or declining(b"briefly"))
+    for kind in "GET", "POST":
+        app.relay.afters.clear()
+        with app.context(kind):
+            app.call("repeat", 3, [NAME, 1], [PADDED, 5])
+        assert len(app.relay.afters) == 1
+
+
+@scenario()
+def cheap_reads_between_uncached_ones_stop_taking_tokens(app):
+    app.relay.tamper = queries_only(lambda reply: time.sleep(0.01) or reply)
+
+    def tokens():
+        before = database_statements(app, "%AS token%")
+        lookups(app, 1, *[it for key in range(25) for it in ([UNLISTED], [NAME, key])])
+        return database_statements(app, "%AS token%") - before
+
+    until("the request takes few tokens", lambda: tokens() <= 5)
