@@ -31,6 +31,7 @@ const average = (old, sample) => (old === Infinity ? sample : old + (sample - ol
 class Cost {
   loneTokens = 0;
   #reads = 0;
+  #wasFast = false;
   #databaseMs = Infinity;
 
   prefersCache() {
@@ -46,7 +47,8 @@ class Cost {
    * @param {number} ms
    */
   recordExecution(ms) {
-    if (ms < SLOW_MS || ms < SLOW_HITS * hitMs) return false;
+    this.#wasFast = ms < SLOW_MS || ms < SLOW_HITS * hitMs;
+    if (this.#wasFast) return false;
     this.#reads = 0;
     return true;
   }
@@ -60,8 +62,8 @@ class Cost {
    * @param {number} ms
    * @param {import("./client.cjs").Reply} reply
    */
-  recordCache(ms, { answer, loadMs }) {
-    if (this.#reads < FIRST_TRIALS[0] - 1) this.#reads += answer?.isHit && loadMs === null ? UNKNOWN_SHARE : 1;
+  recordCache(ms, { answer }) {
+    if (this.#reads < FIRST_TRIALS[0] - 1) this.#reads += answer?.isHit && !this.#wasFast ? UNKNOWN_SHARE : 1;
     // A miss is an upper bound for a hit.
     if (answer && (answer.isHit || ms < hitMs)) hitMs = average(hitMs, ms);
   }

@@ -38,6 +38,7 @@ class Cost:
     def __init__(self) -> None:
         self.lone_tokens = 0
         self._reads = 0.0
+        self._was_fast = False
         self._database_seconds = math.inf
 
     def prefers_cache(self) -> bool:
@@ -50,7 +51,8 @@ class Cost:
 
     def record_execution(self, seconds: float) -> bool:
         """Returns whether it was slow."""
-        if seconds < SLOW_SECONDS or seconds < SLOW_HITS * Cost.hit_seconds:
+        self._was_fast = seconds < SLOW_SECONDS or seconds < SLOW_HITS * Cost.hit_seconds
+        if self._was_fast:
             return False
         self._reads = 0
         return True
@@ -60,7 +62,7 @@ class Cost:
 
     def record_cache(self, seconds: float, answer: Answer | None) -> None:
         if self._reads < FIRST_TRIALS[0] - 1:
-            self._reads += UNKNOWN_SHARE if answer and answer.is_hit and answer.load_seconds is None else 1
+            self._reads += UNKNOWN_SHARE if answer and answer.is_hit and not self._was_fast else 1
         # A miss is an upper bound for a hit.
         if answer and (answer.is_hit or seconds < Cost.hit_seconds):
             Cost.hit_seconds = _average(Cost.hit_seconds, seconds)
