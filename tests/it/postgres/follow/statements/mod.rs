@@ -1,11 +1,16 @@
 //! Statement groups. tests/differential has the random statements and spellings.
 
+mod declines;
 mod degraded;
 mod init;
+mod isolation;
+mod large;
+mod loads;
 mod plan;
 mod reads;
 mod settings;
 mod upgrade;
+mod wal_cost;
 
 use crate::harness::followed::{Followed, Options};
 use crate::testkit::resp::{self, Client, Reply};
