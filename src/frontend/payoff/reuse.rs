@@ -13,9 +13,6 @@ const WINDOW_MS: u64 = 5_000;
 const WINDOW_READS: u32 = 32;
 const MAX_DOUBLINGS: u32 = 4;
 
-/// The time of a window after a retry that only a few hot results may have caused.
-const PROBATION_WINDOW_MS: u64 = 500;
-
 /// The reads of a window after a retry that repeated arguments have caused. Slow growth shows only in many reads.
 const WARMING_WINDOW_READS: u32 = 1_024;
 
@@ -64,6 +61,7 @@ struct Window {
 /// Why a statement is being loaded again, until it pays.
 #[derive(Clone, Copy)]
 enum Retry {
+    /// A few hot results may have caused the hits, so one short window decides.
     Probation,
     Warming,
 }
@@ -111,7 +109,7 @@ impl Reuse {
         let doublings = self.unpaid_windows.saturating_sub(1).min(MAX_DOUBLINGS);
         let (window_ms, window_reads) = match self.retry {
             None => (WINDOW_MS, WINDOW_READS),
-            Some(Retry::Probation) => (PROBATION_WINDOW_MS, WINDOW_READS),
+            Some(Retry::Probation) => (0, WINDOW_READS),
             Some(Retry::Warming) => (WINDOW_MS, WARMING_WINDOW_READS),
         };
         let is_wasteful = window.wasted >= MAX_WASTED_LOADS.max(window.reads / 2);
@@ -136,7 +134,7 @@ impl Reuse {
         self.previous_ratio = ratio;
         if ratio >= self.break_even {
             (self.unpaid_windows, self.declines, self.retry) = (0, 0, None);
-        } else if may_be_warming && !is_wasteful {
+        } else if may_be_warming && !is_wasteful && !matches!(self.retry, Some(Retry::Probation)) {
             self.unpaid_windows += 1;
         } else {
             self.retry_at = Some(now.plus(DECLINE_MS << self.declines));

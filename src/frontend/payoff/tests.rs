@@ -147,6 +147,22 @@ fn a_modest_hit_ratio_pays_only_for_an_expensive_statement() {
 }
 
 #[test]
+fn a_few_hot_results_cause_only_short_retries() {
+    // A hook that skips a statement still sends the arguments that hit.
+    let hook = |trace: &mut Trace| {
+        if trace.payoff.statements[&1].reuse.is_declining() {
+            0
+        } else {
+            trace.rarely_repeated()
+        }
+    };
+    let mut trace = Trace::new(1);
+    trace.run(30, Trace::rarely_repeated);
+    let shares = trace.run(60, hook);
+    assert!(shares.loads > 0.0 && shares.loads < 1.0, "{shares:?}");
+}
+
+#[test]
 fn slow_loads_without_reuse_are_declined_unless_the_client_takes_no_advice() {
     let mut trace = Trace::new(1);
     trace.load = |_| loaded(Duration::from_secs(1));
