@@ -85,8 +85,11 @@ pub(super) fn warnings(
 /// How `table`, which has `FULL` or is about to get it, can do without.
 fn remedy(table: &Relation, required: &BTreeSet<&str>, publication: &str) -> String {
     const SPLIT: &str = "move the large columns to another table";
+    let revert = Identity::Default.statement(&table.table);
     if table.primary_key().is_none() {
-        return "a published table needs it unless it has a primary key that is not deferrable, so add one".to_owned();
+        return format!(
+            "a published table needs it unless it has a primary key that is not deferrable; add one, and only then run: {revert}"
+        );
     }
     let is_applied = table.identity == IdentityKind::Full;
     // Its row filter could make UPDATE fail under a narrower identity.
@@ -102,7 +105,6 @@ fn remedy(table: &Relation, required: &BTreeSet<&str>, publication: &str) -> Str
     }
     let mut reverted = table.clone();
     reverted.identity = IdentityKind::Default;
-    let revert = Identity::Default.statement(&table.table);
     match IdentityChange::choose(&reverted, required, false) {
         None if is_applied => format!(
             "statement groups can use wider dependencies instead, from cluster version 19; for that, run: {revert}"
