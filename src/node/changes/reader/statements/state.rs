@@ -126,6 +126,18 @@ impl State {
         self.listed.get(name).map(|it| &it.sql) == texts.get(name)
     }
 
+    /// Whether `outcomes` refuses the last statements that were not refused.
+    pub(super) fn loses_last_statement(&self, outcomes: &Outcomes) -> bool {
+        let mut others = self
+            .listed
+            .iter()
+            .filter(|(_, it)| !matches!(it.outcome, Some(Err(_))))
+            .peekable();
+        others.peek().is_some()
+            && others.all(|(name, _)| outcomes.contains_key(name))
+            && outcomes.values().all(Result::is_err)
+    }
+
     /// Records the analysis of `texts`, and returns the accepted statements, which the caller adds to the roster.
     pub(super) fn record(
         &mut self,

@@ -152,6 +152,10 @@ impl<'a> AdmissionTask<'a> {
             Err(FollowError::Transient(_)) => Outcomes::new(),
             Err(error) => return Err(error),
         };
+        // If no table is set up, the start fails with the remedy, and reads by name keep working uncached.
+        if state.borrow().loses_last_statement(&outcomes) {
+            return Err(transient("none of its statements can be cached"));
+        }
         let mut accepted = Vec::new();
         state.send_modify(|it| accepted = it.record(texts, outcomes, self.now()));
         // First, so that the others can share their dependencies.

@@ -172,6 +172,17 @@ async fn a_table_that_is_not_set_up_fails_only_its_own_statements() {
 }
 
 #[tokio::test]
+async fn a_group_without_any_table_that_is_set_up_still_serves_reads_by_name() {
+    let f = start(1, "", &group("shop", "", &STATEMENTS[1..])).await;
+    f.sql("alter publication gcache drop table reviews; update reviews set title = 'new'");
+    f.until_status("the group fails", |it| it["groups"][0]["state"] == "failed")
+        .await;
+    f.get("shop", "titles/7").await.assert_value(NEW);
+    f.sql("alter publication gcache add table reviews");
+    f.cached("shop", "titles/7", NEW).await;
+}
+
+#[tokio::test]
 async fn replacing_the_function_of_an_operator_resets_its_statement() {
     let function =
         |value| format!("create or replace function f(int) returns int immutable return {value};");
@@ -198,12 +209,12 @@ async fn values_never_appear_under_the_names_of_other_columns() {
         }
     })
     .await;
-    // The group cannot start again, so it keeps its generation.
+    // Until the statement is withdrawn, the node knows only the old columns.
     f.sql("alter publication gcache drop table reviews; alter table reviews drop author, add stars int");
-    until("the load fails", async || {
+    until("the statement is withdrawn", async || {
         let reply = query(&f, &[sql, "ARGS", "2"]).await;
         assert!(!matches!(reply, Reply::Bulk(_)), "{reply:?}");
-        matches!(reply, Reply::Error(_)).then_some(()).ok_or(reply)
+        (reply == Reply::Null).then_some(()).ok_or(reply)
     })
     .await;
 }
