@@ -21,7 +21,7 @@ def parse_arguments() -> argparse.Namespace:
     add("gcache", type=Path, help="gcache executable")
     add("part", choices=["unfavorable"], help=argparse.SUPPRESS)
     add("workloads", nargs="*", help=f"any of {', '.join(WORKLOADS)} (all)")
-    add("--adapt", type=float, default=10, help="seconds of requests before each measurement (%(default)s)")
+    add("--adapt", type=float, default=15, help="seconds of requests before each measurement (%(default)s)")
     add("--seconds", type=float, default=10, help="length of a measurement, except bulk and migration (%(default)s)")
     add("--out", type=Path, help=f"report file ({RESULTS.relative_to(ROOT)}, without workloads or options)")
     options = parser.parse_intermixed_args()
