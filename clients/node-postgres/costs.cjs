@@ -16,6 +16,8 @@ const FIRST_CREDIT = 3;
 const MAX_CREDIT = 16;
 // A statement gets no credit after this many of its tokens in a row, besides a request's first, served one read each.
 const MAX_LONE_TOKENS = 8;
+// It does not get the first either, if it usually misses and its last reads, this many, went to the database.
+const MAX_DATABASE_READS = 8;
 // This many cacheable reads in a row suggest that more will follow and share a token.
 const MAX_DIVERTED = 4;
 // A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
@@ -31,6 +33,8 @@ const average = (old, sample) => (old === Infinity ? sample : old + (sample - ol
 class Cost {
   loneTokens = 0;
   #reads = 0;
+  #databaseReads = 0;
+  #missShare = 0;
   #wasFast = false;
   #databaseMs = Infinity;
 
@@ -53,8 +57,19 @@ class Cost {
     return true;
   }
 
+  /** So few reads neither warm the cache nor let gcache judge the statement. */
+  isFutile() {
+    return this.#databaseReads >= MAX_DATABASE_READS && this.#missShare > 0.5;
+  }
+
+  /** @param {boolean} isHit */
+  recordAnswer(isHit) {
+    [this.#databaseReads, this.#missShare] = [0, average(this.#missShare, Number(!isHit))];
+  }
+
   /** @param {number} ms */
   recordDatabase(ms) {
+    this.#databaseReads += 1;
     this.#databaseMs = average(this.#databaseMs, ms);
   }
 
@@ -106,7 +121,7 @@ class Budget {
   /** @param {Cost} cost */
   affordsToken(cost) {
     const hasCredit = !this.#payer || (this.#credit > 0 && cost.loneTokens < MAX_LONE_TOKENS);
-    return !this.#needsToken || hasCredit || this.#diverted >= MAX_DIVERTED;
+    return !this.#needsToken || (hasCredit && !cost.isFutile()) || this.#diverted >= MAX_DIVERTED;
   }
 
   /** @param {boolean} isDiverted */

@@ -288,6 +288,7 @@ function record({ route, key, budget, cost }, reply, startedAt, sentAt) {
   const [{ answer, skip, loadMs }, now] = [reply, performance.now()];
   route.recordAdvice(key, skip, Boolean(answer));
   budget.recordCache(route.cost, Boolean(answer));
+  if (answer) route.cost.recordAnswer(answer.isHit);
   cost?.recordCache(now - startedAt, reply);
   if (!answer) budget.recordDecline(skip, sentAt, now);
   else if (loadMs !== null || !answer.isHit) route.recordTime(key, loadMs ?? now - sentAt);

@@ -20,6 +20,8 @@ FIRST_CREDIT = 3
 MAX_CREDIT = 16
 # A statement gets no credit after this many of its tokens in a row, besides a request's first, served one read each.
 MAX_LONE_TOKENS = 8
+# It does not get the first either, if it usually misses and its last reads, this many, went to the database.
+MAX_DATABASE_READS = 8
 # This many cacheable reads in a row suggest that more will follow and share a token.
 MAX_DIVERTED = 4
 # A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
@@ -37,7 +39,8 @@ class Cost:
 
     def __init__(self) -> None:
         self.lone_tokens = 0
-        self._reads = 0.0
+        self._reads = self._miss_share = 0.0
+        self._database_reads = 0
         self._was_fast = False
         self._database_seconds = math.inf
 
@@ -57,7 +60,15 @@ class Cost:
         self._reads = 0
         return True
 
+    def is_futile(self) -> bool:
+        """So few reads neither warm the cache nor let gcache judge the statement."""
+        return self._database_reads >= MAX_DATABASE_READS and self._miss_share > 0.5
+
+    def record_answer(self, is_hit: bool) -> None:
+        self._database_reads, self._miss_share = 0, _average(self._miss_share, not is_hit)
+
     def record_database(self, seconds: float) -> None:
+        self._database_reads += 1
         self._database_seconds = _average(self._database_seconds, seconds)
 
     def record_cache(self, seconds: float, answer: Answer | None) -> None:
@@ -91,7 +102,7 @@ class Budget:
 
     def affords_token(self, cost: Cost) -> bool:
         has_credit = not self._payer or (self._credit > 0 and cost.lone_tokens < MAX_LONE_TOKENS)
-        return not self._needs_token or has_credit or self._diverted >= MAX_DIVERTED
+        return not self._needs_token or (has_credit and not cost.is_futile()) or self._diverted >= MAX_DIVERTED
 
     def record_database(self, is_diverted: bool) -> None:
         self._needs_token, self._diverted = True, self._diverted + 1 if is_diverted else 0

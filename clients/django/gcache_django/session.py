@@ -297,6 +297,8 @@ def _record(read: Read, answer: Answer | Decline, started_at: float, sent_at: fl
     now = time.monotonic()
     read.route.record_advice(read.key, answer.skip, bool(answer))
     read.budget.record_cache(read.route.cost, bool(answer))
+    if answer:
+        read.route.cost.record_answer(answer.is_hit)
     if read.cost:
         read.cost.record_cache(now - started_at, answer or None)
     if not answer:

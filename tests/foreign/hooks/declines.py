@@ -66,3 +66,12 @@ def cheap_reads_between_uncached_ones_stop_taking_tokens(app):
         return database_statements(app, "%AS token%") - before
 
     until("the request takes few tokens", lambda: tokens() <= 5)
+
+
+@scenario()
+def a_cheap_statement_that_keeps_missing_loses_the_first_token_of_a_request(app):
+    reads = [it for key in range(20) for it in ([UNLISTED], [NAME, key])]
+    app.relay.tamper = queries_only(lambda reply: time.sleep(0.01) or reply)
+    until("most reads go to the database", lambda: lookups(app, 1, *reads) <= 3)
+    app.relay.tamper = queries_only(lambda reply: time.sleep(0.01) or reply.replace(b"; hit", b"; fwd"))
+    until("a request asks for none", lambda: not lookups(app, 1, *reads))
