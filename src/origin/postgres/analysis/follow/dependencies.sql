@@ -8,6 +8,9 @@
 -- or 'definition' for an operator, a cast, a domain, a range and, with the OID 0, the text search configurations.
 -- A function also has its name, whether it is immutable, and its body if that is SQL or PL/pgSQL.
 -- The last column is the input's place.
+--
+-- Under OR, use ARRAY(SELECT) instead of IN (SELECT). The planner can copy a hashed subplan into two filters, and one
+-- of them then keeps the first input's rows.
 SELECT found.*, input.place
 FROM pg_catalog.json_to_recordset($1::json)
   AS input (place int8, relations oid[], kinds text[], schemas text[], names text[], functions oid[])
@@ -15,7 +18,7 @@ CROSS JOIN LATERAL (
 WITH RECURSIVE columns AS (
   SELECT attname, atttypid FROM pg_catalog.pg_attribute WHERE attrelid = ANY (input.relations) AND attnum > 0
 ), names AS (
-  SELECT kind, schema, name::name, kind = 'field' AND name::name IN (SELECT attname FROM columns) AS is_column
+  SELECT kind, schema, name::name, kind = 'field' AND name::name = ANY (ARRAY(SELECT attname FROM columns)) AS is_column
   FROM unnest(input.kinds, input.schemas, input.names) AS n (kind, schema, name)
 ), expressions (class, oid, tree) AS (
   SELECT tableoid, oid, ev_action FROM pg_catalog.pg_rewrite WHERE ev_class = ANY (input.relations) AND ev_type = '1'
@@ -73,10 +76,10 @@ WITH RECURSIVE columns AS (
     SELECT amproc::oid FROM pg_catalog.pg_amop JOIN pg_catalog.pg_amproc ON amprocfamily = amopfamily
     WHERE amopopr = o.oid AND amopmethod IN (403, 405) AND amproclefttype = oprleft)
   FROM pg_catalog.pg_operator o, present
-  WHERE o.oid >= 16384 AND ((o.tableoid, o.oid) IN (TABLE referenced)
-    OR o.oid IN (SELECT amopopr FROM pg_catalog.pg_amop WHERE amopfamily IN (TABLE families))
+  WHERE o.oid >= 16384 AND (o.oid = ANY (ARRAY(SELECT oid FROM referenced WHERE class = 'pg_catalog.pg_operator'::regclass))
+    OR o.oid = ANY (ARRAY(SELECT amopopr FROM pg_catalog.pg_amop WHERE amopfamily IN (TABLE families)))
     -- Most queries have `=`, so an overload of a built-in name counts only if its operands can occur.
-    OR oprname IN (SELECT name FROM names WHERE kind = 'operator') AND (ARRAY[oprleft, oprright] && oids
+    OR oprname = ANY (ARRAY(SELECT name FROM names WHERE kind = 'operator')) AND (ARRAY[oprleft, oprright] && oids
       OR NOT EXISTS (SELECT FROM pg_catalog.pg_operator WHERE oprname = o.oprname AND oid < 16384)
       OR NOT EXISTS (SELECT FROM pg_catalog.pg_type WHERE oid IN (oprleft, oprright) AND oid >= 16384
         AND typtype <> 'd' AND typrelid <> ALL (input.relations) AND typelem <> ALL (oids))))
@@ -85,7 +88,8 @@ WITH RECURSIVE columns AS (
   WHERE k.oid >= 16384 AND castfunc <> 0
     AND (has_expressions AND castcontext <> 'e' OR casttarget = 'pg_catalog.json'::regtype
       -- A built-in type can have another name in SQL, such as `integer`.
-      OR (casttarget, true) IN (TABLE types) OR casttarget < 16384 AND EXISTS (SELECT FROM names WHERE name IN ('cast', '::')))
+      OR casttarget = ANY (ARRAY(SELECT oid FROM types WHERE is_named))
+      OR casttarget < 16384 AND EXISTS (SELECT FROM names WHERE name IN ('cast', '::')))
     AND NOT EXISTS (SELECT FROM pg_catalog.pg_type WHERE oid IN (castsource, casttarget) AND oid >= 16384
       AND oid <> ALL (oids) AND typrelid <> ALL (input.relations) AND typelem <> ALL (oids))
   UNION ALL
