@@ -134,7 +134,7 @@ fn report(kept: &Kept, findings: &[Finding]) -> ExitCode {
         println!("kept with {}; this is {now}", kept.counted_with);
     }
     println!(
-        "inspect the profile with callgrind_annotate {}/PATH.callgrind.1; accept the counts with ./justw counts --bless",
+        "inspect the profile with callgrind_annotate {}/PATH.callgrind.1-01; accept the counts with ./justw counts --bless",
         measure::PROFILES
     );
     ExitCode::FAILURE

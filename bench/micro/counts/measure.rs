@@ -105,6 +105,8 @@ fn callgrind(executable: &FilePath, profile: &str) -> Command {
     let mut command = Command::new("valgrind");
     command
         .args(["--tool=callgrind", "--trace-children=no"])
+        // Other threads, such as the trace exporter's, run at the scheduler's discretion.
+        .arg("--separate-threads=yes")
         .arg(format!("--zero-before={BEGIN}"))
         .arg(format!("--dump-before={END}"))
         .arg(format!("--callgrind-out-file={profile}"))
@@ -112,9 +114,9 @@ fn callgrind(executable: &FilePath, profile: &str) -> Command {
     command
 }
 
-/// The file that callgrind leaves at [`END`]; what comes after goes to another.
+/// The main thread's profile, which callgrind writes at [`END`]. Later instructions go to another file.
 fn left(profile: &str) -> String {
-    format!("{profile}.1")
+    format!("{profile}.1-01")
 }
 
 /// The instructions between the two, from the profile that was left at the second of them.
