@@ -55,9 +55,13 @@ impl Mappings {
         queue.inputs.push_back(input);
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     /// Starts a query for the next group in turn, with its oldest inputs.
     pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
-        if self.running.is_some() {
+        if self.is_running() {
             return;
         }
         let queues = self.queues.iter_mut();

@@ -49,14 +49,16 @@ const FLUSH_RETRY_MS: u64 = 250;
 
 /// The state of one term's reader.
 ///
-/// At most one probe, fingerprint check, flush and mapping query is outstanding, and one reset per group. The driver
-/// must report the completion of each, or drop the reader.
+/// At most one probe, fingerprint check, flush, mapping query and reset of dependencies is outstanding, and one reset
+/// per group. The driver must report the completion of each, or drop the reader.
 #[derive(Debug)]
 pub struct Reader {
     settings: ReaderSettings,
     groups: Groups,
     transactions: Transactions,
     mappings: Mappings,
+    /// Resets of dependencies. They block their group's barriers, so they must not wait for another group's query.
+    withdrawals: Mappings,
     delivery: Delivery,
     pending_work: PendingWork,
     requests: RequestQueue,
@@ -90,6 +92,7 @@ impl Reader {
             groups: Groups::default(),
             transactions: Transactions::default(),
             mappings: Mappings::default(),
+            withdrawals: Mappings::default(),
             delivery: Delivery::new(first_id),
             pending_work: PendingWork::new(),
             requests: RequestQueue::default(),
@@ -155,7 +158,7 @@ impl Reader {
         }
         self.transactions
             .remove_group(group, &mut self.pending_work);
-        self.mappings.discard(group, &mut self.pending_work);
+        self.discard_inputs(group);
         self.delivery.discard(group, &[], &mut self.pending_work);
         self.pending_work.remove_group(group);
         self.groups.remove(group);
@@ -202,7 +205,11 @@ impl Reader {
                 self.delivery.push(key);
             }
             for input in change_set.inputs {
-                self.mappings.push(input);
+                if input.is_dependency_reset() {
+                    self.withdrawals.push(input);
+                } else {
+                    self.mappings.push(input);
+                }
             }
             if let Some(reason) = change_set.reset {
                 let reset = Reset { resume_lsn, reason };
@@ -216,10 +223,18 @@ impl Reader {
     /// fails or times out would run again for each commit, and for each batch of a large commit.
     fn skip_mappings_before_reset(&mut self, group: GroupId) {
         if let Some(reason) = self.groups.queued_reset(group)
-            && let Some(resume_lsn) = self.mappings.discard(group, &mut self.pending_work)
+            && let Some(resume_lsn) = self.discard_inputs(group)
         {
             self.reset(group, Reset { resume_lsn, reason });
         }
+    }
+
+    /// Drops the group's visible inputs. Returns their lowest resume LSN.
+    fn discard_inputs(&mut self, group: GroupId) -> Option<Lsn> {
+        [&mut self.mappings, &mut self.withdrawals]
+            .into_iter()
+            .filter_map(|queue| queue.discard(group, &mut self.pending_work))
+            .min()
     }
 
     /// Queues a reset in place of visible work.
@@ -238,7 +253,7 @@ impl Reader {
                 continue;
             }
             (self.transactions).overflow_invisible(group, &mut self.pending_work);
-            let inputs = self.mappings.discard(group, &mut self.pending_work);
+            let inputs = self.discard_inputs(group);
             let keys = self.delivery.discard(group, &[], &mut self.pending_work);
             if let Some(resume_lsn) = inputs.into_iter().chain(keys).min() {
                 let reason = ResetReason::Overflow;
@@ -264,7 +279,7 @@ impl Reader {
         {
             let input = Input::dependency_reset(resume_lsn, group, prefix);
             self.pending_work.add_input(&input);
-            self.mappings.push(input);
+            self.withdrawals.push(input);
         }
         true
     }
@@ -348,10 +363,28 @@ impl Reader {
         }
     }
 
+    /// Completes [`Action::Map`] for dependencies. Until their withdrawal is committed, it is retried like a query.
+    pub(crate) fn withdrawal_finished(&mut self, now: Millis, is_committed: bool) {
+        if is_committed || !self.withdrawals.retry(MappingFailure::Transient, now) {
+            let finished = self.withdrawals.finish(&mut self.pending_work);
+            self.inputs_finished(finished, is_committed.then(Vec::new));
+        }
+    }
+
     /// Completes [`Action::Map`], with the keys in canonical form. `None` means that the query failed, and resets the
-    /// group.
+    /// group. If both a query and a reset of dependencies are outstanding, it completes the query.
     pub fn mapped(&mut self, keys: Option<Vec<Bytes>>) {
-        let Some((group, resume_lsn)) = self.mappings.finish(&mut self.pending_work) else {
+        let queue = if self.mappings.is_running() {
+            &mut self.mappings
+        } else {
+            &mut self.withdrawals
+        };
+        let finished = queue.finish(&mut self.pending_work);
+        self.inputs_finished(finished, keys);
+    }
+
+    fn inputs_finished(&mut self, finished: Option<(GroupId, Lsn)>, keys: Option<Vec<Bytes>>) {
+        let Some((group, resume_lsn)) = finished else {
             return;
         };
         let Some(keys) = keys else {
@@ -386,6 +419,7 @@ impl Reader {
         if self.congested_until().is_none_or(|until| until <= now) {
             self.mappings.poll(now, &mut output);
         }
+        self.withdrawals.poll(now, &mut output);
         self.groups.poll(now, &mut output);
         let context = Context {
             settings: &self.settings,

@@ -61,6 +61,10 @@ impl Input {
             bytes: prefix,
         }
     }
+
+    pub(super) fn is_dependency_reset(&self) -> bool {
+        dependency_prefix(&self.bytes).is_some()
+    }
 }
 
 /// The prefix of the admitted dependency that has the most of these keys.
@@ -110,7 +114,7 @@ struct GroupWork {
 impl GroupWork {
     /// The reset of a dependency blocks barriers like that of a group, because it can replace keys at any time.
     fn lsns_for(&mut self, input: &Input) -> &mut LsnMultiset {
-        if dependency_prefix(&input.bytes).is_some() {
+        if input.is_dependency_reset() {
             &mut self.resets
         } else {
             &mut self.inputs

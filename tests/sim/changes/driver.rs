@@ -35,6 +35,8 @@ pub(super) struct Session {
     pub(super) term: u64,
     /// Set while [`ACCOUNTS`] is extracted with admissions.
     pub(super) admitter: Option<Admitter>,
+    /// Whether a mapping query is outstanding, which `Reader::mapped` would complete instead of a withdrawal.
+    pub(super) is_mapping: bool,
     /// The transactions that the creation of the slot waits for.
     blockers: Vec<u64>,
     /// The next WAL record to decode, and the position before which commits are skipped.
@@ -194,6 +196,7 @@ impl World {
             slot: None,
             term,
             admitter: None,
+            is_mapping: false,
             blockers: self.database.running(),
             cursor: 0,
             skips_until: 0,

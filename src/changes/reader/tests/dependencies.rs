@@ -48,3 +48,28 @@ fn a_barrier_waits_for_the_reset_that_replaces_its_keys() {
     f.reader.mapped(Some(Vec::new()));
     assert_eq!(groups(&barriers(f.run())[0]), [GROUP]);
 }
+
+#[test]
+fn a_reset_does_not_wait_for_another_groups_query() {
+    let mut f = Fixture::new(1 << 20);
+    let input = |group, input| Work::Map {
+        group,
+        mapping: 0,
+        input,
+    };
+    f.commit([input(MAPPED, key(1))]);
+    assert!(matches!(f.run()[..], [Action::Map { group: MAPPED, .. }]));
+    let prefix = version_key(DependencyId::Admitted(1), [].into_iter());
+    f.commit([input(GROUP, prefix.into())]);
+    f.reader.request_barrier(OWNER, 1, false);
+    assert_eq!(f.run(), [reset(1)]);
+    f.reader.withdrawal_finished(f.now, false);
+    assert_eq!(f.run(), []);
+    f.now = f.now.plus(100);
+    assert!(f.run().contains(&reset(1)));
+    f.reader.withdrawal_finished(f.now, true);
+    assert_eq!(groups(&barriers(f.run())[0]), [GROUP]);
+    assert_eq!(f.reader.confirmed(), Lsn(10));
+    f.reader.mapped(Some(Vec::new()));
+    assert_eq!(f.reader.confirmed(), f.end());
+}

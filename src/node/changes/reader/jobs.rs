@@ -23,7 +23,7 @@ pub(super) enum Job {
     Flush,
     Fingerprints(Vec<CheckedGroup>),
     Map(Mapping),
-    /// Takes the place of `Map` for a statement group, with the key prefixes of dependencies.
+    /// Resets the dependencies of a statement group that have these key prefixes.
     Withdraw(StatementGroup, Vec<Bytes>),
     Reset(GroupId, ResetReason),
 }

@@ -259,7 +259,7 @@ impl World {
         let is_done = |revision: &mut u64| {
             roster.is_committed(*revision) || self.has(Bug::ResetBeforeWithdrawal)
         };
-        if admitter.reset.take_if(is_done).is_some() {
+        if !session.is_mapping && admitter.reset.take_if(is_done).is_some() {
             session.reader.mapped(Some(Vec::new()));
         }
         match admitter.proposal {

@@ -56,7 +56,7 @@ impl World {
             } => self.reset_dependencies(term, inputs),
             Action::Map {
                 mapping, inputs, ..
-            } => self.map(term, mapping, &inputs),
+            } => self.map(session, mapping, &inputs),
             Action::Reset { group, reason } => {
                 self.count(reason.name());
                 self.is_disturbed = true;
@@ -125,14 +125,19 @@ impl World {
             .collect()
     }
 
-    fn map(&mut self, term: u64, mapping: u16, inputs: &[Bytes]) {
+    fn map(&mut self, session: &mut Session, mapping: u16, inputs: &[Bytes]) {
         self.count("mapping");
+        session.is_mapping = true;
         let rows: Vec<usize> = inputs.iter().map(|input| input[0].into()).collect();
-        let run = move |world: &mut Self, _: &mut Session| {
+        let delay = self.dice.within(0..15 * MILLISECOND) + self.latency();
+        self.on_reader(session.term, delay, move |world, session| {
             let keys = world.database.map(mapping, &rows).into_iter().map(key);
-            (!world.dice.chance(2)).then(|| keys.collect::<Vec<_>>())
-        };
-        let slowness = self.dice.within(0..15 * MILLISECOND);
-        self.query(term, slowness, run, |reader, _, keys| reader.mapped(keys));
+            let keys = (!world.dice.chance(2)).then(|| keys.collect::<Vec<_>>());
+            let delay = world.latency();
+            world.on_reader(session.term, delay, move |_, session| {
+                session.is_mapping = false;
+                session.reader.mapped(keys);
+            });
+        });
     }
 }

@@ -24,9 +24,7 @@ use super::jobs::{Job, Mapping, Outcome};
 use super::progress::{Stopwatch, publish_blocking};
 use super::setup::OpenedStream;
 use super::{SpareReports, has_spare, is_settled, spare_status};
-use crate::changes::reader::{
-    Action, MappingFailure, ProbeResult, Reader, ReaderSettings, ReaderView,
-};
+use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
 use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
@@ -367,8 +365,7 @@ impl Driver {
                 (self.machine).mapping_finished(now, keys.map_err(|error| error.failure));
             }
             Outcome::Withdraw { is_committed } => {
-                let result = is_committed.then(Vec::new).ok_or(MappingFailure::Transient);
-                self.machine.mapping_finished(now, result);
+                self.machine.withdrawal_finished(now, is_committed);
             }
             Outcome::Reset(group, epoch) => self.machine.reset_finished(group, epoch),
         }
