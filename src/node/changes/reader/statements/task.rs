@@ -149,7 +149,11 @@ impl<'a> AdmissionTask<'a> {
                 }
                 resolved.statements
             }
-            Err(FollowError::Transient(_)) => Outcomes::new(),
+            Err(FollowError::Transient(reason)) => {
+                let group = &*state.borrow().group;
+                tracing::warn!(group, reason, "failed to analyze statements; retrying");
+                Outcomes::new()
+            }
             Err(error) => return Err(error),
         };
         // If no table is set up, the start fails with the remedy, and reads by name keep working uncached.

@@ -6,6 +6,7 @@ use postgres_types::Type;
 use serde_json::{Value, json};
 use tokio_postgres::Row;
 
+use super::catalog::{Generated, Relation};
 use super::fingerprint::Watched;
 use super::rules::Definition;
 use super::session::{OnLock, PIPELINE_DEPTH, Session};
@@ -59,7 +60,7 @@ impl Search {
         functions: Vec<u32>,
     ) -> Self {
         let relations = watched.iter().filter_map(|object| match object {
-            Watched::Relation(oid) => Some(*oid),
+            Watched::Relation(oid) if !is_implied(definition, *oid) => Some(*oid),
             _ => None,
         });
         let queries = definition.queries();
@@ -113,6 +114,20 @@ impl Search {
             self.is_pending = true;
         }
     }
+}
+
+/// Whether a statement reads this partition only through its parent, whose search finds the same objects. With one
+/// search for each statement, thousands of partitions would exceed the timeout.
+fn is_implied(definition: &Definition<'_>, oid: u32) -> bool {
+    let relations = definition.relations;
+    let mut named = (0..definition.entries.len()).filter_map(|it| relations.named(it));
+    let is_plain = |it: &Relation| {
+        let mut columns = it.columns.iter();
+        !it.ancestors.is_empty() && columns.all(|it| it.generated != Generated::Virtual)
+    };
+    definition.derivation.is_some()
+        && relations.get(oid).is_some_and(is_plain)
+        && named.all(|it| it.oid != oid)
 }
 
 /// Runs the searches together, one level of function calls at a time.
