@@ -62,6 +62,13 @@ struct Listed {
 }
 
 impl Listed {
+    /// Whether fewer columns narrow its dependencies than before, as after a partition without the replica identity.
+    fn is_widened_by(&self, resolved: &ResolvedGroup) -> bool {
+        let columns =
+            |it: &Derivation| -> usize { it.dependencies.iter().map(|it| it.columns.len()).sum() };
+        matches!((&self.outcome, &resolved.derivation), (Some(Ok(old)), Some(new)) if columns(new) < columns(old))
+    }
+
     fn back_off(&mut self, now: Millis, (min_ms, max_ms): (u64, u64)) {
         self.backoff_ms = (2 * self.backoff_ms).clamp(min_ms, max_ms);
         self.due = now.plus(self.backoff_ms);
@@ -145,7 +152,7 @@ impl State {
         mut outcomes: Outcomes,
         now: Millis,
     ) -> Vec<(String, Resolved)> {
-        let mut accepted = Vec::new();
+        let (mut accepted, mut widened) = (Vec::new(), Vec::new());
         for (name, sql) in texts {
             let Some(listed) = self.listed.get_mut(name).filter(|it| it.sql == *sql) else {
                 continue;
@@ -154,6 +161,9 @@ impl State {
                 None => listed.back_off(now, LOCKED_BACKOFF_MS),
                 Some(Ok(resolved)) => {
                     listed.count_admission(now);
+                    if listed.is_widened_by(&resolved) {
+                        widened.push(name);
+                    }
                     listed.outcome = resolved.derivation.clone().map(Ok);
                     accepted.push((name.clone(), Arc::new(resolved)));
                 }
@@ -172,6 +182,15 @@ impl State {
                     }
                 }
             }
+        }
+        if let Some(first) = widened.first() {
+            tracing::warn!(
+                group = &*self.group,
+                count = widened.len(),
+                first,
+                "statements now have wider dependencies, so a write invalidates more results; \
+                 `gcache group plan` has the cause and the remedy"
+            );
         }
         accepted
     }

@@ -364,7 +364,7 @@ fn new_partition_warning(
     (root.primary_key().is_none() || leaves.iter().any(has_custom_identity)).then(|| {
         format!(
             "a new partition of {table} does not inherit the replica identity of the others; run `gcache changes \
-             sql` after adding one, or the group is behind"
+             sql` after adding one, or the group is behind or its statements get wider dependencies"
         )
     })
 }

@@ -181,3 +181,24 @@ async fn a_successor_continues_added_statements_beside_a_locked_table() {
     f.cached("shop", "names", r#"[{"name":"Bea"}]"#).await;
     assert_eq!(f.generation("shop").await, generation);
 }
+
+#[tokio::test]
+async fn a_partition_without_the_identity_widens_a_dependency_with_a_warning() {
+    let f = warm(1, "").await;
+    f.sql("create table events (k int primary key, v int) partition by list (k); \
+        create table events1 partition of events for values in (1); alter table events1 replica identity full; \
+        alter publication gcache add table events");
+    add(&f, ("event", "SELECT k FROM events WHERE v = $1")).await;
+    f.cached("shop", "event/5", "[]").await;
+    f.sql("create table events2 partition of events for values in (2); insert into events values (2, 5)");
+    until_eq("the warning is logged", true, async || {
+        let log = f.cluster.process(0).stderr();
+        log.contains("statements now have wider dependencies")
+    })
+    .await;
+    f.cached("shop", "event/5", r#"[{"k":2}]"#).await;
+    f.sql("update events set v = 6");
+    f.get_after("shop", "event/5", "now")
+        .await
+        .assert_value("[]");
+}
