@@ -133,7 +133,18 @@ impl Planner<'_> {
                     Err(error) => conflict = Some(error),
                 }
                 is_ready &= minimal.is_none() && leaf.is_in(&self.server.publication_name);
-                columns.push(logged(leaf, minimal));
+                let mut cheap = minimal;
+                if self.preference == IdentityPreference::Index {
+                    // One nullable column must not cost the others their index.
+                    let mut indexed = required;
+                    for name in &wanted {
+                        let extended = &indexed | &BTreeSet::from([*name]);
+                        if let Some(change) = change(&extended).ok().filter(|it| !is_full(it)) {
+                            (indexed, cheap) = (extended, change);
+                        }
+                    }
+                }
+                columns.push(logged(leaf, cheap));
             }
             let logged = common(columns.into_iter())?;
             let omitted = wanted.into_iter().filter(|name| !logged.contains(*name));

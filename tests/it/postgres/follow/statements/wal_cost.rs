@@ -81,6 +81,17 @@ async fn only_a_cheap_or_unavoidable_full_identity_is_set_by_default() {
         "{sql}"
     );
 
+    let nullable = [
+        listed[0],
+        ("viewed", "SELECT id FROM posts WHERE views = $1"),
+    ];
+    let mixed = group("shop", "", &nullable);
+    let (sql, warnings) = script(&postgres, &mixed, &["--index-identity"]).await;
+    assert!(
+        sql.contains("USING INDEX \"posts_") && warnings.contains("not narrowed by views,"),
+        "{sql}{warnings}"
+    );
+
     // A table group has no wider dependency.
     let both = groups.clone() + &followed_table("by_author", "posts", "author", "views");
     let (sql, warnings) = script(&postgres, &both, &[]).await;
