@@ -23,8 +23,11 @@ const MAX_ROW_BYTES: f64 = 500.0;
 /// A table with this many inserts for each update or delete counts as append-only.
 const APPEND_ONLY_INSERTS: u64 = 100;
 
-/// The number of automatic ANALYZE runs that tells steady inserts from an initial load, which causes one.
+/// The number of automatic ANALYZE runs that suggests steady inserts. A bulk load causes one.
 const STEADY_AUTOANALYZE_COUNT: u64 = 3;
+
+/// Above this factor, mistaking a long import for an append-only table would be too costly.
+const MAX_APPEND_ONLY_FACTOR: f64 = 10.0;
 
 const PAGE_BYTES: f64 = 8192.0;
 
@@ -81,7 +84,8 @@ impl WalCost {
     /// Without counters, as on a replica or after a crash, a table counts as updated.
     pub(super) fn is_high(&self) -> bool {
         let is_append_only = self.inserts > self.changes.saturating_mul(APPEND_ONLY_INSERTS)
-            && self.autoanalyze_count >= STEADY_AUTOANALYZE_COUNT;
+            && self.autoanalyze_count >= STEADY_AUTOANALYZE_COUNT
+            && self.factor() <= MAX_APPEND_ONLY_FACTOR;
         // This may be only an initial load, but without TOAST values a wrong guess at most doubles the WAL.
         let is_unchanged = self.inserts > 0 && self.changes == 0;
         let is_wide = self.added_bytes() > MAX_ROW_BYTES && !is_unchanged;
@@ -187,7 +191,11 @@ mod tests {
                 true,
             ),
             (toasted, true),
-            (with(toasted, |it| it.autoanalyze_count = 9), false),
+            (with(toasted, |it| it.autoanalyze_count = 9), true),
+            (
+                with(table(50.0, 1000.0, 0), |it| it.autoanalyze_count = 9),
+                false,
+            ),
             (with(toasted, |it| it.toast_chunks = Some(3.0)), false),
             (
                 with(toasted, |it| (it.rows, it.analyzed_width) = (0.0, None)),
