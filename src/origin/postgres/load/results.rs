@@ -230,8 +230,8 @@ impl<'a> ResultLoad<'a> {
         loop {
             let (speed, total) = (self.speed().max(at_best), self.shared.execution_slots());
             let slot = self.shared.scheduler.acquire(speed, total).await;
-            // The statement may have proved slow during the wait.
-            if speed == Speed::Slow || self.speed() != Speed::Slow {
+            // The statement may have proved slower during the wait.
+            if self.speed() <= speed {
                 return slot;
             }
         }

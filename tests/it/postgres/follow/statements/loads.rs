@@ -183,6 +183,40 @@ async fn unmeasured_slow_statements_leave_connections_for_fast_ones() {
 }
 
 #[tokio::test]
+async fn a_backlog_of_slow_arguments_of_a_fast_statement_does_not_delay_other_misses() {
+    let skewed = ("skewed", "SELECT held(id) FROM users WHERE id = $1");
+    let groups = group("shop", "", &[skewed, STATEMENTS[1]]);
+    let f = start(1, &groups, &["origin.timeout=1m"]).await;
+    for id in 1..10 {
+        f.cached(
+            "shop",
+            &format!("skewed/{id}"),
+            &format!(r#"[{{"held":{id}}}]"#),
+        )
+        .await;
+        f.cached("shop", &format!("titles/1{id}"), "[]").await;
+    }
+    let holder = hold(&f).await;
+    let started = || {
+        let log = f.postgres.log();
+        (10..70)
+            .filter(|id| log.contains(&format!("executed {id}\n")))
+            .count()
+    };
+    let backlog = join_all((10..70).map(async |id| f.get("shop", &format!("skewed/{id}")).await));
+    let other = async {
+        until_in("the number of started loads", 7.., async || started()).await;
+        f.get("shop", "titles/7").await.assert_value(GOOD);
+        let started = started();
+        drop(holder);
+        started
+    };
+    let (answers, started) = tokio::join!(backlog, other);
+    assert!(started < 50, "the miss waited for {started} slow loads");
+    assert!(answers.iter().all(|it| it.status == 200), "{answers:?}");
+}
+
+#[tokio::test]
 async fn misses_of_a_locked_table_do_not_delay_those_of_another() {
     let groups = group("shop", "", &[REPORT, STATEMENTS[1]]);
     let f = start(1, &groups, &["origin.timeout=1m"]).await;
