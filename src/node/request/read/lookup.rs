@@ -19,7 +19,7 @@ use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
 /// A statement that has not reached the database after this long, as behind a full pooler, is not worth waiting for.
-const MAX_START_MS: u64 = 2_000;
+const MAX_START_MS: u64 = 500;
 
 /// A read that this node may serve.
 pub(super) struct Lookup<'a> {
