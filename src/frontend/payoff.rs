@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use self::reuse::{Reuse, Sample};
 use crate::ids::{Millis, as_millis};
+use crate::overload::slots::SLOW;
 
 /// A table that reaches its limit starts over.
 const MAX_STATEMENTS: usize = 4_096;
@@ -97,6 +98,8 @@ struct Backoff {
     delay_ms: u64,
     /// A client that waits longer than this may succeed.
     futile_wait: Duration,
+    /// The time of the last failed load.
+    wasted: Duration,
 }
 
 impl Backoff {
@@ -112,7 +115,7 @@ impl Backoff {
         }
         self.delay_ms = self.delay_ms.max(BACKOFF_FACTOR * as_millis(wasted));
         self.futile_wait = self.futile_wait.max(futile_wait);
-        self.until = now.plus(self.delay_ms);
+        (self.until, self.wasted) = (now.plus(self.delay_ms), wasted);
     }
 }
 
@@ -153,6 +156,29 @@ impl Payoff {
             !(read.takes_advice && it.reuse.is_declining())
                 || self.ghost(read).digest == read.digest
         })
+    }
+
+    /// Whether an [admitted](Self::admits) load would retry a slow failure. Its client would probably wait in vain, and
+    /// then as long again for the database, so the load belongs in the background.
+    pub(super) fn is_slow_retry(&self, read: &Read) -> bool {
+        let backoff = self.failed.get(&read.request).or_else(|| {
+            let statement = self.statements.get(&read.statement)?;
+            let is_failing = statement.half_failures == 2 * MAX_FAILED_ARGUMENTS;
+            (is_failing && !self.ghost(read).has_succeeded).then_some(&statement.backoff)
+        });
+        read.takes_advice
+            && backoff.is_some_and(|it| it.wasted >= SLOW && read.wait <= it.futile_wait)
+    }
+
+    /// Renews the backoff of a [slow retry](Self::is_slow_retry), so that other reads are declined while it runs.
+    pub(super) fn begin_retry(&mut self, read: &Read, now: Millis) {
+        let backoff = self.failed.get_mut(&read.request).or_else(|| {
+            let statement = self.statements.get_mut(&read.statement)?;
+            Some(&mut statement.backoff)
+        });
+        if let Some(backoff) = backoff {
+            backoff.extend(backoff.wasted, backoff.futile_wait, now);
+        }
     }
 
     /// Counts a read, and returns the advice for its client.

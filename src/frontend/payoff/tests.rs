@@ -220,6 +220,31 @@ fn a_timeout_does_not_decline_a_client_that_waits_longer() {
 }
 
 #[test]
+fn only_one_slow_retry_runs_at_a_time_and_no_client_waits_for_it() {
+    let slow = Outcome::TooLarge(Duration::from_secs(1));
+    let read = |request| Read {
+        statement: 1,
+        request,
+        digest: 0,
+        wait: Duration::from_mins(1),
+        takes_advice: true,
+    };
+    // The same arguments, and new ones of a statement whose arguments all fail.
+    for (failures, retried) in [(1, read(1)), (4, read(9))] {
+        let (mut payoff, due) = (Payoff::default(), Millis(10_000));
+        for request in 1..=failures {
+            assert!(!payoff.is_slow_retry(&read(request)));
+            payoff.record(&read(request), slow, Millis(0));
+        }
+        assert!(payoff.admits(&retried, due) && payoff.is_slow_retry(&retried));
+        payoff.begin_retry(&retried, due);
+        assert!(!payoff.admits(&retried, due.plus(1_000)));
+        payoff.record(&retried, loaded(CHEAP), due.plus(1_000));
+        assert!(payoff.admits(&retried, due.plus(1_000)) && !payoff.is_slow_retry(&retried));
+    }
+}
+
+#[test]
 fn tables_are_bounded() {
     let mut payoff = Payoff::default();
     for id in 0..10_000 {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -11,8 +12,10 @@ use crate::frontend::request::{ReadMode, RouteError};
 use crate::frontend::route::Routed;
 use crate::hash::KeyHash;
 use crate::rpc::proto::{Status, Via};
-use crate::statements::keys::Stamp;
+use crate::statements::keys::{Format, Stamp};
 use crate::statements::request::Request;
+use crate::task::spawn;
+use crate::trace::Span;
 
 /// An origin timeout that comes sooner than this is that of a locked table.
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_millis(500);
@@ -37,22 +40,22 @@ impl StatementRead<'_> {
             takes_advice: self.wait_until.is_some(),
         };
         // A result that is behind needs its refresh.
-        let is_declined = !mode.is_cached_only()
-            && mode != ReadMode::Behind
-            && !router.payoff.lock().admits(&read, router.clock.now());
-        let mode = if is_declined {
+        let is_declined = !mode.is_cached_only() && mode != ReadMode::Behind && {
+            let payoff = router.payoff.lock();
+            !payoff.admits(&read, router.clock.now()) || payoff.is_slow_retry(&read)
+        };
+        let mode_now = if is_declined {
             mode.cached_only()
         } else {
             mode
         };
-        let mut result = self.entry_until(mode, &key, deadline).await;
+        let mut result = self.entry_until(mode_now, &key, deadline).await;
         let outcome = match &result {
             Ok(routed) if is_declined && routed.reply.answer.status() == Status::NotCached => {
+                self.retry_if_due(mode, key, read);
                 Some(Outcome::Declined)
             }
-            Ok(routed) => self.outcome(routed, started_at.elapsed()),
-            Err(RouteError::Deadline) => Some(Outcome::TimedOut(read.wait)),
-            Err(_) => None,
+            result => self.outcome(result, &read, started_at),
         };
         if let Some(outcome) = outcome.filter(|_| !self.is_probe()) {
             let advice = router
@@ -66,8 +69,50 @@ impl StatementRead<'_> {
         result
     }
 
+    /// Loads a result that has failed slowly, without its client. The task ends with the client's wait, or the frontend.
+    fn retry_if_due(&self, mode: ReadMode, key: Bytes, read: Read) {
+        {
+            let (mut payoff, now) = (self.router.payoff.lock(), self.router.clock.now());
+            if !(payoff.admits(&read, now) && payoff.is_slow_retry(&read)) {
+                return;
+            }
+            payoff.begin_retry(&read, now);
+        }
+        let (router, group) = (self.router.clone(), self.group.clone());
+        drop(spawn(async move {
+            let (started_at, mut routing) = (Instant::now(), router.routing.clone());
+            let deadline = started_at + read.wait;
+            let retry = StatementRead {
+                router: &router,
+                group: &group,
+                mode,
+                format: Format::Table,
+                ctx: (deadline, &Span::default()),
+                wait_until: Some(deadline),
+            };
+            let result = tokio::select! {
+                result = retry.entry(mode, &key) => result,
+                () = async { while routing.changed().await.is_ok() {} } => return,
+            };
+            if let Some(outcome) = retry.outcome(&result, &read, started_at) {
+                let now = router.clock.now();
+                router.payoff.lock().record(&read, outcome, now);
+            }
+        }));
+    }
+
     /// `None` if the response says nothing about the statement.
-    fn outcome(&self, routed: &Routed, time: Duration) -> Option<Outcome> {
+    fn outcome(
+        &self,
+        result: &Result<Routed, RouteError>,
+        read: &Read,
+        started_at: Instant,
+    ) -> Option<Outcome> {
+        let (routed, time) = match result {
+            Ok(routed) => (routed, started_at.elapsed()),
+            Err(RouteError::Deadline) => return Some(Outcome::TimedOut(read.wait)),
+            Err(_) => return None,
+        };
         let (response, bytes) = (&routed.reply.answer, routed.reply.value.len());
         Some(match response.status() {
             Status::Ok if matches!(response.via(), Via::Hit | Via::Stale) => Outcome::Hit,

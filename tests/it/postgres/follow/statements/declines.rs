@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{SHOP, STATEMENTS, group, query};
 use crate::harness::followed::{Followed, Options};
 use crate::testkit::resp::{self, Reply};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 /// `gate(n)` blocks while a test holds the advisory lock `n`.
 const GATE: &str = "create function gate(n int) returns int immutable language plpgsql as $$ begin \
@@ -122,4 +122,38 @@ async fn results_that_are_too_large_or_never_reused_are_declined_only_by_text() 
             .ok_or(reply)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_slow_failure_is_retried_without_its_client() {
+    let f = start().await;
+    until_read(&f, SLOW, "STATUS WAIT 60000 ARGS 2", &["hit"]).await;
+    let holder = f.connect().await;
+    holder
+        .batch_execute("select pg_advisory_lock(1)")
+        .await
+        .unwrap();
+    let options = "STATUS WAIT 600 ARGS 1";
+    until_read(&f, SLOW, options, &["null", "skip=arguments"]).await;
+    let probe = "STATUS CACHED WAIT 600 ARGS 1";
+    let is_loading = async || read(&f, SLOW, probe).await.contains("collapsed");
+    until_eq("the first load has ended", false, is_loading).await;
+    // A client that waited for the retry would get its result.
+    let release = async {
+        until_eq("the retry is running", true, is_loading).await;
+        holder
+            .batch_execute("select pg_advisory_unlock(1)")
+            .await
+            .unwrap();
+    };
+    let first_value = until("the result returns", async || {
+        let reply = read(&f, SLOW, options).await;
+        if reply.starts_with("value") {
+            Ok(reply)
+        } else {
+            Err(reply)
+        }
+    });
+    let (reply, ()) = tokio::join!(first_value, release);
+    assert!(reply.contains("; hit"), "{reply}");
 }
