@@ -23,6 +23,9 @@ const MAX_DIVERTED = 4;
 // A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
 const FUTILE_WAIT_MS = 50;
 const LONG_WAIT_MS = 250;
+// Its fast statements also pause once two or more new tokens in a row were slow, and have together cost it this much.
+const SLOW_TOKEN_MS = 20;
+const MAX_LAG_MS = 100;
 
 // Mostly the time of the barrier and the session check, which is the same for all statements.
 let hitMs = 1;
@@ -32,10 +35,10 @@ const average = (old, sample) => (old === Infinity ? sample : old + (sample - ol
 
 class Cost {
   loneTokens = 0;
+  wasFast = false;
   #reads = 0;
   #databaseReads = 0;
   #missShare = 0;
-  #wasFast = false;
   #databaseMs = Infinity;
 
   prefersCache() {
@@ -51,8 +54,8 @@ class Cost {
    * @param {number} ms
    */
   recordExecution(ms) {
-    this.#wasFast = ms < SLOW_MS || ms < SLOW_HITS * hitMs;
-    if (this.#wasFast) return false;
+    this.wasFast = ms < SLOW_MS || ms < SLOW_HITS * hitMs;
+    if (this.wasFast) return false;
     this.#reads = 0;
     return true;
   }
@@ -78,7 +81,7 @@ class Cost {
    * @param {import("./client.cjs").Reply} reply
    */
   recordCache(ms, { answer }) {
-    if (this.#reads < FIRST_TRIALS[0] - 1) this.#reads += answer?.isHit && !this.#wasFast ? UNKNOWN_SHARE : 1;
+    if (this.#reads < FIRST_TRIALS[0] - 1) this.#reads += answer?.isHit && !this.wasFast ? UNKNOWN_SHARE : 1;
     // A miss is an upper bound for a hit.
     if (answer && (answer.isHit || ms < hitMs)) hitMs = average(hitMs, ms);
   }
@@ -91,6 +94,9 @@ class Cost {
  */
 class Budget {
   pausedUntil = 0;
+  laggingUntil = 0;
+  #lagMs = 0;
+  #token = "";
   #pauseMs;
   #longWaitAt = -Infinity;
   #credit = FIRST_CREDIT;
@@ -116,6 +122,19 @@ class Budget {
       this.#longWaitAt = now;
     }
     if (shouldPause) this.pausedUntil = now + this.#pauseMs;
+  }
+
+  /**
+   * The first hit after a token waits for the change stream, which can be slow without ever timing out.
+   * @param {string} token
+   * @param {number} sentAt
+   * @param {number} now
+   */
+  recordHit(token, sentAt, now) {
+    if (token === this.#token) return;
+    const ms = Math.min(now - sentAt, MAX_LAG_MS / 2);
+    [this.#token, this.#lagMs] = [token, ms >= SLOW_TOKEN_MS ? this.#lagMs + ms : 0];
+    if (this.#lagMs >= MAX_LAG_MS) this.laggingUntil = now + this.#pauseMs;
   }
 
   /** @param {Cost} cost */

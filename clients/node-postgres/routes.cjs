@@ -38,6 +38,14 @@ class Route {
   }
 
   /**
+   * Whether the last execution was fast, and none with these arguments was slow.
+   * @param {number} key
+   */
+  isFast(key) {
+    return this.cost.wasFast && !this.slow.has(key);
+  }
+
+  /**
    * @param {number} key
    * @param {number} ms The time of an execution, by gcache or by the application.
    */

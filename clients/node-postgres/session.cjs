@@ -115,6 +115,7 @@ class Session {
   shouldAsk(read, timeoutMs) {
     const [{ route, key, budget }, now, isServing] = [read, performance.now(), this.#gcache.options.mode === "serve"];
     if ((isServing && route.skips(key, now)) || this.#gcache.isDown() || now < budget.pausedUntil) return false;
+    if (isServing && now < budget.laggingUntil && route.isFast(key)) return false;
     if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return false;
     if (this.#failedChecks > 1 && now < this.#checkedAt + RECHECK_MS) return false;
     if (!this.#canWait(timeoutMs, "a query_timeout")) return false;
@@ -143,8 +144,8 @@ class Session {
     if (!after && gcache.unmatched.has(statement.text)) read.route.recordAdvice(read.key, "arguments", false);
     if (!after || !(await this.#keepAlive())) return null;
     const sentAt = performance.now();
-    const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter() : null);
-    record(read, reply, startedAt, sentAt);
+    const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
+    record(read, reply, after, startedAt, sentAt);
     // The wait has already applied the timeout to a load that reports its time.
     const isLate = performance.now() - startedAt > this.#timeouts.statement;
     if (!reply.answer || (isLate && (reply.answer.isHit || reply.loadMs === null))) return null;
@@ -154,13 +155,14 @@ class Session {
 
   /**
    * It sleeps in the database, where a cancel request reaches the session and no idle timeout does.
+   * @param {Read} read
    * @returns {import("./waiting.cjs").Waiter}
    */
-  #waiter() {
+  #waiter({ route, key }) {
     return {
       statementTimeoutMs: this.#timeouts.statement,
       pause: (ms) => this.#send(`SELECT pg_catalog.pg_sleep(${(ms / 1000).toFixed(4)})`),
-      timeOut: () => this.#send(TIME_OUT),
+      timeOut: route.isFast(key) ? null : () => this.#send(TIME_OUT),
     };
   }
 
@@ -281,15 +283,17 @@ class Session {
 /**
  * @param {Read} read
  * @param {Reply} reply
+ * @param {string} after
  * @param {number} startedAt
  * @param {number} sentAt
  */
-function record({ route, key, budget, cost }, reply, startedAt, sentAt) {
+function record({ route, key, budget, cost }, reply, after, startedAt, sentAt) {
   const [{ answer, skip, loadMs }, now] = [reply, performance.now()];
   route.recordAdvice(key, skip, Boolean(answer));
   budget.recordCache(route.cost, Boolean(answer));
   if (answer) route.cost.recordAnswer(answer.isHit);
-  cost?.recordCache(now - startedAt, reply);
+  if (cost) cost.recordCache(now - startedAt, reply);
+  else if (answer?.isHit) budget.recordHit(after, sentAt, now);
   if (!answer) budget.recordDecline(skip, sentAt, now);
   else if (loadMs !== null || !answer.isHit) route.recordTime(key, loadMs ?? now - sentAt);
 }

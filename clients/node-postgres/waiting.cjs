@@ -19,14 +19,15 @@ class WaiterError extends Error {}
  * @typedef {object} Waiter A database session that waits. Its functions reject with the database's errors.
  * @property {number} statementTimeoutMs
  * @property {(ms: number) => Promise<unknown>} pause
- * @property {() => Promise<unknown>} timeOut
+ * @property {(() => Promise<unknown>) | null} timeOut Null for a statement that has been fast. The fault may then be
+ *   gcache's, so the database gets a try.
  */
 
 /** @type {Waiter} For a read without a session to pause in, which waits for no longer than the timeout. */
 const SLEEPER = {
   statementTimeoutMs: Infinity,
   pause: (ms) => new Promise((resolve) => setTimeout(resolve, ms)),
-  timeOut: async () => {},
+  timeOut: null,
 };
 
 /** @param {unknown} cause */
@@ -75,7 +76,10 @@ class Wait {
   async #step(now) {
     const [{ statementTimeoutMs, pause, timeOut }, elapsedMs] = [this.#waiter, now - this.#startedAt];
     // Only a running load shows that the statement itself is too slow.
-    if (Math.min(elapsedMs, this.#loadMs) >= statementTimeoutMs) await timeOut().catch(failWaiter);
+    if (Math.min(elapsedMs, this.#loadMs) >= statementTimeoutMs) {
+      if (!timeOut) throw new StalledError("timeout");
+      await timeOut().catch(failWaiter);
+    }
     if (now >= this.#giveUpAt) throw new (this.#isAlive ? StalledError : Error)("timeout");
     if (this.#loadMs && elapsedMs >= this.#limitMs) throw new StalledError("timeout");
     if (now >= this.#probeAt && !this.#isProbing) this.#runProbe(now);

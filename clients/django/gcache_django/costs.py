@@ -27,6 +27,9 @@ MAX_DIVERTED = 4
 # A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
 FUTILE_WAIT_SECONDS = 0.05
 LONG_WAIT_SECONDS = 0.25
+# Its fast statements also pause once two or more new tokens in a row were slow, and have together cost it this much.
+SLOW_TOKEN_SECONDS = 0.02
+MAX_LAG_SECONDS = 0.1
 
 
 def _average(old: float, sample: float) -> float:
@@ -41,7 +44,7 @@ class Cost:
         self.lone_tokens = 0
         self._reads = self._miss_share = 0.0
         self._database_reads = 0
-        self._was_fast = False
+        self.was_fast = False
         self._database_seconds = math.inf
 
     def prefers_cache(self) -> bool:
@@ -54,8 +57,8 @@ class Cost:
 
     def record_execution(self, seconds: float) -> bool:
         """Returns whether it was slow."""
-        self._was_fast = seconds < SLOW_SECONDS or seconds < SLOW_HITS * Cost.hit_seconds
-        if self._was_fast:
+        self.was_fast = seconds < SLOW_SECONDS or seconds < SLOW_HITS * Cost.hit_seconds
+        if self.was_fast:
             return False
         self._reads = 0
         return True
@@ -73,7 +76,7 @@ class Cost:
 
     def record_cache(self, seconds: float, answer: Answer | None) -> None:
         if self._reads < FIRST_TRIALS[0] - 1:
-            self._reads += UNKNOWN_SHARE if answer and answer.is_hit and not self._was_fast else 1
+            self._reads += UNKNOWN_SHARE if answer and answer.is_hit and not self.was_fast else 1
         # A miss is an upper bound for a hit.
         if answer and (answer.is_hit or seconds < Cost.hit_seconds):
             Cost.hit_seconds = _average(Cost.hit_seconds, seconds)
@@ -89,6 +92,7 @@ class Budget:
         self.paused_until, self._pause_seconds = 0.0, pause_seconds
         self._credit, self._diverted, self._needs_token = FIRST_CREDIT, 0, False
         self._long_wait_at = -math.inf
+        self.lagging_until, self._lag_seconds, self._token = 0.0, 0.0, ""
         # The statement that took the current token.
         self._payer: Cost | None = None
 
@@ -99,6 +103,14 @@ class Budget:
             self._long_wait_at = now
         if should_pause:
             self.paused_until = now + self._pause_seconds
+
+    def record_hit(self, token: str, sent_at: float, now: float) -> None:
+        """The first hit after a token waits for the change stream, which can be slow without ever timing out."""
+        if token != self._token:
+            self._token, seconds = token, min(now - sent_at, MAX_LAG_SECONDS / 2)
+            self._lag_seconds = self._lag_seconds + seconds if seconds >= SLOW_TOKEN_SECONDS else 0
+            if self._lag_seconds >= MAX_LAG_SECONDS:
+                self.lagging_until = now + self._pause_seconds
 
     def affords_token(self, cost: Cost) -> bool:
         has_credit = not self._payer or (self._credit > 0 and cost.lone_tokens < MAX_LONE_TOKENS)

@@ -38,6 +38,10 @@ class Route:
         self._skipped_reads -= 1
         return True
 
+    def is_fast(self, key: int) -> bool:
+        """Whether the last execution was fast, and none with these arguments was slow."""
+        return self.cost.was_fast and key not in self.slow
+
     def record_time(self, key: int, seconds: float) -> None:
         """Takes the time of an execution, by gcache or by the application."""
         if self.cost.record_execution(seconds):

@@ -124,6 +124,7 @@ class Session:
             (is_serving and read.route.skips(read.key, now))
             or self.client.is_down()
             or now < read.budget.paused_until
+            or (is_serving and now < read.budget.lagging_until and read.route.is_fast(read.key))
             or now < self._bypass_until
             or self._transaction >= Effect.WRITE
         ):
@@ -161,13 +162,13 @@ class Session:
             return None, False
         sent_at, waiter = time.monotonic(), None
         if self._facts["may_sleep"] == "t":
-            pause, time_out = partial(self._pause, read), partial(self._stand_in, TIME_OUT)
-            waiter = Waiter(self._timeouts.statement, pause, time_out)
+            time_out = None if read.route.is_fast(read.key) else partial(self._stand_in, TIME_OUT)
+            waiter = Waiter(self._timeouts.statement, partial(self._pause, read), time_out)
         if scope and after != "now":
             answer = scope.answers(after).read(client, statement, waiter)
         elif answer := client.query(statement, after, waiter):
             tokens.invalidate()  # The result can be newer than the shared token.
-        _record(read, answer, started_at, sent_at)
+        _record(read, answer, after, started_at, sent_at)
         if not answer and read.is_cancelled and waiter:
             self._stand_in(CANCEL)
         # The wait has already applied the timeout to a load that reports its time.
@@ -293,7 +294,7 @@ class Session:
         return row
 
 
-def _record(read: Read, answer: Answer | Decline, started_at: float, sent_at: float) -> None:
+def _record(read: Read, answer: Answer | Decline, after: str, started_at: float, sent_at: float) -> None:
     now = time.monotonic()
     read.route.record_advice(read.key, answer.skip, bool(answer))
     read.budget.record_cache(read.route.cost, bool(answer))
@@ -301,6 +302,8 @@ def _record(read: Read, answer: Answer | Decline, started_at: float, sent_at: fl
         read.route.cost.record_answer(answer.is_hit)
     if read.cost:
         read.cost.record_cache(now - started_at, answer or None)
+    elif answer and answer.is_hit:
+        read.budget.record_hit(after, sent_at, now)
     if not answer:
         read.budget.record_decline(answer.skip, sent_at, now)
     elif answer.load_seconds is not None:

@@ -29,11 +29,12 @@ class Waiter(NamedTuple):
 
     statement_timeout: float
     pause: Callable[[float], None]
-    time_out: Callable[[], None]
+    # None for a statement that has been fast. The fault may then be gcache's, so the database gets a try.
+    time_out: Callable[[], None] | None
 
 
 # For a read without a session to pause in, which waits for no longer than the timeout.
-SLEEPER = Waiter(math.inf, time.sleep, lambda: None)
+SLEEPER = Waiter(math.inf, time.sleep, None)
 
 
 class Wait:
@@ -62,6 +63,8 @@ class Wait:
             self._load_seconds, self._give_up_at = self._found.pop(), math.inf
         # Only a running load shows that the statement itself is too slow.
         if min(elapsed, self._load_seconds) >= waiter.statement_timeout:
+            if not waiter.time_out:
+                raise StalledError("timed out")
             waiter.time_out()
         if now >= min(self._give_up_at, self._limit_at):
             raise StalledError("timed out") if self._is_alive else TimeoutError("timed out")

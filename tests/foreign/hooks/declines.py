@@ -4,7 +4,19 @@ import time
 
 from testkit import until
 
-from .scenarios import NAME, PADDED, UNLISTED, cost_of_hits, database_statements, name, queries_only, scenario, served
+from .scenarios import (
+    NAME,
+    PADDED,
+    UNLISTED,
+    cost_of_hits,
+    database_statements,
+    name,
+    queries_only,
+    rename_elsewhere,
+    scenario,
+    served,
+    with_fast_load,
+)
 
 
 def declining(skip):
@@ -54,6 +66,20 @@ def a_request_waits_for_a_lagging_stream_once(app):
         with app.context(kind):
             app.call("repeat", 3, [NAME, 1], [PADDED, 5])
         assert len(app.relay.afters) == 1
+
+
+@scenario()
+def a_request_stops_waiting_for_barriers_that_are_slow_but_succeed(app):
+    # Each token has expired by the next read, as if other requests had replaced it.
+    app.relay.tamper = queries_only(lambda reply: time.sleep(0.3) or with_fast_load(reply))
+    app.relay.before_query = lambda: rename_elsewhere(app)
+
+    def hits():
+        before = app.count("hits")
+        lookups(app, 8, [NAME, 1])
+        return app.count("hits") - before
+
+    until("the request has two slow hits", lambda: hits() == 2 == len(app.relay.afters))
 
 
 @scenario()

@@ -4,6 +4,7 @@ gcache may decline any read on a busy machine, so a test waits for a hit. Rows a
 """
 
 import dataclasses
+import re
 import uuid
 from collections.abc import Callable
 
@@ -103,3 +104,8 @@ def cost_of_hits(app, action, hits):
 def queries_only(tamper):
     """Applies `tamper(reply)` to the replies of GCACHE.QUERY."""
     return lambda command, reply: tamper(reply) if command[0] == b"GCACHE.QUERY" else reply
+
+
+def with_fast_load(reply):
+    """Reports a load time of 0 ms, however busy the machine was."""
+    return re.sub(rb"(?<=; load=)\d+", lambda match: b"0" * len(match[0]), reply)

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from testkit import until
 
-from .scenarios import GATED, NAME, database_statements, is_hit, scenario, served
+from .scenarios import GATED, NAME, database_statements, is_hit, queries_only, scenario, served, with_fast_load
 
 # Each read of a new key is a miss.
 KEYS = itertools.count(2)
@@ -58,6 +58,17 @@ def a_waiting_read_has_the_statement_timeout(app):
     app.sql(NAME, 1, error="25P02")
     app.sql("ROLLBACK TO first")
     assert app.sql("SHOW statement_timeout") == [["1s"]]
+
+
+@scenario()
+def a_stuck_load_does_not_time_out_a_statement_that_has_been_fast(app):
+    status = b"gcache; fwd=miss; collapsed; load=5000"
+    stuck = b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status)
+    app.sql("SET statement_timeout = '1s'")
+    app.relay.tamper = queries_only(with_fast_load)
+    served(app)
+    app.relay.tamper = lambda command, reply: b"" if b"AFTER" in command else stuck if b"CACHED" in command else reply
+    assert not is_hit(app)
 
 
 @scenario()
