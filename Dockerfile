@@ -3,7 +3,7 @@
 
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends clang libclang-dev make protobuf-compiler \
+    && apt-get install --yes --no-install-recommends clang libclang-dev libssl-dev make pkgconf protobuf-compiler \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /gcache
 COPY . .

@@ -1,31 +1,97 @@
-//! Verifies the certificate of a PostgreSQL server by libpq's rules.
-//!
-//! webpki refuses three kinds of server certificate that libpq accepts, and that the commands in PostgreSQL's manual
-//! produce: version 1, a CA certificate, and one with only a common name. Such a certificate is converted to an
-//! equivalent that webpki accepts, so that webpki still validates the whole path.
+//! Verifies the certificate of a PostgreSQL server as libpq does: OpenSSL validates the chain, and the host name is
+//! matched separately.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use openssl::error::ErrorStack;
+use openssl::stack::Stack;
+use openssl::x509::store::{X509Store, X509StoreBuilder};
+use openssl::x509::verify::X509VerifyParam;
+use openssl::x509::{X509, X509PurposeId, X509StoreContext, X509VerifyResult};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
-use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName,
-    SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
-};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme, crypto};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme, crypto};
 use webpki::{RawPublicKeyEntity, anchor_from_trusted_cert, spki_for_anchor};
-use x509_cert::der::asn1::{Ia5String, OctetString};
-use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::der::{self, Decode, Encode};
-use x509_cert::ext::Extension;
+use x509_cert::der::{self, Decode};
+use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, SubjectAltName};
-use x509_cert::{Certificate, TbsCertificate, Version};
+use x509_cert::{Certificate, TbsCertificate};
 
-use super::roots::{TrustedCa, algorithms, verify_chain};
+use super::roots::algorithms;
+
+/// The default of current distributions and of OpenSSL 3.2 and later: no SHA-1, and no RSA key below 2048 bits.
+const SECURITY_LEVEL: i32 = 2;
+
+/// The CAs that are trusted for a database.
+pub(crate) struct DatabaseRoots(X509Store);
+
+/// A parsed certificate for [`DatabaseRoots`].
+pub(crate) struct DatabaseCa(X509);
+
+impl DatabaseCa {
+    /// Returns `None` if the certificate is malformed.
+    pub(crate) fn parse(certificate: &CertificateDer<'_>) -> Option<Self> {
+        X509::from_der(certificate).ok().map(Self)
+    }
+}
+
+impl DatabaseRoots {
+    pub(crate) fn new(cas: Vec<DatabaseCa>) -> Self {
+        let build = || -> Result<X509Store, ErrorStack> {
+            let (mut store, mut parameters) = (X509StoreBuilder::new()?, X509VerifyParam::new()?);
+            parameters.set_purpose(X509PurposeId::SSL_SERVER)?;
+            parameters.set_auth_level(SECURITY_LEVEL);
+            store.set_param(&parameters)?;
+            for DatabaseCa(ca) in cas {
+                store.add_cert(ca)?;
+            }
+            Ok(store.build())
+        };
+        Self(build().expect("OpenSSL fails to store parsed certificates only without memory"))
+    }
+
+    fn verify(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), Error> {
+        let result = || -> Result<Option<X509VerifyResult>, ErrorStack> {
+            let (certificate, mut chain) = (X509::from_der(end_entity)?, Stack::new()?);
+            for intermediate in intermediates {
+                chain.push(X509::from_der(intermediate)?)?;
+            }
+            X509StoreContext::new()?.init(&self.0, &certificate, &chain, |context| {
+                Ok((!context.verify_cert()?).then(|| context.error()))
+            })
+        };
+        match result().map_err(malformed)? {
+            None => Ok(()),
+            Some(failure) => Err(classify(failure).into()),
+        }
+    }
+}
+
+impl fmt::Debug for DatabaseRoots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("DatabaseRoots")
+    }
+}
+
+/// Maps the `X509_V_ERR_*` codes that have a specific remedy. The others keep OpenSSL's description.
+fn classify(failure: X509VerifyResult) -> CertificateError {
+    match failure.as_raw() {
+        // The issuer is missing, or the chain ends at a self-signed certificate that is not trusted.
+        2 | 18..=21 => CertificateError::UnknownIssuer,
+        7 => CertificateError::BadSignature,
+        9 => CertificateError::NotValidYet,
+        10 => CertificateError::Expired,
+        26 => CertificateError::InvalidPurpose,
+        _ => CertificateError::Other(OtherError(Arc::new(failure))),
+    }
+}
 
 /// The verification level for a PostgreSQL server's certificate.
 ///
@@ -35,9 +101,9 @@ pub(crate) enum DatabaseVerifier {
     /// Any certificate.
     Any,
     /// A certificate for any name from one of these CAs.
-    Chain(Arc<Vec<TrustedCa>>),
+    Chain(Arc<DatabaseRoots>),
     /// A certificate for the server's name from one of these CAs.
-    ChainAndName(Arc<Vec<TrustedCa>>),
+    ChainAndName(Arc<DatabaseRoots>),
 }
 
 /// The public key in a certificate of any version.
@@ -62,22 +128,16 @@ impl ServerCertVerifier for DatabaseVerifier {
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
-        now: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let (cas, host) = match self {
-            Self::Any => return Ok(ServerCertVerified::assertion()),
-            Self::Chain(cas) => (cas, None),
-            Self::ChainAndName(cas) => (cas, Some(server_name)),
-        };
-        let cas = cas.iter().filter(|ca| ca.may_vouch_for(end_entity));
-        let cas = &cas.cloned().collect::<Vec<_>>();
-        let strict = ParsedCertificate::try_from(end_entity).and_then(|certificate| {
-            verify_chain(cas, &certificate, intermediates, now, algorithms().all)?;
-            host.map_or(Ok(()), |host| verify_server_name(&certificate, host))
-        });
-        if let Err(error) = strict {
-            let certificate = Certificate::from_der(end_entity).map_err(|_| error)?;
-            verify_converted(cas, &certificate, intermediates, host, now)?;
+        match self {
+            Self::Any => {}
+            Self::Chain(roots) => roots.verify(end_entity, intermediates)?,
+            Self::ChainAndName(roots) => {
+                roots.verify(end_entity, intermediates)?;
+                let certificate = Certificate::from_der(end_entity).map_err(malformed)?;
+                check_name(&certificate.tbs_certificate, server_name)?;
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -120,75 +180,6 @@ impl ServerCertVerifier for DatabaseVerifier {
     }
 }
 
-/// Validates the path of `original` in its converted form, and matches `host` as libpq does.
-fn verify_converted(
-    cas: &[TrustedCa],
-    original: &Certificate,
-    intermediates: &[CertificateDer<'_>],
-    host: Option<&ServerName<'_>>,
-    now: UnixTime,
-) -> Result<(), Error> {
-    let fields = &original.tbs_certificate;
-    // As in OpenSSL, a key that may only sign certificates cannot identify a server.
-    if let Some((_, usage)) = fields.get::<KeyUsage>().map_err(malformed)?
-        && !(usage.digital_signature() || usage.key_encipherment() || usage.key_agreement())
-    {
-        return Err(CertificateError::InvalidPurpose.into());
-    }
-    let name_check = host.map_or(Ok(()), |host| check_name(fields, host));
-    let converted = convert(original, host.filter(|_| name_check.is_ok())).map_err(malformed)?;
-    let signed = fields.to_der().map_err(malformed)?;
-    let presented = converted.tbs_certificate.to_der().map_err(malformed)?;
-    let substitute = |algorithm: &&'static dyn SignatureVerificationAlgorithm| Substitute {
-        algorithm: *algorithm,
-        presented: &presented,
-        signed: &signed,
-    };
-    let substitutes: Vec<_> = algorithms().all.iter().map(substitute).collect();
-    let mut all: Vec<&dyn SignatureVerificationAlgorithm> = Vec::new();
-    for substitute in &substitutes {
-        all.push(substitute);
-    }
-    let converted = CertificateDer::from(converted.to_der().map_err(malformed)?);
-    verify_chain(
-        cas,
-        &ParsedCertificate::try_from(&converted)?,
-        intermediates,
-        now,
-        &all,
-    )?;
-    name_check
-}
-
-/// Returns `original` as a version 3 certificate that is not a CA's. `host` becomes one of its alternative names, so
-/// that the name constraints of its CAs also apply to a common name.
-fn convert(original: &Certificate, host: Option<&ServerName<'_>>) -> der::Result<Certificate> {
-    let mut converted = original.clone();
-    let fields = &mut converted.tbs_certificate;
-    let mut names = alternative_names(fields)?;
-    names.extend(match host {
-        Some(ServerName::IpAddress(address)) => Some(GeneralName::from(IpAddr::from(*address))),
-        Some(name) => Some(GeneralName::DnsName(Ia5String::new(
-            name.to_str().as_ref(),
-        )?)),
-        None => None,
-    });
-    fields.version = Version::V3;
-    let extensions = fields.extensions.get_or_insert_default();
-    extensions.retain(|it| ![BasicConstraints::OID, SubjectAltName::OID].contains(&it.extn_id));
-    if !names.is_empty() {
-        extensions.push(Extension {
-            extn_id: SubjectAltName::OID,
-            critical: false,
-            extn_value: OctetString::new(names.to_der()?)?,
-        });
-    }
-    fields
-        .extensions
-        .take_if(|extensions| extensions.is_empty());
-    Ok(converted)
-}
-
 fn alternative_names(fields: &TbsCertificate) -> der::Result<Vec<GeneralName>> {
     let names = fields.get::<SubjectAltName>()?;
     Ok(names.map(|(_, names)| names.0).unwrap_or_default())
@@ -229,7 +220,9 @@ fn check_name(fields: &TbsCertificate, host: &ServerName<'_>) -> Result<(), Erro
             .flatten()
             .any(|it| name.eq_ignore_ascii_case(it))
     };
-    if names.iter().any(is_match) {
+    // libpq gives up at a name with a NUL.
+    let mut valid = names.iter().take_while(|name| !name.contains('\0'));
+    if valid.any(is_match) {
         return Ok(());
     }
     Err(Error::InvalidCertificate(
@@ -238,38 +231,4 @@ fn check_name(fields: &TbsCertificate, host: &ServerName<'_>) -> Result<(), Erro
             presented: names,
         },
     ))
-}
-
-/// Checks the signature of a converted certificate against the fields that its issuer signed.
-///
-/// The converted certificate has no basic constraints, so a server cannot pass it off as an intermediate CA.
-#[derive(Debug)]
-struct Substitute<'a> {
-    algorithm: &'static dyn SignatureVerificationAlgorithm,
-    presented: &'a [u8],
-    signed: &'a [u8],
-}
-
-impl SignatureVerificationAlgorithm for Substitute<'_> {
-    fn verify_signature(
-        &self,
-        key: &[u8],
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<(), InvalidSignature> {
-        let message = if message == self.presented {
-            self.signed
-        } else {
-            message
-        };
-        self.algorithm.verify_signature(key, message, signature)
-    }
-
-    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        self.algorithm.public_key_alg_id()
-    }
-
-    fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.algorithm.signature_alg_id()
-    }
 }

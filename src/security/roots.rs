@@ -7,14 +7,11 @@ use std::time::{Duration, SystemTime};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{
-    CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use webpki::anchor_from_trusted_cert;
 use x509_cert::der::Decode;
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage};
 
 /// The first and the last second at which a certificate is valid. `None` if it cannot be parsed.
 pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<(SystemTime, SystemTime)> {
@@ -24,28 +21,17 @@ pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<(SystemTime, 
     Some((at(validity.not_before), at(validity.not_after)))
 }
 
-fn forbids_issuing(certificate: &CertificateDer<'_>) -> bool {
-    let Ok(certificate) = x509_cert::Certificate::from_der(certificate) else {
-        return false;
-    };
-    let fields = certificate.tbs_certificate;
-    matches!(fields.get::<BasicConstraints>(), Ok(Some((_, constraints))) if !constraints.ca)
-        || matches!(fields.get::<KeyUsage>(), Ok(Some((_, usage))) if !usage.key_cert_sign())
-}
-
 /// A trusted CA with its validity period.
 #[derive(Clone, Debug)]
-pub(crate) struct TrustedCa {
+pub(super) struct TrustedCa {
     pub(super) anchor: TrustAnchor<'static>,
     not_before: SystemTime,
     pub(super) not_after: SystemTime,
-    /// The certificate itself, if it says that it is not a CA.
-    pinned: Option<CertificateDer<'static>>,
 }
 
 impl TrustedCa {
     /// Parses a CA certificate, or returns why it cannot be used.
-    pub(crate) fn new(certificate: &CertificateDer<'_>) -> Result<Self, String> {
+    pub(super) fn new(certificate: &CertificateDer<'_>) -> Result<Self, String> {
         let anchor = anchor_from_trusted_cert(certificate).map_err(|error| error.to_string())?;
         let (not_before, not_after) =
             validity(certificate).ok_or("failed to read the validity period")?;
@@ -53,15 +39,7 @@ impl TrustedCa {
             anchor: anchor.to_owned(),
             not_before,
             not_after,
-            pinned: forbids_issuing(certificate).then(|| certificate.clone().into_owned()),
         })
-    }
-
-    /// As in OpenSSL, a pinned server certificate vouches only for itself, although its key could sign others.
-    pub(super) fn may_vouch_for(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.pinned
-            .as_ref()
-            .is_none_or(|pinned| pinned == certificate)
     }
 
     /// Checks the validity period by the rule that applies to any other certificate: both ends are inclusive.
@@ -85,13 +63,13 @@ pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
     crypto::ring::default_provider().signature_verification_algorithms
 }
 
-pub(super) fn verify_chain(
+fn verify_chain(
     cas: &[TrustedCa],
     certificate: &ParsedCertificate<'_>,
     intermediates: &[CertificateDer<'_>],
     now: UnixTime,
-    all: &[&dyn SignatureVerificationAlgorithm],
 ) -> Result<(), Error> {
+    let all = algorithms().all;
     let verify = |roots: Vec<TrustAnchor<'static>>| {
         let store = RootCertStore { roots };
         verify_server_cert_signed_by_trust_anchor(certificate, &store, intermediates, now, all)
@@ -117,7 +95,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = ParsedCertificate::try_from(end_entity)?;
-        verify_chain(&self.0, &certificate, intermediates, now, algorithms().all)?;
+        verify_chain(&self.0, &certificate, intermediates, now)?;
         verify_server_name(&certificate, server_name)?;
         Ok(ServerCertVerified::assertion())
     }

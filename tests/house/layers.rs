@@ -126,7 +126,8 @@ const BELOW_POSTGRES: [&str; 6] = [
 ];
 
 /// Crates that only one module may name, so that replacing them touches nothing else.
-const CONFINED: [(&str, &str); 7] = [
+const CONFINED: [(&str, &str); 8] = [
+    ("openssl", "security"),
     ("aws_sdk_secretsmanager", "origin"),
     ("aws_sdk_servicediscovery", "discovery"),
     ("raft", "raft"),

@@ -20,7 +20,7 @@ pub(super) use self::explain::explain;
 pub(in crate::origin::postgres) use self::files::TlsError;
 use self::files::{Reloaded, Source};
 use crate::origin::postgres::url::{Root, SslMode, Tls};
-use crate::security::{DatabaseVerifier, TrustedCa};
+use crate::security::{DatabaseRoots, DatabaseVerifier};
 use crate::task::{join_all, spawn_blocking};
 
 /// How long a login waits for the files, which may be on a network file system, before it uses their previous contents.
@@ -29,7 +29,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_millis(250);
 /// The TLS settings of one connection string, with its certificates.
 pub(super) struct TlsContext {
     settings: Tls,
-    roots: Option<Reloaded<Vec<TrustedCa>>>,
+    roots: Option<Reloaded<DatabaseRoots>>,
     client: Option<Reloaded<CertifiedKey>>,
     /// Held during a reload, so that a stalled file system occupies only one thread.
     reloading: Arc<tokio::sync::Mutex<()>>,

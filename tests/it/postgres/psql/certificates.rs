@@ -45,7 +45,7 @@ const SERVERS: &[(&str, &str)] = &[
     ),
     (
         "impostor",
-        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=pinned.crt | trusted CA",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=pinned.crt | invalid CA",
     ),
     (
         "common",
@@ -83,7 +83,44 @@ const SERVERS: &[(&str, &str)] = &[
     ),
     (
         "outside",
-        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=ca.crt | constraint",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=ca.crt | subtree",
+    ),
+    (
+        "valid",
+        "both    | | {named} host=db.test sslmode=verify-full sslrootcert=valid-root.crt
+         neither | | {named} host=db.test sslmode=verify-full sslrootcert=valid-middle.crt | root CA",
+    ),
+    (
+        "unmarked",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=unmarked-root.crt | the server's certificate",
+    ),
+    (
+        "client-root",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=client-root-root.crt | not meant for a server",
+    ),
+    (
+        "too-long",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=too-long-root.crt | path length",
+    ),
+    (
+        "critical",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=critical-root.crt | critical extension",
+    ),
+    (
+        "no-signing",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=no-signing-root.crt | the server's certificate",
+    ),
+    (
+        "client-middle",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=client-middle-root.crt | not meant for a server",
+    ),
+    (
+        "revoker",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=ca.crt | not meant for a server",
+    ),
+    (
+        "netscape",
+        "neither | | {named} host=db.test sslmode=verify-full sslrootcert=ca.crt | not meant for a server",
     ),
     ("p521", "psql | | {url} | not P-521"),
 ];

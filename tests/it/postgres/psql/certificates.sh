@@ -47,6 +47,27 @@ issue limited limited ca "basicConstraints=CA:TRUE\nnameConstraints=permitted;DN
 issue outside db.test limited
 cat limited.crt >>outside.crt
 
+# chain NAME ROOT_EXTENSIONS MIDDLE_EXTENSIONS: NAME-root, an intermediate CA, and the certificate NAME for db.test.
+chain() {
+    printf '%b\n' "$2" >root-extensions
+    request "$1-root" root -out root-request
+    openssl x509 -req -in root-request -key "$1-root.key" -days 2 -extfile root-extensions -out "$1-root.crt"
+    issue "$1-middle" middle "$1-root" "$3"
+    issue "$1" db.test "$1-middle"
+    cat "$1-middle.crt" >>"$1.crt"
+}
+
+authority=basicConstraints=critical,CA:TRUE
+chain valid $authority $authority
+chain unmarked subjectAltName=DNS:other.test $authority
+chain client-root "$authority\nextendedKeyUsage=clientAuth" $authority
+chain too-long $authority,pathlen:0 $authority
+chain critical "$authority\n1.2.3.4=critical,DER:05:00" $authority
+chain no-signing $authority "$authority\nkeyUsage=critical,digitalSignature"
+chain client-middle $authority "$authority\nextendedKeyUsage=clientAuth"
+issue revoker db.test ca "subjectAltName=DNS:db.test\nkeyUsage=critical,cRLSign"
+issue netscape db.test ca "subjectAltName=DNS:db.test\nnsCertType=client"
+
 issue client certified ca
 issue stranger certified other
 openssl pkcs8 -topk8 -nocrypt -in client.key -outform DER -out client.pk8

@@ -66,8 +66,8 @@ fn certificate_problem(error: &CertificateError) -> String {
             );
         }
         CertificateError::UnknownIssuer => {
-            "is not issued by a trusted CA; put its CA, and any intermediate CA that the server omits, in the file \
-             that sslrootcert names (or PGSSLROOTCERT, or ~/.postgresql/root.crt)"
+            "is not issued by a trusted CA; put its root CA, and any intermediate CA that the server omits, in the \
+             file that sslrootcert names (or PGSSLROOTCERT, or ~/.postgresql/root.crt)"
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "or its CA has expired; renew it, or check this machine's clock"
@@ -76,21 +76,19 @@ fn certificate_problem(error: &CertificateError) -> String {
             "or its CA is not valid yet; check this machine's clock"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not meant for a server; reissue it with the key usages digitalSignature and serverAuth"
+            "or its CA is not meant for a server; the certificate needs the key usages digitalSignature and serverAuth, \
+             and a CA needs keyCertSign"
         }
         CertificateError::BadSignature => {
             "has a signature that cannot be verified; check that sslrootcert has the CA that issued it, and that RSA \
              keys have at least 2048 bits"
         }
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "or its CA uses an unsupported algorithm; reissue it with SHA-256 or SHA-384, and RSA, P-256, P-384 or \
-             Ed25519 keys"
+        CertificateError::Other(reason) => {
+            return format!(
+                "has an invalid chain: {reason}; examine it with `openssl verify`, and reissue it"
+            );
         }
-        _ => {
-            "is malformed, has an unknown critical extension, or violates a constraint of its CA; examine it with \
-             `openssl verify`, and reissue it"
-        }
+        _ => "is malformed; examine it with `openssl x509`, and reissue it",
     };
     text.to_owned()
 }

@@ -13,7 +13,7 @@ use rustls_native_certs::CertificateResult;
 
 use crate::config::{redact, redact_path, redact_variable};
 use crate::file;
-use crate::security::{TrustedCa, pem_error, pem_text, public_key};
+use crate::security::{DatabaseCa, DatabaseRoots, pem_error, pem_text, public_key};
 
 const NOT_X509: &str = "it is not a valid X.509 certificate";
 
@@ -203,8 +203,9 @@ impl Contents {
 }
 
 /// Parses `sslrootcert`.
-pub(super) fn roots(contents: &[Contents]) -> Result<Vec<TrustedCa>, TlsError> {
-    contents[0].certificates(|certificate| TrustedCa::new(&certificate).ok())
+pub(super) fn roots(contents: &[Contents]) -> Result<DatabaseRoots, TlsError> {
+    let cas = contents[0].certificates(|certificate| DatabaseCa::parse(&certificate))?;
+    Ok(DatabaseRoots::new(cas))
 }
 
 /// Parses `sslcert` and `sslkey`. rustls's own check of the pair refuses a version 1 certificate.
@@ -227,8 +228,12 @@ pub(super) fn client_certificate(contents: &[Contents]) -> Result<CertifiedKey, 
 }
 
 /// Skips unusable certificates, because the operator does not curate the system trust store.
-pub(super) fn system_roots(native_certs: CertificateResult) -> Result<Vec<TrustedCa>, TlsError> {
-    let roots: Vec<_> = native_certs.certs.iter().flat_map(TrustedCa::new).collect();
+pub(super) fn system_roots(native_certs: CertificateResult) -> Result<DatabaseRoots, TlsError> {
+    let roots: Vec<_> = native_certs
+        .certs
+        .iter()
+        .filter_map(DatabaseCa::parse)
+        .collect();
     if roots.is_empty() {
         let errors: Vec<_> = native_certs
             .errors
@@ -241,5 +246,5 @@ pub(super) fn system_roots(native_certs: CertificateResult) -> Result<Vec<Truste
         };
         return Err(TlsError::NoSystemRoots { reason });
     }
-    Ok(roots)
+    Ok(DatabaseRoots::new(roots))
 }

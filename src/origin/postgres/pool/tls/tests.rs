@@ -364,5 +364,5 @@ fn a_machine_without_authorities_is_an_error() {
         CertificateDer::from(vec![0]),
         TestCa::new("ours").certificate.der().clone(),
     ];
-    assert_eq!(system_roots(native_certs).unwrap().len(), 1);
+    system_roots(native_certs).unwrap();
 }
