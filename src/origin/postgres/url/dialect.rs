@@ -140,6 +140,8 @@ fn ssl_mode(parts: &mut Parts, dialect: Dialect) -> Result<Option<SslMode>, UrlE
         }
     };
     let ssl = parts.take("ssl")?.map(|value| value.to_ascii_lowercase());
+    let is_ambiguous =
+        dialect == Dialect::Libpq && explicit.is_none() && ssl.as_deref() == Some("true");
     let ssl = match ssl.as_deref() {
         None | Some("false" | "0") => None,
         // In JDBC, `ssl` is only the default for `sslmode`.
@@ -167,7 +169,13 @@ fn ssl_mode(parts: &mut Parts, dialect: Dialect) -> Result<Option<SslMode>, UrlE
         parts.put("sslrootcert", root)?;
     }
     let modes = [explicit, ssl, legacy.flatten(), prisma.flatten()];
-    Ok(modes.into_iter().flatten().max())
+    let mode = modes.into_iter().flatten().max();
+    if is_ambiguous && mode == Some(SslMode::Require) && !parts.has("sslrootcert") {
+        let notice = "ssl=true means sslmode=require, which does not verify the server without a CA file, although \
+            node-postgres does; use sslmode=verify-full";
+        parts.notices.push(notice.to_owned());
+    }
+    Ok(mode)
 }
 
 /// Refuses the parameters that gcache cannot honor, and drops the harmless ones with a notice.

@@ -29,7 +29,7 @@ const LIBPQ: &str = r"
     neither | | postgres://plain:sesame@{at}?ssl=true | pg_hba.conf
     neither | | postgres://plain:sesame@{at}?requiressl=1 | pg_hba.conf
     neither | | postgres://plain:sesame@{at}?channel_binding=require | channel_binding=require is not met
-    both    | | {tls}?ssl=true
+    both    | | {tls}?ssl=true | does not verify the server
     neither | | {tls}?sslmode=disable | pg_hba.conf
     both    | | {url}?sslmode=disable&sslrootcert=other.crt | have no effect
     psql    | | {url}?sslmode=verify-full&sslmode=disable | twice
