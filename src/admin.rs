@@ -129,6 +129,19 @@ pub(crate) fn with_checks(
     })
 }
 
+/// The check by which `gcache doctor` knows that a node without mTLS has no open port.
+pub(crate) const PEER_AUTHENTICATION_CHECK: &str = "peer-authentication";
+
+/// Adds [`PEER_AUTHENTICATION_CHECK`] to `probe` if `is_enabled`.
+pub(crate) fn with_peer_authentication(probe: Probe, is_enabled: bool) -> Probe {
+    if !is_enabled {
+        return probe;
+    }
+    with_checks(probe, |readiness| {
+        readiness.check(PEER_AUTHENTICATION_CHECK, Ok(None))
+    })
+}
+
 /// Exports the result of `probe` at each scrape.
 pub(crate) fn export_readiness(probe: &Probe, registry: &Registry) {
     let (probe, gauge) = (

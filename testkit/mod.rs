@@ -14,7 +14,7 @@ pub(crate) mod metrics;
 pub(crate) mod network;
 pub(crate) mod place;
 pub(crate) mod postgres;
-mod privilege;
+pub(crate) mod privilege;
 pub(crate) mod proc;
 pub(crate) mod process;
 pub(crate) mod processes;

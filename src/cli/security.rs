@@ -65,8 +65,16 @@ pub(super) struct Credentials {
 /// Loads the mTLS credentials of a node or frontend.
 pub(super) fn for_process(config: &RuntimeConfig, role: Role) -> Result<Security, Failure> {
     let identity = Identity::new(&config.cluster.name, role, &name(config));
-    let security = Security::from_config(&config.tls, identity, config.process.address())?;
+    let address = config.process.address();
+    let security = Security::from_config(&config.tls, identity, address)?
+        .with_peer_authentication(role == Role::Node && config.authenticates_peers(address));
     match security.mode() {
+        mode if security.authenticates_peers() => {
+            tracing::info!(
+                tls = mode,
+                "the gRPC and Raft ports accept plaintext only from root and this user"
+            )
+        }
         "off" if config.tls.mode == TlsMode::Off => {
             tracing::warn!(
                 "tls.mode is off: anyone who can reach this process's ports can impersonate a cluster process"

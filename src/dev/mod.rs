@@ -168,10 +168,13 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
     let access = frontend::Access::from_config(&config.frontend)?;
     let listeners = Listeners::bind(config, params.nodes)?;
     let endpoints = listeners.endpoints()?;
+    let internal_address = internal_address(config.process.address());
     let context = ProcessContext {
         config,
         cores: &params.cores,
-        internal_address: internal_address(config.process.address()),
+        internal_address,
+        security: Security::default()
+            .with_peer_authentication(config.authenticates_peers(internal_address)),
         data_dir: &params.data_dir,
         origin: Arc::clone(&params.origin),
         registry: Registry::new(),
@@ -289,6 +292,8 @@ struct ProcessContext<'a> {
     cores: &'a Cores,
     /// The address that nodes listen on and connect from.
     internal_address: IpAddr,
+    /// Traffic within one process needs no mTLS, but other users can reach the nodes' ports.
+    security: Security,
     data_dir: &'a Path,
     origin: Arc<dyn Backend>,
     registry: Registry,
@@ -326,8 +331,7 @@ impl ProcessContext<'_> {
         Caller {
             address: self.internal_address,
             cluster: self.config.cluster.name.as_str().into(),
-            // Traffic within one process needs no mTLS.
-            security: Security::default(),
+            security: self.security.clone(),
         }
     }
 
@@ -407,7 +411,7 @@ impl ProcessContext<'_> {
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
         let endpoints = AdminContext {
             who: "dev".into(),
-            ready,
+            ready: admin::with_peer_authentication(ready, self.security.authenticates_peers()),
             targets,
         };
         let shutdown = self.shutdown.clone();

@@ -1,4 +1,4 @@
-//! Concurrent TLS handshakes for incoming connections.
+//! Authenticates incoming connections concurrently, by a TLS handshake or by their local user.
 
 use std::collections::HashMap;
 use std::io;
@@ -79,6 +79,11 @@ async fn secure(
 ) -> Option<io::Result<Accepted>> {
     let accepted = match accepted {
         Ok(accepted) if security.is_on() => accepted,
+        // Checked at once, so that another user cannot hold connections open.
+        Ok(accepted) if security.authenticates_peers() => {
+            let is_allowed = security.admits_user(accepted.plain()?, port).await;
+            return is_allowed.then_some(Ok(accepted));
+        }
         plain => return Some(plain),
     };
     let plain = accepted.plain()?;
@@ -88,7 +93,8 @@ async fn secure(
         return None;
     }
     if first != [HANDSHAKE] {
-        let is_allowed = security.admits_plain(plain, port);
+        let is_allowed =
+            security.admits_user(plain, port).await && security.admits_plain(plain, port);
         return is_allowed.then_some(Ok(accepted));
     }
     let accepted = accepted.upgrade(async |stream| security.accept(stream, port).await);

@@ -3,6 +3,7 @@
 //! It covers all connections to the gRPC and Raft ports, unless `tls.mode` is `off`. Both ends present a certificate
 //! with their cluster, role and name ([`Identity`]), which must be signed by a CA for that role. A process with a
 //! bundle issues its own short-lived certificate. A certificate from an external CA is reloaded when its file changes.
+//! Without mTLS, a node on loopback can check the user of each connection instead (`peer_authentication`).
 //!
 //! ```text
 //! bundle or files → source → credentials (certificate, trusted CAs) → periodic renewal
@@ -20,6 +21,7 @@ mod frontend_tls;
 pub(crate) mod fuzz;
 mod identity;
 mod metrics;
+mod peer_authentication;
 mod readiness;
 mod renewal;
 mod roots;
@@ -48,6 +50,8 @@ pub(crate) use self::database::{DatabaseCa, DatabaseRoots, DatabaseVerifier, pub
 pub(crate) use self::frontend_tls::FrontendTls;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
+use self::peer_authentication::PeerAuthentication;
+pub(crate) use self::peer_authentication::belongs_to_other_user;
 use self::source::Source;
 pub(crate) use self::source::{pem_error, pem_text, read_variable};
 pub use self::stream::{Peer, Stream};
@@ -154,7 +158,10 @@ impl Port {
 
 /// A process's mTLS certificate and trusted CAs, shared between clones. The default is plaintext.
 #[derive(Clone, Default)]
-pub struct Security(Option<Arc<TlsState>>);
+pub struct Security {
+    tls: Option<Arc<TlsState>>,
+    peers: Option<Arc<PeerAuthentication>>,
+}
 
 struct TlsState {
     is_migrating: bool,
@@ -175,7 +182,7 @@ impl std::fmt::Debug for Security {
 
 impl PartialEq for Security {
     fn eq(&self, other: &Self) -> bool {
-        match (&self.0, &other.0) {
+        match (&self.tls, &other.tls) {
             (None, None) => true,
             (Some(left), Some(right)) => Arc::ptr_eq(left, right),
             _ => false,
@@ -197,14 +204,14 @@ impl Security {
     ) -> Result<Self, SecurityError> {
         let source = Source::from_config(tls);
         let (source, is_migrating) = match (tls.mode, source) {
-            (TlsMode::Off, _) => return Ok(Self(None)),
-            (TlsMode::Auto, None) if address.is_loopback() => return Ok(Self(None)),
+            (TlsMode::Off, _) => return Ok(Self::default()),
+            (TlsMode::Auto, None) if address.is_loopback() => return Ok(Self::default()),
             // Only `auto` gets here: configuration validation requires a source for the other modes.
             (_, None) => return Err(SecurityError::Plain(address)),
             (mode, Some(source)) => (source, mode == TlsMode::Migrate),
         };
         let credentials = Credentials::new(source.read()?, &identity, tls.lifetime, calendar())?;
-        Ok(Self(Some(Arc::new(TlsState {
+        let state = TlsState {
             is_migrating,
             source,
             identity,
@@ -212,7 +219,32 @@ impl Security {
             current: watch::Sender::new(Arc::new(credentials)),
             metrics: OnceLock::new(),
             reload_error: parking_lot::Mutex::default(),
-        }))))
+        };
+        Ok(Self {
+            tls: Some(Arc::new(state)),
+            peers: None,
+        })
+    }
+
+    /// Accepts plaintext connections only from root and the user of this process, if `is_enabled`. The ports must be
+    /// on loopback.
+    pub(crate) fn with_peer_authentication(mut self, is_enabled: bool) -> Self {
+        let accepts_plaintext = !self.is_on() || self.is_migrating();
+        self.peers = (is_enabled && accepts_plaintext).then(|| Arc::new(PeerAuthentication::new()));
+        self
+    }
+
+    /// Whether the user of a plaintext connection is checked.
+    pub(crate) fn authenticates_peers(&self) -> bool {
+        self.peers.is_some()
+    }
+
+    /// Whether the user of a plaintext connection to `port` is allowed.
+    pub(crate) async fn admits_user(&self, stream: &TcpStream, port: Port) -> bool {
+        match &self.peers {
+            Some(peers) => peers.admits(stream, port).await,
+            None => true,
+        }
     }
 
     /// Like [`Self::from_config`], but takes the role and name from the bundle or certificate. This lets an operator run a
@@ -243,7 +275,7 @@ impl Security {
     /// The mode in force: `off`, `migrate` or `required`.
     #[must_use]
     pub fn mode(&self) -> &'static str {
-        match &self.0 {
+        match &self.tls {
             None => "off",
             Some(shared) if shared.is_migrating => "migrate",
             Some(_) => "required",
@@ -253,13 +285,13 @@ impl Security {
     /// Whether connections may be encrypted.
     #[must_use]
     pub fn is_on(&self) -> bool {
-        self.0.is_some()
+        self.tls.is_some()
     }
 
     /// Whether plaintext is allowed with peers that do not support TLS.
     #[must_use]
     pub fn is_migrating(&self) -> bool {
-        self.0.as_ref().is_some_and(|shared| shared.is_migrating)
+        self.tls.as_ref().is_some_and(|shared| shared.is_migrating)
     }
 
     /// Performs the client handshake with a node. Returns a plaintext stream if TLS is off.
@@ -267,7 +299,7 @@ impl Security {
     /// # Errors
     /// The peer is not a node of this cluster, does not support TLS, or times out.
     pub async fn connect(&self, stream: TcpStream) -> std::io::Result<Stream> {
-        let Some(shared) = &self.0 else {
+        let Some(shared) = &self.tls else {
             return Ok(Stream::plain(stream));
         };
         let config = Arc::clone(&shared.current.borrow().client_config);
@@ -283,7 +315,7 @@ impl Security {
     /// # Errors
     /// The reason for rejecting the peer. Rejections are counted, and logged at a limited rate.
     pub async fn accept(&self, stream: TcpStream, port: Port) -> Result<Stream, Refusal> {
-        let shared = self.0.as_ref().ok_or(Refusal::Failed)?;
+        let shared = self.tls.as_ref().ok_or(Refusal::Failed)?;
         let from = stream.peer_addr().ok();
         let config = shared.current.borrow().server_config(port);
         let handshake = TlsAcceptor::from(config).accept(stream);
@@ -314,7 +346,7 @@ impl Security {
     /// Returns whether a plaintext connection to `port` is allowed, and records the result in the metrics.
     #[must_use]
     pub fn admits_plain(&self, stream: &TcpStream, port: Port) -> bool {
-        let Some(shared) = &self.0 else {
+        let Some(shared) = &self.tls else {
             return true;
         };
         if let Some(metrics) = shared.metrics.get() {
@@ -330,7 +362,7 @@ impl Security {
     /// Resolves when a currently open connection should be replaced: after this process gets a new certificate, or
     /// shortly before the peer's expires at `until`. Never resolves if TLS is off.
     pub async fn replaces(&self, until: Option<SystemTime>) {
-        let Some(shared) = &self.0 else {
+        let Some(shared) = &self.tls else {
             return std::future::pending().await;
         };
         let mut current = shared.current.subscribe();

@@ -20,7 +20,7 @@ impl Security {
     /// Returns a warning, or else a description that is the same on all processes of a role that have the same CAs.
     /// Returns `None` without TLS.
     pub(crate) fn health(&self) -> Option<Result<String, String>> {
-        let shared = self.0.as_ref()?;
+        let shared = self.tls.as_ref()?;
         let (current, now) = (Arc::clone(&shared.current.borrow()), calendar());
         let (not_before, not_after) = current.validity_period;
         let notice = not_after.duration_since(not_before).unwrap_or_default() / NOTICE_DIVISOR;

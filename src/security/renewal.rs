@@ -26,7 +26,7 @@ pub(super) const MAX_SLEEP: Duration = Duration::from_secs(24 * 60 * 60);
 impl Security {
     /// Registers the TLS metrics, and spawns a task that renews and reloads the certificate until `shutdown`.
     pub fn keep(&self, registry: &Registry, shutdown: &Shutdown) {
-        let Some(shared) = &self.0 else {
+        let Some(shared) = &self.tls else {
             return;
         };
         let shared = Arc::clone(shared);

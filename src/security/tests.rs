@@ -184,7 +184,7 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
         );
         (outgoing.unwrap(), accepted.unwrap())
     };
-    let renew = |security: &Security| renewal::refresh(security.0.as_ref().unwrap()).unwrap();
+    let renew = |security: &Security| renewal::refresh(security.tls.as_ref().unwrap()).unwrap();
     let mut bundles: Bundles = Role::ALL
         .map(|role| (role, std::fs::read_to_string(files.at(role)).unwrap()))
         .into();

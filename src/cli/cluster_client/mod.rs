@@ -29,7 +29,7 @@ use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::rpc::control_proto::remove_reply::Outcome as Removal;
 use crate::rpc::control_proto::{Committed, Process, Redirect, Removed, StatusReply, WatchRequest};
 use crate::rpc::pipeline::Target;
-use crate::task::join_all;
+use crate::task::{boxed, join_all};
 use crate::topology::commands::LogCommand;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -428,6 +428,9 @@ impl Cluster {
                         }
                     }
                 }
+            }
+            if !has_leader {
+                boxed(self.check_user()).await?;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

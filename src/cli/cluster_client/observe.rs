@@ -14,6 +14,7 @@ use crate::membership::obstacle::listed;
 use crate::rpc::control;
 use crate::rpc::control_proto::StatusReply;
 use crate::rpc::pipeline::Target;
+use crate::security::belongs_to_other_user;
 use crate::task::{boxed, join_all};
 use crate::topology::state::State;
 
@@ -194,10 +195,33 @@ impl Cluster {
             FailureKind::Other if self.caller.security.is_on() => {
                 "; the seeds may not name the gRPC port, or the nodes may not trust this command's certificate"
             }
+            FailureKind::Other if self.is_other_users() => {
+                "; the node runs as another user, and may accept only that user and root: use sudo, or pass --tls-bundle if it requires TLS"
+            }
             FailureKind::Other => {
                 "; the nodes probably require TLS: pass the operator bundle with --tls-bundle; otherwise the seeds do not name the gRPC port"
             }
         }
+    }
+
+    /// Whether every seed is a local node that would refuse this user if it has peer authentication.
+    fn is_other_users(&self) -> bool {
+        self.seeds
+            .iter()
+            .all(|seed| belongs_to_other_user(&seed.host, seed.port))
+    }
+
+    /// Fails if every seed runs as another user and closes the connection, which a retry does not change.
+    pub(super) async fn check_user(&self) -> Result<(), Failure> {
+        if self.caller.security.is_on() || !self.is_other_users() {
+            return Ok(());
+        }
+        let statuses = self.statuses().await;
+        if !statuses.is_empty() || *self.failure_kind.lock() != FailureKind::Other {
+            return Ok(());
+        }
+        let reason = self.newest_among(&statuses).await;
+        reason.map(drop).map_err(Failure::Failed)
     }
 
     fn seed_names(&self) -> Vec<String> {

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::collect::{AdminResponses, Findings};
 use super::problem::Problem;
+use crate::admin::PEER_AUTHENTICATION_CHECK;
 use crate::cli::changes::status::items;
 use crate::cli::cluster_client::Observation;
 use crate::cli::print::plain;
@@ -73,6 +74,7 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
             format!("{frontends} of {min_frontends} frontends are running"),
         ));
     }
+    problems.extend(open_ports(&findings.processes));
     let warnings = findings.wal_warnings.iter();
     problems.extend(warnings.map(|cause| Problem::of_cluster("wal", cause)));
     problems
@@ -316,6 +318,30 @@ fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {
             state.version()
         );
         Problem::of_cluster("versions", cause)
+    })
+}
+
+/// The nodes whose ports let a caller bypass the tokens of a frontend.
+fn open_ports(processes: &[AdminResponses]) -> impl Iterator<Item = Problem> {
+    let has_tokens = processes
+        .iter()
+        .any(|it| it.gauge("gcache_frontend_token_requests_total").is_some());
+    let is_open = move |responses: &&AdminResponses| {
+        let accepts_plaintext =
+            |info: &Sample| info.label("role") == "node" && info.label("tls") != "required";
+        has_tokens
+            && responses.readiness.is_ok()
+            && responses.roles().any(accepts_plaintext)
+            && responses
+                .checks()
+                .all(|(_, check, _)| check != PEER_AUTHENTICATION_CHECK)
+    };
+    processes.iter().filter(is_open).map(|it| {
+        Problem::new(
+            &it.process.name,
+            "open-ports",
+            "clients have tokens, but the node's gRPC and Raft ports are open: anyone who reaches them can read values and change groups",
+        )
     })
 }
 

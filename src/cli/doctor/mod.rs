@@ -45,7 +45,7 @@ pub(super) async fn doctor(args: Doctor) -> Result<(), Failure> {
     let (warnings, problems): (Vec<_>, Vec<_>) = loop {
         let is_last = started.elapsed() >= limit;
         // Logins cost the database a process each, so they wait until nothing else is wrong.
-        if is_last || args.examine(false).await?.is_empty() {
+        if is_last || args.examine(false).await?.iter().all(Problem::is_warning) {
             let problems = args.examine(true).await?;
             if is_last || problems.iter().all(Problem::is_warning) {
                 break problems.into_iter().partition(Problem::is_warning);

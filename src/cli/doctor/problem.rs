@@ -77,6 +77,10 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
         "start the nodes, or let this frontend reach their gRPC ports",
     ),
     (
+        "open-ports",
+        "this is only a warning: set tls.bundle (`gcache certs new`), and finish any migration to it; on a single machine, set node.peer_authentication = \"always\" instead",
+    ),
+    (
         "origin",
         "check that the database is running, and that this node's origin.url, password and CA file are correct",
     ),
@@ -158,7 +162,7 @@ impl Problem {
 
     /// Whether the cluster is healthy despite it.
     pub(super) fn is_warning(&self) -> bool {
-        self.check == "wal"
+        matches!(self.check.as_str(), "open-ports" | "wal")
     }
 
     pub(super) fn new(process: &str, check: &str, cause: impl Into<String>) -> Self {

@@ -83,7 +83,9 @@ impl Process {
             signals,
             ..
         } = self;
-        endpoints.ready = with_checks(endpoints.ready, move |readiness| {
+        let ready =
+            admin::with_peer_authentication(endpoints.ready, security.authenticates_peers());
+        endpoints.ready = with_checks(ready, move |readiness| {
             match security.health() {
                 Some(Ok(description)) => readiness.check("tls", Ok(Some(description))),
                 Some(Err(problem)) => readiness.warn("tls", problem),

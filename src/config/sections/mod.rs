@@ -10,6 +10,7 @@ pub(super) mod frontend;
 pub(super) mod log_filter;
 pub(super) mod memory;
 pub(super) mod names;
+mod peer_authentication;
 pub(super) mod pooler;
 pub(super) mod replicas;
 pub(super) mod resp;
@@ -32,6 +33,7 @@ use self::names::{
     OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN, OPTIONAL_USER, OriginUrl,
     PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote, VoterEligibility,
 };
+use self::peer_authentication::{PEER_AUTHENTICATION, PeerAuthentication};
 use self::pooler::{POOLER, Pooler};
 use self::replicas::{Replica, Replicas};
 use self::resp::{OptionalPort, PortChoice};
@@ -189,6 +191,8 @@ sections! {
         advertise_grpc_port: u16 = PORT;
         /// The Raft port that other nodes connect to; 0 uses the bound port.
         advertise_raft_port: u16 = PORT;
+        /// When the gRPC and Raft ports on loopback accept only root and the node's own user.
+        peer_authentication: PeerAuthentication = PEER_AUTHENTICATION;
         /// The memory budget for cached keys and values, including per-entry overhead.
         memory: CacheMemory = Memory(Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) });
         /// The maximum number of requests waiting for the load of one key.

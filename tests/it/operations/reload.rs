@@ -53,6 +53,8 @@ async fn a_frontend_that_has_lost_its_tokens_is_unready_until_they_return() {
         resp::ENABLE,
     ];
     cluster.set_frontends = settings.map(String::from).into();
+    // The node does not know about the tokens, so doctor would report its open ports.
+    cluster.set_nodes = vec!["node.peer_authentication=always".into()];
     cluster.run(0);
     cluster.front();
     cluster.ready(0).await;

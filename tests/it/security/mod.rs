@@ -3,6 +3,7 @@
 mod authorities;
 mod between;
 mod clients;
+mod local_users;
 mod redaction;
 mod secrets;
 mod tokens;

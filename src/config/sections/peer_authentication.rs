@@ -1,0 +1,57 @@
+//! When a node accepts only its own user and root on loopback (`node.peer_authentication`).
+
+use std::net::IpAddr;
+
+use super::RuntimeConfig;
+use super::addresses::{AdvertisedHost, is_loopback_host};
+use crate::config::syntax::rule::Text;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerAuthentication {
+    /// If `frontend.tokens` has an entry.
+    Auto,
+    Always,
+    Never,
+}
+
+impl PeerAuthentication {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Always => "always",
+            Self::Never => "never",
+        }
+    }
+}
+
+pub(in crate::config) const PEER_AUTHENTICATION: Text<PeerAuthentication> = Text {
+    expects: "\"auto\", \"always\" or \"never\"",
+    read: |text| {
+        let all = [
+            PeerAuthentication::Auto,
+            PeerAuthentication::Always,
+            PeerAuthentication::Never,
+        ];
+        all.into_iter().find(|it| it.word() == text)
+    },
+    write: |it| it.word().to_owned(),
+};
+
+impl RuntimeConfig {
+    /// Whether a node that listens on `address` checks the user of each plaintext connection.
+    ///
+    /// Only a local client has a known user. A node that advertises another host may be reached through a proxy, so
+    /// it checks only if told to.
+    pub(crate) fn authenticates_peers(&self, address: IpAddr) -> bool {
+        let is_proxied = match &self.process.advertise_host {
+            AdvertisedHost::Unset => false,
+            host => !is_loopback_host(&host.to_string()),
+        };
+        let is_wanted = match self.node.peer_authentication {
+            PeerAuthentication::Auto => !self.frontend.tokens.0.is_empty() && !is_proxied,
+            PeerAuthentication::Always => true,
+            PeerAuthentication::Never => false,
+        };
+        is_wanted && address.is_loopback()
+    }
+}
