@@ -24,6 +24,7 @@ pub mod log;
 pub(crate) mod node_directories;
 pub mod recovery;
 pub mod rocks;
+pub(crate) mod standalone;
 pub mod thread;
 pub mod transport;
 

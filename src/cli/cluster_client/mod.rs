@@ -35,8 +35,8 @@ use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
 /// The remedy when no seeds were given and no cluster was found.
-pub(super) const START_HINT: &str =
-    "start one with `gcache dev`, or name a cluster with --seeds HOST[:PORT],… or GCACHE_SEEDS";
+pub(super) const START_HINT: &str = "if gcache is a service, see `systemctl status gcache`; otherwise start one with `gcache dev` or `gcache serve`, \
+    or name a cluster with --seeds HOST[:PORT],… or GCACHE_SEEDS";
 
 /// The overall timeout of an operation, which must outlast an election.
 const DEADLINE: Duration = Duration::from_secs(10);

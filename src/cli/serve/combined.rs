@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use super::control::grpc_address;
 use super::frontend::{PreparedFrontend, describe_process, drain};
 use super::groups_file::{GroupsFile, Progress};
-use super::node::{PreparedNode, keep_stored_name};
+use super::node::{PreparedNode, is_only_seed, keep_stored_name};
 use super::process::Process;
+use super::repair::check_data_dir;
 use crate::admin::{AdminContext, Probe, with_checks};
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
@@ -110,9 +111,13 @@ pub(in crate::cli) async fn serve(
     let is_standalone = config.cluster.seeds.is_empty();
     apply_defaults(&mut config)?;
     keep_stored_name(&mut config);
-    let groups = groups.map(|path| GroupsFile::open(path, &config, is_standalone));
-    let groups = groups.transpose()?;
+    let open = |path: &PathBuf| GroupsFile::open(path.clone(), &config, is_standalone);
+    let (groups_path, groups) = (groups.clone(), groups.as_ref().map(open).transpose()?);
+    // The ports are bound first, so that a second process with the same settings leaves the directory alone.
     let node = PreparedNode::new(&config, false)?;
+    if is_only_seed(&config) {
+        check_data_dir(&node.control.root, &name(&config), groups_path.as_deref())?;
+    }
     let description = describe_process(&config, name(&config) + FRONTEND_SUFFIX)?;
     let frontend = PreparedFrontend::new(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, node.security(), cores)?;

@@ -9,3 +9,4 @@ mod groups_file;
 pub(super) mod node;
 mod process;
 pub(super) mod reload;
+mod repair;

@@ -128,14 +128,8 @@ pub(in crate::cli) async fn node(
 ///
 /// With other seeds, the only log in the directory could be that of a node that shares it.
 pub(super) fn keep_stored_name(config: &mut RuntimeConfig) {
-    let (Some(root), [Seed::At(seed)]) = (&config.cluster.data_dir, &config.cluster.seeds[..])
-    else {
-        return;
-    };
-    let is_own_seed = control::grpc_address(config)
-        .is_ok_and(|own| own.port == seed.port && is_same_host(&own.host, &seed.host));
-    if is_own_seed
-        && config.cluster.bootstrap_expect == 1
+    if let Some(root) = &config.cluster.data_dir
+        && is_only_seed(config)
         && config.process.id == ProcessId::FromHostname
         && let [stored] = &node_names(root)[..]
         && *stored != name(config)
@@ -146,6 +140,16 @@ pub(super) fn keep_stored_name(config: &mut RuntimeConfig) {
         );
         config.process.id = ProcessId::Literal(stored.clone());
     }
+}
+
+/// Whether the node is its own only seed, and creates a cluster by itself.
+pub(super) fn is_only_seed(config: &RuntimeConfig) -> bool {
+    let [Seed::At(seed)] = &config.cluster.seeds[..] else {
+        return false;
+    };
+    config.cluster.bootstrap_expect == 1
+        && control::grpc_address(config)
+            .is_ok_and(|own| own.port == seed.port && is_same_host(&own.host, &seed.host))
 }
 
 /// A node whose settings are valid and whose ports are bound.

@@ -19,6 +19,7 @@ use super::raft_link::{RaftLink, listings, names, publish_views, reporter, watch
 use super::raft_metrics::{measure, observe};
 use super::renew::renew;
 use super::seeds::{discover_peers, report_to_seeds};
+use super::standalone::record_peers;
 use super::superseded::{check_superseded, quarantine_log};
 use super::{ActiveMember, MemberContext, pause, share, timelines, to_reason};
 use crate::clock::Clock;
@@ -175,6 +176,11 @@ impl Lifecycle {
         self.report_timelines(&member, &tasks);
         let collecting = collect(Arc::clone(shared), Arc::clone(&member), tasks.clone());
         tasks.spawn_critical("node directory cleanup", collecting);
+        tasks.spawn(record_peers(
+            self.path.clone(),
+            Arc::clone(&member),
+            tasks.clone(),
+        ));
         if let Some(agent) = self.agent.clone() {
             let registry = self.registry.clone();
             let protecting = protect(agent, Arc::clone(&member), registry, tasks.clone());

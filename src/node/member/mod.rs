@@ -35,6 +35,7 @@ mod renew;
 mod seeds;
 mod share;
 mod split;
+mod standalone;
 pub(super) mod superseded;
 mod timelines;
 

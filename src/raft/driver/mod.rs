@@ -38,6 +38,7 @@ use crate::metrics::Registry;
 pub use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;
 
+pub(super) use self::open::decode_state;
 pub use self::settings::{
     CHECKPOINT_EVERY, ELECTION_TICKS, HEARTBEAT_TICKS, MAX_INFLIGHT_MESSAGES, Settings,
 };

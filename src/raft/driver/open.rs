@@ -106,7 +106,7 @@ impl<D: Disk> Driver<D> {
 }
 
 /// Decodes the state in the log's snapshot.
-fn decode_state<D: Disk>(log: &Log<D>) -> Result<State, OpenError> {
+pub(in crate::raft) fn decode_state<D: Disk>(log: &Log<D>) -> Result<State, OpenError> {
     let meta = log.snapshot_meta();
     if meta.index == 0 {
         return Ok(State::unknown(log.ident().cluster));

@@ -3,6 +3,7 @@
 mod diagnosis;
 mod healing;
 mod reload;
+mod repair;
 mod rollout;
 mod serve;
 

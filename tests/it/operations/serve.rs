@@ -18,7 +18,7 @@ use crate::testkit::processes::{Seeds, name};
 use crate::testkit::resp::{Client, Reply};
 use crate::testkit::wait::until;
 
-fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
+pub(super) fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
     let (name, host, data) = (
         name(node),
         cluster.hosts[node].to_string(),
@@ -40,7 +40,7 @@ fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
     Start::new(&name, cluster.folder()).gcache(&[&args, more].concat())
 }
 
-async fn read(cluster: &Grown, node: usize, path: &str) -> Answer {
+pub(super) async fn read(cluster: &Grown, node: usize, path: &str) -> Answer {
     get(SocketAddr::from((cluster.hosts[node], HTTP)), path).await
 }
 
