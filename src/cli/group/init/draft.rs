@@ -17,7 +17,8 @@ const MAX_GROUP_BYTES: usize = 208 << 10;
 const MAX_SUMMARY_LINES: usize = 15;
 
 const INTRODUCTION: &str = "\
-# Review this file, then run `gcache group plan FILE` and `gcache group apply FILE`.
+# Review this file, then run `gcache group plan FILE` and `gcache group apply FILE`. If it is the groups file of a
+# single `gcache serve`, reload that instead: `systemctl reload gcache`.
 #
 # Each group serves JSON at /v1/GROUP/KEY; a composite key joins its parts with \"/\". A value is cached until its ttl
 # expires or it is invalidated: by gcache if the group has `follow`, and otherwise by you, in each group that contains
@@ -89,7 +90,7 @@ impl Draft {
             let unsupported = match &group.followed {
                 Ok(followed) => match decisions.next() {
                     Some(Decision::Follows) => {
-                        group.text += &followed.field;
+                        group.text.clone_from(&followed.text);
                         group.definition = followed.definition.clone();
                         None
                     }
@@ -205,11 +206,8 @@ impl Draft {
 
 /// Returns the size of a group's section, including the `follow` field that may be added.
 fn group_bytes(group: &Generated) -> usize {
-    group.text.len()
-        + group
-            .followed
-            .as_ref()
-            .map_or(0, |followed| followed.field.len())
+    let followed = group.followed.as_ref();
+    followed.map_or(group.text.len(), |followed| followed.text.len())
 }
 
 fn describe(skipped: &Skipped) -> String {

@@ -84,7 +84,7 @@ pub(in crate::cli) struct Options {
     /// Omit `follow`, which groups get by default if the database is ready for it
     #[arg(long, help_heading = GENERATED)]
     no_follow: bool,
-    /// Time to live of cached values, instead of 60s, or 1h for statements
+    /// Time to live of cached values, instead of 1h with `follow` and 60s without
     #[arg(long, value_name = "DURATION", help_heading = GENERATED)]
     ttl: Option<String>,
 }

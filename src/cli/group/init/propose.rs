@@ -15,7 +15,9 @@ use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
 use crate::sql_names::{quote_identifier, spelling};
 use crate::topology::model::group::GroupDefinition;
 
+/// Without `follow`, the TTL limits how long a value is stale.
 const DEFAULT_TTL: &str = "60s";
+pub(super) const FOLLOWED_TTL: &str = "1h";
 
 const CREDENTIALS: &str =
     "its name suggests credentials; to serve it, name the table or pass --include-secrets";
@@ -48,8 +50,8 @@ pub(in crate::cli) struct Generated {
 
 /// A generated group with `follow`.
 pub(super) struct Followed {
-    /// The line to append to the group's section.
-    pub(super) field: String,
+    /// The group's section of the groups file.
+    pub(super) text: String,
     pub(super) definition: GroupDefinition,
 }
 
@@ -272,13 +274,13 @@ impl<'a> Proposer<'a> {
                 })
             }
         };
-        let ttl = self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL);
-        text += &field("ttl", ttl);
+        let ttl = self.options.ttl.as_deref();
+        let followed = followed(table, key, &text, ttl.unwrap_or(FOLLOWED_TTL));
+        text += &field("ttl", ttl.unwrap_or(DEFAULT_TTL));
         let definition = match parse(&text) {
             Ok(definition) => definition,
             Err(errors) => return skipped(subject, errors),
         };
-        let followed = followed(table, key, &text, ttl);
         let omitted = secrets.iter().filter(|_| omits_secrets);
         Proposal::Group(Box::new(Generated {
             name,
@@ -300,16 +302,22 @@ impl<'a> Proposer<'a> {
     }
 }
 
-/// Adds `follow` to the group in `text`. An insert invalidates a missing key, so that is cached for the whole `ttl`.
+/// Adds `ttl` and `follow` to the group in `text`. An insert invalidates a missing key, so that is cached for the whole `ttl`.
 fn followed(table: &Table, key: &Key<'_>, text: &str, ttl: &str) -> Result<Followed, String> {
     let follow = match (key.role, &key.columns[..]) {
         (Role::Main | Role::Unique, _) => "follow = true\n".to_owned(),
         (Role::Foreign, [column]) => follow_list(table, column),
         (Role::Foreign, _) => return Err("a query's key must come from a single column".into()),
     };
-    let field = field("negative_ttl", ttl) + &follow;
-    let definition = parse(&[text, &field].concat())?;
-    Ok(Followed { field, definition })
+    let text = [
+        text,
+        &field("ttl", ttl),
+        &field("negative_ttl", ttl),
+        &follow,
+    ]
+    .concat();
+    let definition = parse(&text)?;
+    Ok(Followed { text, definition })
 }
 
 /// Parses a file with one group.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::follow::{self, Decision, FollowMode, shell_word};
 use super::group_names::words;
+use super::propose::FOLLOWED_TTL;
 use super::secrets::{is_credential_table, is_secret_in};
 use super::{Options, check_ttl, toml_text};
 use crate::cli::failure::Failure;
@@ -95,7 +96,7 @@ pub(in crate::cli) async fn generate(
         summary.push(format!("these statements keep strings, and match only with the same ones; check them for private data: {names}"));
     }
     let name = name_from(&path.file_stem().unwrap_or_default().to_string_lossy());
-    let ttl = toml_text::field("ttl", options.ttl.as_deref().unwrap_or("1h"));
+    let ttl = toml_text::field("ttl", options.ttl.as_deref().unwrap_or(FOLLOWED_TTL));
     let file = format!(
         "[groups.{name}]\n{ttl}follow = true\n\n[groups.{name}.statements]\n{}",
         entries.concat()
