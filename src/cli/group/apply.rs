@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
 use super::findings::{Findings, validate};
+use super::served_file::warn_if_temporary;
 use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
@@ -16,6 +17,7 @@ use crate::cli::print::{print_json, table, write};
 use crate::cli::setup::load_groups;
 use crate::clock::unix_ms;
 use crate::ids::Epoch;
+use crate::task::boxed_local;
 use crate::telemetry::complain;
 use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::model::changes::connections_to_follow;
@@ -146,6 +148,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
             &state,
             difference,
             args.note.clone(),
+            Some(&args.file),
             &args.operator,
         )
         .await;
@@ -233,6 +236,7 @@ async fn commit_difference(
     state: &State,
     mut difference: Difference,
     note: String,
+    source: Option<&Path>,
     operator: &OperatorArgs,
 ) -> Result<(), Failure> {
     if difference.is_empty() {
@@ -250,6 +254,7 @@ async fn commit_difference(
     // The change is committed and will propagate even if these waits fail.
     cluster.settle(epoch).await?;
     warn_if_behind(cluster.wait_for_frontends(state, epoch).await);
+    boxed_local(warn_if_temporary(state, source)).await;
     let version = (state.revision() + 1, epoch.0);
     report(&difference, version, APPLIED, operator)
 }
@@ -326,5 +331,5 @@ pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(),
     let difference = difference(&state, desired.collect(), true);
     let note = format!("back to revision {number}");
     // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.
-    commit_difference(&cluster, &state, difference, note, operator).await
+    commit_difference(&cluster, &state, difference, note, None, operator).await
 }

@@ -6,6 +6,7 @@ mod history;
 pub(super) mod init;
 mod list;
 mod reset;
+pub(super) mod served_file;
 mod show;
 pub(super) mod sync;
 mod verify;

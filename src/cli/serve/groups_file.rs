@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use crate::admin::Readiness;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
+use crate::cli::group::served_file::{APPLIED_PREFIX, CHECK};
 use crate::cli::group::sync::{Outcome, differs, synchronize};
 use crate::cli::redact;
 use crate::cli::setup::checked_groups;
@@ -22,9 +23,6 @@ use crate::task::{boxed_local, spawn_blocking};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
-
-/// The name of the readiness check.
-const CHECK: &str = "groups-file";
 
 /// The interval between attempts while the database or the leader is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +39,10 @@ pub(super) enum Progress {
     Empty(String),
     /// The previous groups remain, for this reason.
     Outdated(String),
-    Done,
+    /// The groups are those of this file.
+    Applied(PathBuf),
+    /// The cluster has several hosts.
+    Ignored,
 }
 
 impl Progress {
@@ -61,7 +62,13 @@ impl Progress {
                     format!("not applied, so the previous groups remain: {reason}"),
                 );
             }
-            Self::Done => readiness.check(CHECK, Ok(None)),
+            Self::Applied(path) => {
+                readiness.check(
+                    CHECK,
+                    Ok(Some(format!("{APPLIED_PREFIX}{}", path.display()))),
+                );
+            }
+            Self::Ignored => readiness.check(CHECK, Ok(None)),
         }
     }
 }
@@ -116,7 +123,10 @@ impl GroupsFile {
                 matches!(outcome, Outcome::Unavailable(_)),
             );
             let next = match outcome {
-                Outcome::Current => Progress::Done,
+                Outcome::Current if self.owns_groups(&state) => {
+                    Progress::Applied(std::path::absolute(&self.path).unwrap_or_default())
+                }
+                Outcome::Current => Progress::Ignored,
                 Outcome::Invalid(reason) if is_empty && self.is_standalone => {
                     return Failure::Usage(reason);
                 }

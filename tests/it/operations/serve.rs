@@ -276,3 +276,26 @@ async fn hits_in_memory_need_the_nodes_lease() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_change_that_a_reload_will_undo_has_a_warning() {
+    let mut cluster = Grown::new(1);
+    cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
+    cluster.nodes[0] = Some(serve(&cluster, 0, &[]));
+    healthy(&cluster).await;
+    cluster.write("other.toml", &group("other", "ttl = '60s'"));
+    cluster.write("groups.toml", &group("edited", "ttl = '60s'"));
+    for (command, is_undone) in [
+        (["group", "apply", "other.toml"], true),
+        (["group", "apply", "./groups.toml"], false),
+        (["group", "rollback", "1"], true),
+    ] {
+        let ended = cluster.operate(&command).await;
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        assert_eq!(
+            ended.stderr.contains("/groups.toml too"),
+            is_undone,
+            "{ended:?}"
+        );
+    }
+}
