@@ -58,5 +58,6 @@ fn context(parts: Parts, resp: Option<TcpListener>) -> FrontendContext {
         resp,
         dev_manifest: None,
         local_node: None,
+        startup: None,
     }
 }

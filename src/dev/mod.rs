@@ -212,8 +212,13 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
     for (number, ports) in (next..).zip(ports) {
         targets = context.node(number, ports, context.seeds())?;
     }
-    let ready = context.frontend(listeners.http, listeners.resp, access);
     let has_groups = Arc::new(AtomicBool::new(false));
+    let ready = context.frontend(
+        listeners.http,
+        listeners.resp,
+        access,
+        Arc::clone(&has_groups),
+    );
     let nodes = context.node_probes.lock().clone();
     // All nodes share the origin, so the first node's group checks apply to all.
     let node = nodes.first().cloned();
@@ -431,6 +436,7 @@ impl ProcessContext<'_> {
         listener: TcpListener,
         resp: Option<TcpListener>,
         access: frontend::Access,
+        has_groups: Arc<AtomicBool>,
     ) -> Probe {
         let registry = self.registry.labelled("node", FRONTEND);
         let capacity = self.config.process.capacity.word();
@@ -439,6 +445,7 @@ impl ProcessContext<'_> {
             resp,
             dev_manifest: Some(self.manifest.clone()),
             local_node: None,
+            startup: Some(Box::new(move |_| has_groups.load(Ordering::Relaxed))),
             listener,
             cores: self.cores.clone(),
             security: Security::default(),

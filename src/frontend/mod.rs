@@ -13,6 +13,7 @@ mod response_budget;
 mod retry_budget;
 mod route;
 mod seeds;
+mod startup;
 mod topology_watcher;
 
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub use self::request::{Access, TokenError};
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::resp::fuzz as resp_fuzz;
 use self::seeds::Seeds;
+pub(crate) use self::startup::Startup;
+use self::topology_watcher::TopologyWatcher;
 use crate::admin::{Probe, Readiness, export_readiness, with_checks};
 use crate::clock::Clock;
 use crate::config::{RuntimeConfig, Seed};
@@ -86,6 +89,8 @@ pub(crate) struct FrontendContext {
     pub(crate) dev_manifest: Option<bytes::Bytes>,
     /// The node of this process, which is then called in memory.
     pub(crate) local_node: Option<LocalNode>,
+    /// Whether the rest of the process can serve its groups. Until it first can, the client port reports not ready.
+    pub(crate) startup: Option<Startup>,
 }
 
 /// A frontend that has been started.
@@ -140,10 +145,7 @@ impl Views {
         caller: Caller,
         registry: &Registry,
         shutdown: &Shutdown,
-    ) -> (
-        Option<topology_watcher::TopologyWatcher>,
-        watch::Receiver<Arc<View>>,
-    ) {
+    ) -> (Option<TopologyWatcher>, watch::Receiver<Arc<View>>) {
         match self {
             Self::Given(view) => (None, view),
             Self::Followed {
@@ -151,8 +153,7 @@ impl Views {
                 own: process,
             } => {
                 let discovery = Discovery::start(seeds, caller.address, registry, shutdown);
-                let (watcher, view) =
-                    topology_watcher::TopologyWatcher::new(discovery, caller, process, registry);
+                let (watcher, view) = TopologyWatcher::new(discovery, caller, process, registry);
                 (Some(watcher), view)
             }
         }
@@ -176,6 +177,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         resp,
         dev_manifest,
         local_node,
+        startup,
         listener,
         cores,
         views,
@@ -203,9 +205,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         (cores.clone(), stages.pipelines.clone()),
     );
     let isolation = Isolation::start(routings.last(), caller, &shutdown);
-    let seeds = watcher
-        .as_ref()
-        .map(topology_watcher::TopologyWatcher::seeds);
+    let seeds = watcher.as_ref().map(TopologyWatcher::seeds);
     if let Some(watcher) = watcher {
         let watcher_task = watcher.run(routings.last(), shutdown.clone());
         shutdown.spawn_critical("topology watcher", watcher_task);
@@ -222,7 +222,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         )
     };
     // The client-facing probe must not reveal the seeds.
-    let (ready, ready_for_clients) = (probe(seeds), probe(None));
+    let (ready, ready_for_clients) = (probe(seeds), startup::gate(probe(None), startup, &routings));
     let ports = Ports {
         config,
         registry: &registry,

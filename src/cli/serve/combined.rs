@@ -21,6 +21,7 @@ use crate::cli::setup::{Configured, name};
 use crate::config::{
     Access, AdvertisedHost, BindHost, Flag, Host, PortChoice, RuntimeConfig, Seed,
 };
+use crate::frontend::Startup;
 use crate::net::Cores;
 use crate::rpc::pipeline::Target;
 use crate::task::boxed_local;
@@ -124,8 +125,13 @@ pub(in crate::cli) async fn serve(
     let local_host = connectable(node.address.ip()).to_string();
     let own_target = Target::new(local_host, node.address.port(), node.control.from.clone());
     let (node, local_node) = node.spawn(&config, &process);
-    let frontend = frontend.spawn(&config, &process, Some(local_node));
     let (progress, observed) = watch::channel(Progress::Starting);
+    let awaited = groups.is_some().then(|| observed.clone());
+    let startup = startup(
+        is_only_seed(&config).then(|| Arc::clone(&node.ready)),
+        awaited,
+    );
+    let frontend = frontend.spawn(&config, &process, Some(local_node), Some(startup));
     let mut ready = merge(node.ready, frontend.ready);
     if groups.is_some() {
         ready = with_checks(ready, move |readiness| observed.borrow().report(readiness));
@@ -192,6 +198,20 @@ fn apply_defaults(config: &mut RuntimeConfig) -> Result<(), Failure> {
     config.cluster.seeds = vec![Seed::At(grpc_address(config)?)];
     config.cluster.bootstrap_expect = 1;
     Ok(())
+}
+
+/// The condition for clients: the groups file has been applied, and `only_node` is ready. In a cluster, any groups will
+/// do, because other nodes serve them even if this one cannot.
+fn startup(only_node: Option<Probe>, groups: Option<watch::Receiver<Progress>>) -> Startup {
+    Box::new(move |view| {
+        let is_applied = groups
+            .as_ref()
+            .is_none_or(|it| !matches!(*it.borrow(), Progress::Starting | Progress::Empty(_)));
+        match &only_node {
+            Some(ready) => is_applied && ready().is_ready(),
+            None => is_applied || view.cache_groups().len() > 0,
+        }
+    })
 }
 
 /// The address at which this process reaches its own listener.

@@ -86,7 +86,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     let security = security::for_process(&config, Role::Frontend)?;
     let prepared = PreparedFrontend::new(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
-    let frontend = prepared.spawn(&config, &process, None);
+    let frontend = prepared.spawn(&config, &process, None, None);
     let endpoints = AdminContext {
         who: format!("frontend {}", name(&config)),
         ready: frontend.ready,
@@ -133,6 +133,7 @@ impl PreparedFrontend {
         config: &RuntimeConfig,
         process: &Process,
         local_node: Option<LocalNode>,
+        startup: Option<frontend::Startup>,
     ) -> frontend::Frontend {
         let bound =
             |listener: &TcpListener| listener.local_addr().ok().map(tracing::field::display);
@@ -154,6 +155,7 @@ impl PreparedFrontend {
             shutdown: process.shutdown.clone(),
             dev_manifest: None,
             local_node,
+            startup,
             resp: self.resp,
         };
         frontend::spawn(config, context)

@@ -50,6 +50,7 @@ impl Fixture<'_> {
             resp: None,
             dev_manifest: None,
             local_node: None,
+            startup: None,
             listener,
             cores: Cores::default(),
             security: Security::default(),

@@ -12,11 +12,11 @@ use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
 use crate::harness::setup::{group, value};
 use crate::testkit::address::{HTTP, RESP};
-use crate::testkit::http::{Answer, get};
+use crate::testkit::http::{Answer, get, try_ask};
 use crate::testkit::process::{Process, Start};
 use crate::testkit::processes::{Seeds, name};
 use crate::testkit::resp::{Client, Reply};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{in_time, until};
 
 pub(super) fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
     let (name, host, data) = (
@@ -297,5 +297,52 @@ async fn a_change_that_a_reload_will_undo_has_a_warning() {
             is_undone,
             "{ended:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn the_first_read_after_a_passed_health_check_succeeds() {
+    let mut cluster = Grown::new(1);
+    cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
+    let (host, http) = (
+        cluster.hosts[0].to_string(),
+        (cluster.hosts[0], HTTP).into(),
+    );
+    let origin = cluster.origin.clone();
+    let dev = [
+        "dev",
+        "--origin",
+        &origin,
+        "--groups",
+        "groups.toml",
+        "--host",
+        &host,
+    ];
+    // The last two starts find a data directory, and the very last also a new group.
+    for (is_dev, name) in [
+        (true, "scores"),
+        (false, "scores"),
+        (false, "scores"),
+        (false, "added"),
+    ] {
+        cluster.write("groups.toml", &group(name, "ttl = '60s'"));
+        cluster.nodes[0] = Some(if is_dev {
+            Start::new("dev", cluster.folder()).gcache(&dev)
+        } else {
+            serve(&cluster, 0, &[])
+        });
+        in_time("/health passes", async {
+            while !try_ask(http, "GET", "/health")
+                .await
+                .is_ok_and(|it| it.status == 200)
+            {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        })
+        .await;
+        read(&cluster, 0, &format!("/v1/{name}/key-1"))
+            .await
+            .assert_value("value-1");
+        cluster.stop(0).await;
     }
 }
