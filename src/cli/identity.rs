@@ -23,27 +23,35 @@ impl From<IdentityError> for Failure {
 }
 
 /// Resolves the automatic settings: name, zone, address, capacity type and, for a node, voter eligibility. In an ECS
-/// task, all of these come from the task metadata.
+/// task, all of these come from the task metadata. `nodes` is the number of nodes in the process.
 ///
 /// The automatic worker count and memory also use the task's limits. If the metadata is unavailable and is needed only
 /// for those and the zone, the process falls back to the kernel's limits and has no zone.
 pub(super) async fn resolve_auto_settings(
     mut configured: Configured,
-    is_node: bool,
+    nodes: u16,
 ) -> Result<Configured, Failure> {
-    let config = &mut configured.config;
+    let (config, is_node) = (&mut configured.config, nodes > 0);
+    let mut task_memory = None;
     resolve_bind_host(config).await?;
     let is_in_task = std::env::var_os(VARIABLE).is_some();
     let required_by = metadata_required_by(config, is_node, is_in_task);
     if is_in_task || required_by.is_some() {
         let endpoint = endpoint(required_by.unwrap_or("process.workers"))?;
         match identity::task(&endpoint).await {
-            Ok(task) => apply_metadata(config, task, &endpoint, is_node).await?,
+            Ok(task) => {
+                task_memory = task.limits.memory_mib.map(ByteSize::mib);
+                apply_metadata(config, task, &endpoint, is_node).await?;
+            }
             Err(error) if required_by.is_some() => return Err(error.into()),
             Err(error) => {
                 tracing::warn!(%error, "failed to read the ECS task's zone and resource limits")
             }
         }
+    }
+    if is_node {
+        let is_default = configured.sources.has_default_memory;
+        super::memory::fit(&mut config.node.memory, is_default, task_memory, nodes);
     }
     let process = &mut config.process;
     if process.capacity == Capacity::Auto {

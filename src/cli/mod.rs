@@ -22,6 +22,7 @@ mod identity;
 mod key;
 mod loadgen;
 mod man;
+mod memory;
 mod metrics;
 mod monitoring;
 mod print;
@@ -128,9 +129,11 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
         Command::Dev(args) => match configure(&args.common, args.flags(), Some(DEV_CONFIG))? {
             Some(mut configured) => {
                 bind_to_loopback(&mut configured.config);
-                serve(Role::Dev, configured, |configured, cores| {
-                    serve::dev::dev(args.nodes, args.groups, configured, cores)
-                })
+                serve(
+                    Role::Dev { nodes: args.nodes },
+                    configured,
+                    |configured, cores| serve::dev::dev(args.nodes, args.groups, configured, cores),
+                )
             }
             None => Ok(()),
         },
@@ -168,7 +171,9 @@ enum Role {
     Node,
     Frontend,
     /// Several nodes and a frontend.
-    Dev,
+    Dev {
+        nodes: u16,
+    },
 }
 
 /// Resolves the automatic settings, starts the worker threads that serve connections, and runs `command` on a separate
@@ -184,10 +189,13 @@ where
     // Checked before `resolve_auto_settings`, which replaces a worker count of 0 with the ECS task's CPU limit.
     let is_adaptive = configured.config.process.workers == 0 || machine::rotates_workers();
     let configured = run(1, async {
-        if role != Role::Dev {
+        let nodes = if let Role::Dev { nodes } = role {
+            nodes
+        } else {
             drop(serve::reload::catch()?);
-        }
-        resolve_auto_settings(configured, role != Role::Frontend).await
+            u16::from(role == Role::Node)
+        };
+        resolve_auto_settings(configured, nodes).await
     })?;
     let workers = match configured.config.process.workers {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
@@ -202,7 +210,7 @@ where
         cores.map_err(|error| Failure::Failed(format!("failed to start threads: {error}")))?;
     let background_threads = match role {
         Role::Node | Role::Frontend => workers.div_ceil(WORKERS_PER_BACKGROUND_THREAD),
-        Role::Dev => workers,
+        Role::Dev { .. } => workers,
     };
     let result = run(background_threads, command(configured, cores.clone()));
     cores.end();

@@ -44,6 +44,8 @@ pub(super) struct Sources {
     pub(super) printed: String,
     /// The same settings with their secrets.
     pub(super) initial: Box<RuntimeConfig>,
+    /// Whether no layer sets `node.memory`.
+    pub(super) has_default_memory: bool,
 }
 
 impl Sources {
@@ -88,8 +90,11 @@ pub(super) fn configure(
         flags,
     };
     let mut warnings = warnings::ignored_variables(&layers);
-    let LoadedConfig { config, printed } =
-        load_layers(&layers).inspect_err(|_| warnings::print(&warnings))?;
+    let LoadedConfig {
+        config,
+        printed,
+        has_default_memory,
+    } = load_layers(&layers).inspect_err(|_| warnings::print(&warnings))?;
     warnings.extend(config::warnings(&config));
     if common.print_config {
         write(escape::serialized(&printed).as_bytes(), false)?;
@@ -118,6 +123,7 @@ pub(super) fn configure(
                 flags: layers.flags,
             },
             printed,
+            has_default_memory,
         },
         config,
     }))

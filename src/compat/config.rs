@@ -235,7 +235,9 @@ pub struct Loaded {
 /// # Errors
 /// Returns all errors in all layers, including errors in values that a later layer overrides.
 pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
-    let LoadedConfig { config, printed } = load_layers(layers)?;
+    let LoadedConfig {
+        config, printed, ..
+    } = load_layers(layers)?;
     Ok(Loaded {
         config: config.into(),
         printed,

@@ -133,6 +133,8 @@ pub(crate) struct LoadedConfig {
     pub(crate) config: RuntimeConfig,
     /// The output of `--print-config`: TOML without credentials.
     pub(crate) printed: String,
+    /// Whether no layer sets `node.memory`.
+    pub(crate) has_default_memory: bool,
 }
 
 /// Applies `layers` over the defaults.
@@ -149,6 +151,9 @@ pub(crate) fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigErr
     Ok(LoadedConfig {
         config,
         printed: loader::print::print(&settings),
+        has_default_memory: settings
+            .row("node", "memory")
+            .is_some_and(|row| row.location == Place::Default),
     })
 }
 

@@ -124,6 +124,11 @@ pub fn cache_bytes(memory: CacheMemory) -> u64 {
     }
 }
 
+/// The memory limit of the process's cgroup in bytes, if it has one.
+pub(crate) fn container_memory_limit() -> Option<u64> {
+    Cgroup::current().memory_limit()
+}
+
 /// Recomputes the budget at run time, because the limit may change. Returns `None` if the size is fixed or the limit is
 /// unreadable, so that a read error never shrinks the cache.
 #[must_use]

@@ -196,3 +196,30 @@ async fn a_process_that_cannot_learn_who_it_is_says_what_it_tried() {
         }
     }
 }
+
+#[tokio::test]
+async fn only_the_default_memory_is_lowered_to_fit_the_limit() {
+    for (limit_mib, more, weight, logged) in [
+        (256, "", 64, "lowered the default node.memory"),
+        (4096, "", 256, "node started"),
+        (256, "--memory 256MiB", 256, "exceeds the memory limit"),
+    ] {
+        let tasked = Tasked::start().await;
+        let task =
+            json!({ "TaskARN": format!("task/default/{TASK}"), "Limits": { "Memory": limit_mib } });
+        let endpoint = format!("http://{}/v4/abc", serve(task, json!({})).await);
+        let host = tasked.block.node(0).to_string();
+        let line = format!("serve --id n1 --host {host} --origin memory:rows.jsonl {more}");
+        let args: Vec<_> = line.split_whitespace().collect();
+        let process = tasked.gcache("serve", &[(VARIABLE, &endpoint)], &args);
+        let member = until("it is a member", async || {
+            let args = ["cluster", "members", "--json", "--seeds", &host];
+            let ended = tasked.gcache("members", &[], &args).ended().await;
+            let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
+            status["members"].get(0).cloned().ok_or(ended)
+        })
+        .await;
+        assert_eq!(member["weight"], weight, "{member}");
+        assert!(process.stderr().contains(logged), "{}", process.stderr());
+    }
+}
