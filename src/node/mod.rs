@@ -132,7 +132,7 @@ pub(crate) fn spawn_with_service(
         shutdown: &shutdown,
         bind_address: listener.local_addr().ok(),
     };
-    if !shares_cores {
+    if !shares_cores && config.node.drain_if_starved {
         load_probe::start(&control_state, &cores, &shutdown);
     }
     let services = data_plane(control_state, control.as_ref(), &stages, &shared);

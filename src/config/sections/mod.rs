@@ -221,6 +221,8 @@ sections! {
         leave_timeout: Duration = range_ms(0, 90 * SECOND);
         /// Whether the node leaves the cluster permanently at shutdown.
         leave_on_term: bool = Switch;
+        /// Whether the node reports its load, so that the leader can drain a node that is starved of CPU.
+        drain_if_starved: bool = Switch;
     }
 
     /// Raft elections and log compaction.

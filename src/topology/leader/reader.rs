@@ -9,13 +9,14 @@ use crate::topology::state::State;
 
 /// Returns the command that assigns or clears the reader and the spare, if either must change.
 ///
-/// A healthy reader is never replaced. A leaving reader resigns once the spare has copied its slot.
-pub(super) fn assign(state: &State, leader: NodeId) -> Option<Command> {
+/// A healthy reader is never replaced. A leaving reader resigns once the spare has copied its slot. The `drained` member
+/// gets neither role.
+pub(super) fn assign(state: &State, leader: NodeId, drained: Option<NodeId>) -> Option<Command> {
     let changes = state.changes();
     let (reader, spare) = if changes.groups.is_empty() {
         (None, None)
     } else {
-        choose(state, leader)
+        choose(state, leader, drained)
     };
     let command = FollowCommand::SetReader {
         expected_term: changes.term,
@@ -26,7 +27,11 @@ pub(super) fn assign(state: &State, leader: NodeId) -> Option<Command> {
 }
 
 /// Returns the reader and the spare.
-fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>) {
+fn choose(
+    state: &State,
+    leader: NodeId,
+    drained: Option<NodeId>,
+) -> (Option<Assignee>, Option<Assignee>) {
     let running = |assignee: Option<Assignee>| {
         let assignee = assignee?;
         state.member(assignee.node).filter(|member| {
@@ -37,7 +42,7 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
     let candidates = || {
         state
             .members()
-            .filter(|member| member.status == MemberStatus::Up)
+            .filter(|member| member.status == MemberStatus::Up && Some(member.id) != drained)
     };
     // Avoid non-preferred voters, because Spot capacity is lost more often. Also avoid the Raft leader, whose failure
     // would add an election to the reader's failover.
@@ -48,8 +53,12 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
         state.identity().adopted.is_some() && matches!(finding, Some(Finding::Other(..)))
     };
     let cheapest = || candidates().min_by_key(|it| (is_on_other_database(it), cost(it)));
-    let spare = running(state.changes().spare);
-    let reader = running(state.changes().reader).or(spare);
+    let spare = running(state.changes().spare).filter(|it| Some(it.id) != drained);
+    // A slow reader is better than none, so it stays until a spare can take over.
+    let has_successor = spare.is_some_and(|it| !is_on_other_database(it));
+    let reader =
+        running(state.changes().reader).filter(|it| Some(it.id) != drained || !has_successor);
+    let reader = reader.or(spare);
     let Some(reader) = reader.or_else(cheapest) else {
         return (None, None);
     };

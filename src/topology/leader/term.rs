@@ -11,6 +11,8 @@ use super::pending_removals::{RemovalStep, Removals};
 use super::reader;
 use super::settings::Settings;
 use super::slow_member::SlowMembers;
+use super::successor::heir;
+use super::voters::STABLE_MS;
 use crate::ids::{Epoch, Millis, NodeId};
 use crate::topology::commands::{AbortRun, Command, FailOver};
 use crate::topology::connections;
@@ -235,12 +237,15 @@ impl Term {
         };
         // A failover may need the drained member.
         let command = self.fail_over(now, state, settings);
-        let command = command.or_else(|| reader::assign(state, me));
+        let command = command.or_else(|| reader::assign(state, me, self.slow_members.drained()));
         let command = command.or_else(|| self.end_moves(now, &placement, settings, effects));
         let command = command.or_else(|| self.lower_down(now, state, settings));
         let command = command.or_else(|| self.share_connections(state, settings));
-        let step = match command {
-            Some(command) => (Step::Propose(command), None),
+        let step = command
+            .map(Step::Propose)
+            .or_else(|| self.hand_over_if_drained(me, context));
+        let step = match step {
+            Some(step) => (step, None),
             None => self.plan(me, context, settings, effects)?,
         };
         if let Some(fail_over) = proposed_failover(&step.0)
@@ -250,6 +255,22 @@ impl Term {
         }
         self.step = Some(step.clone());
         Some(step.0)
+    }
+
+    /// Plans the transfer of leadership from a drained leader, and keeps the autopilot from transferring it to a drained
+    /// member.
+    fn hand_over_if_drained(&mut self, me: NodeId, context: &EventContext<'_>) -> Option<Step> {
+        let (state, drained) = (context.state, self.slow_members.drained()?);
+        if drained != me {
+            if state.member(me)?.votes_last {
+                self.caught_up.remove(&drained);
+            }
+            return None;
+        }
+        let successor = heir(me, state, context.standing).filter(|id| state.is_up(*id))?;
+        let is_stable = context.now.since(*self.caught_up.get(&successor)?) >= STABLE_MS;
+        (is_stable && !state.table().is_moving() && !state.quorum().is_joint())
+            .then_some(Step::HandOver(successor))
     }
 
     /// Plans the next removal step or, if there is none, the next autopilot step.
@@ -326,7 +347,7 @@ impl Term {
         }
     }
 
-    /// Whether `step` could undo a drain by the previous leader, because the members have not reported their load yet.
+    /// Whether `step` could undo a drain by the previous leader, because too little is known about the members' load.
     fn is_premature(&self, step: &Step, now: Millis, state: &State) -> bool {
         let up = || {
             state
@@ -334,10 +355,13 @@ impl Term {
                 .map(|member| member.id)
                 .filter(|id| state.is_up(*id))
         };
+        let lacks_reports = || {
+            now.since(self.since) < FIRST_RENEWALS_MS
+                && up().any(|id| state.table().owned_by(id) == 0)
+                && up().any(|id| !self.last_renewals.contains_key(&id))
+        };
         matches!(step, Step::Propose(Command::PrepareMoves(_)))
-            && now.since(self.since) < FIRST_RENEWALS_MS
-            && up().any(|id| !self.last_renewals.contains_key(&id))
-            && up().any(|id| state.table().owned_by(id) == 0)
+            && (lacks_reports() || self.slow_members.is_undecided(now, state))
     }
 
     /// Plans the failover of a member that has exceeded the down timeout.

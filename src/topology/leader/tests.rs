@@ -1,5 +1,6 @@
 //! Tests that drive the leader state machine with events and check its effects.
 
+mod load_simulation;
 mod removal_failover;
 mod slow_member;
 mod timing;

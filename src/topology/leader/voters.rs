@@ -17,7 +17,7 @@ use crate::topology::state::State;
 const SAFE_VOTERS: usize = 3;
 
 /// How long a member must stay caught up before promotion, unless there are too few voters.
-const STABLE_MS: u64 = 10_000;
+pub(super) const STABLE_MS: u64 = 10_000;
 
 /// Ticks without contact after which a voter is replaced: 30 s. It remains a member.
 const REPLACE_AFTER_TICKS: u64 = 300;

@@ -6,10 +6,11 @@ use gcache::topology::model::member::MemberStatus;
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use tokio::time::sleep;
 
+use crate::harness::followed::{Followed, Options, followed_table};
 use crate::harness::grown::Grown;
 use crate::harness::setup::{group, value};
 use crate::testkit::process::Process;
-use crate::testkit::processes::name;
+use crate::testkit::processes::{index_of, name};
 use crate::testkit::wait::until;
 
 /// Lets a process run for a fifth of the time, without using a CPU that other tests need.
@@ -63,4 +64,41 @@ async fn a_starved_node_is_drained_and_gets_its_partitions_back() {
     cluster.process(slow).signal(SIGCONT);
     cluster.until_balanced().await;
     assert_rows(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_starved_node_gives_up_the_reader_the_spare_and_the_leadership() {
+    let followed = Followed::start(Options {
+        nodes: 3,
+        sql: "create table t (k int primary key, v text)",
+        groups: &followed_table("t", "t", "k", "v"),
+        ..Options::default()
+    })
+    .await;
+    let cluster = &followed.cluster;
+    let state = cluster.state().await;
+    let reader = state.member(state.changes().reader.unwrap().node).unwrap();
+    let slow = index_of(&reader.name).unwrap();
+    until("the reader leads", async || {
+        cluster
+            .operate(&["cluster", "transfer", &reader.name])
+            .await;
+        let leader = cluster.leader().await;
+        (leader == slow).then_some(()).ok_or(leader)
+    })
+    .await;
+    let has_no_role = until("the slow node is up without a role", async || {
+        let (state, leader) = (cluster.state().await, cluster.leader().await);
+        let roles = [state.changes().reader, state.changes().spare].map(|it| it.map(|it| it.node));
+        let is_drained = state.is_up(reader.id) && state.table().owned_by(reader.id) == 0;
+        let is_replaced = roles.iter().all(|it| it.is_some_and(|it| it != reader.id));
+        (is_drained && is_replaced && leader != slow)
+            .then_some(())
+            .ok_or((roles, leader))
+    });
+    tokio::select! {
+        () = starve(cluster.process(slow)) => {}
+        () = has_no_role => {}
+    }
+    cluster.process(slow).signal(SIGCONT);
 }

@@ -15,10 +15,10 @@ const LEADER: NodeId = NodeId(1);
 
 /// Applies the leader's assignment, and asserts that it is stable. Returns the reader's and spare's IDs, 0 for none.
 fn roles(state: &mut State) -> [u64; 2] {
-    if let Some(command) = assign(state, LEADER) {
+    if let Some(command) = assign(state, LEADER, None) {
         state.apply(&command).unwrap();
     }
-    assert_eq!(assign(state, LEADER), None);
+    assert_eq!(assign(state, LEADER, None), None);
     [state.changes().reader, state.changes().spare].map(|role| role.map_or(0, |role| role.node.0))
 }
 
@@ -28,12 +28,12 @@ fn set_status(state: &mut State, id: u64, new_status: MemberStatus) {
 
 #[test]
 fn only_a_cluster_with_followed_groups_has_a_reader() {
-    assert_eq!(assign(&cluster(3), LEADER), None);
+    assert_eq!(assign(&cluster(3), LEADER, None), None);
     assert_eq!(roles(&mut following(1)), [1, 0]);
     let mut state = following(3);
     assert_eq!(roles(&mut state), [2, 3]);
     assert_eq!(
-        assign(&state, NodeId(2)),
+        assign(&state, NodeId(2), None),
         None,
         "an election changes no role"
     );

@@ -5,10 +5,12 @@ use super::*;
 const HEALTHY: LoadReport = LoadReport {
     stall_ms: 1,
     busy_percent: 30,
+    work_delay_ms: None,
 };
 const SLOW: LoadReport = LoadReport {
     stall_ms: 400,
     busy_percent: 100,
+    work_delay_ms: None,
 };
 
 const HALF_SECONDS_PER_MINUTE: u64 = 120;
@@ -33,7 +35,7 @@ impl Harness {
         }
     }
 
-    fn owned(&self, member: u64) -> usize {
+    pub(super) fn owned(&self, member: u64) -> usize {
         self.state.table().owned_by(NodeId(member))
     }
 
@@ -105,18 +107,40 @@ fn brief_stalls_and_a_paused_ring_move_nothing() {
 }
 
 #[test]
-fn only_one_member_is_drained_at_a_time() {
+fn a_drain_ends_when_a_peer_saturates() {
+    let saturated = LoadReport {
+        busy_percent: 95,
+        ..HEALTHY
+    };
+    for peer in [saturated, SLOW] {
+        let mut harness = Harness::drained();
+        let loads = [Some(HEALTHY), Some(peer), Some(SLOW)];
+        harness.run(16, &loads);
+        assert_eq!(
+            [1, 2, 3].map(|member| harness.owned(member)),
+            [2048, 2048, 0]
+        );
+        harness.run(24, &loads);
+        assert!(harness.owned(3) >= 1365, "{peer:?}");
+    }
+}
+
+#[test]
+fn an_empty_member_is_compared_by_the_work_test_of_all() {
+    let tested = |delay_ms| {
+        Some(LoadReport {
+            work_delay_ms: Some(delay_ms),
+            ..HEALTHY
+        })
+    };
     let mut harness = Harness::drained();
     harness.run(
-        HALF_SECONDS_PER_MINUTE,
-        &[Some(HEALTHY), Some(SLOW), Some(SLOW)],
+        2 * HALF_SECONDS_PER_MINUTE,
+        &[tested(5), tested(20), tested(190)],
     );
-    assert_eq!(
-        [1, 2, 3].map(|member| harness.owned(member)),
-        [2048, 2048, 0]
-    );
-    harness.run(20, &[Some(SLOW); 3]);
-    assert!(harness.owned(3) >= 1365, "it is no worse than its peers");
+    assert_eq!(harness.owned(3), 0);
+    harness.run(40, &[tested(90), tested(70), tested(190)]);
+    assert!(harness.owned(3) >= 1365);
 }
 
 #[test]
@@ -155,9 +179,13 @@ fn a_new_leader_keeps_a_slow_member_drained() {
         busy_percent: 65,
         ..HEALTHY
     };
-    harness.run(20, &[Some(busy), Some(busy), Some(SLOW)]);
+    let tested = LoadReport {
+        work_delay_ms: Some(190),
+        ..SLOW
+    };
+    harness.run(20, &[Some(busy), Some(busy), Some(tested)]);
     assert_eq!(harness.state.epoch(), epoch);
-    harness.run(40, &ALL_HEALTHY);
+    harness.run(HALF_SECONDS_PER_MINUTE, &ALL_HEALTHY);
     assert!(harness.owned(3) >= 1365);
 }
 
@@ -193,4 +221,17 @@ fn a_slow_member_that_is_failed_over_does_not_get_partitions_when_it_returns() {
         harness.run(HALF_SECONDS_PER_MINUTE, &ALL_HEALTHY);
         assert!(harness.owned(3) >= 1365);
     }
+}
+
+#[test]
+fn a_member_that_is_slow_only_while_it_starts_gets_its_partitions() {
+    let mut harness = Harness::drained();
+    harness.run(4, &THIRD_IS_SLOW);
+    harness.leader = Leader::new(NodeId(1), Settings::new(3, true));
+    harness.state.apply(&Command::SetPaused(true)).unwrap();
+    harness.run(8, &THIRD_IS_SLOW);
+    harness.run(1, &ALL_HEALTHY);
+    harness.state.apply(&Command::SetPaused(false)).unwrap();
+    harness.run(16, &ALL_HEALTHY);
+    assert!(harness.owned(3) >= 1365);
 }
