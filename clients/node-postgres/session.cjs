@@ -23,8 +23,10 @@ const tokens = require("./tokens.cjs");
 
 // Reveals a write that the text did not, such as one by a function in a view.
 const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
-const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN
-  left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ':' || pg_current_wal_insert_lsn()::text END AS token`;
+// The hook joins the parts, because operators and casts are slow to parse. Each token has its own timeline, because a
+// pooler can move the connection to a promoted server.
+const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
+  CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token`;
 const FACTS = `session_user AS user, current_schemas(false)::text AS schemas, pg_is_in_recovery() AS replica,
   pg_my_temp_schema() AS temporary_schema,
   (SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
@@ -219,11 +221,12 @@ class Session {
 
   /** @param {Promise<Record<string, string>>} query */
   async #takeToken(query) {
-    tokens.share(query.then(({ token }) => (this.#isSuitable && token !== "now" ? token : null)));
-    const { wrote, token } = await query;
+    tokens.share(query.then((row) => (this.#isSuitable ? tokenOf(row) : null)));
+    const row = await query;
     if (!this.#isSuitable) return null;
-    this.#transaction = wrote === "t" ? Effect.WRITE : Effect.NONE;
-    return this.#transaction ? null : token;
+    this.#transaction = row.wrote === "t" ? Effect.WRITE : Effect.NONE;
+    if (this.#transaction) return null;
+    return this.#tokenSql === TOKEN ? tokenOf(row) : "now";
   }
 
   /**
@@ -278,6 +281,11 @@ class Session {
     if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
     return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0][index] ?? ""]));
   }
+}
+
+/** @param {Record<string, string>} row */
+function tokenOf({ wal_file, token }) {
+  return wal_file && token ? `${wal_file.slice(0, 8)}:${token}` : null;
 }
 
 /**

@@ -22,8 +22,10 @@ from .waiting import Waiter, WaiterError
 
 # Reveals a write that the text did not, such as one by a function in a view.
 WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
-TOKEN = """CASE WHEN NOT pg_is_in_recovery() THEN
-    left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ':' || pg_current_wal_insert_lsn()::text END AS token"""
+# The hook joins the parts, because operators and casts are slow to parse. Each token has its own timeline, because a
+# pooler can move the connection to a promoted server.
+TOKEN = """CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
+    CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token"""
 FACTS = """session_user AS user, current_schemas(false)::text AS schemas, pg_is_in_recovery() AS replica,
     pg_my_temp_schema() AS temporary_schema"""
 IDENTITY = """(SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
@@ -230,9 +232,11 @@ class Session:
         if not self._is_suitable:
             return None
         self._transaction = Effect.WRITE if row["wrote"] == "t" else Effect.NONE
+        token = "now"
         if self._token_sql == TOKEN:
-            tokens.share(ticket, row["token"])
-        return None if self._transaction else row["token"]
+            token = row["wal_file"] and row["token"] and f"{row['wal_file'][:8]}:{row['token']}"
+            tokens.share(ticket, token)
+        return None if self._transaction else token
 
     def _check(self, expected: Expected, *extra_columns: str) -> dict[str, str]:
         """Compares the session with gcache's, and takes a token in the same statement."""

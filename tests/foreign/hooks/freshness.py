@@ -1,5 +1,6 @@
 """Which commits a read reflects, and what that costs."""
 
+import re
 import socket
 import time
 import uuid
@@ -32,6 +33,16 @@ def a_request_costs_one_database_statement(app):
         until(f"{kind} takes one token", lambda kind=kind: cost_of_hits(app, lambda: request(kind), hits=3) == 1)
         [token] = set(app.relay.afters)
         assert token != "now", kind
+
+
+@scenario()
+def a_token_is_the_timeline_and_the_wal_position(app):
+    """gcache would silently treat a wrong timeline as `now`."""
+    app.connect()
+    for source in "the session check", "the token query":
+        app.relay.afters.clear()
+        until(source, lambda: reflects(app, rename_elsewhere(app)) or app.relay.afters)
+        assert re.fullmatch(r"00000001:[0-9A-F]+/[0-9A-F]+", app.relay.afters[0]), (source, app.relay.afters)
 
 
 @scenario()
