@@ -1,122 +1,78 @@
-"""Runs django-oscar in a worker process, with the settings of its installation guide."""
+"""What the comparison needs from an application."""
 
-import itertools
-import re
-import time
-from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
-from functools import cache
-from importlib import import_module
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple, Protocol
 
-import django
-from django.apps import apps
-from django.conf import settings
-from django.http import HttpRequest, HttpResponse
-from django.test import Client
-from django.urls import include, path
-from django.utils import timezone
+from testkit import Postgres, Supervisor
 
-from .workload import Request
+from .trace import Request, Zipf
 
-MIDDLEWARE = [
-    "django.contrib.sessions.middleware.SessionMiddleware",
-    "django.middleware.common.CommonMiddleware",
-    "django.middleware.csrf.CsrfViewMiddleware",
-    "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "django.contrib.messages.middleware.MessageMiddleware",
-    "oscar.apps.basket.middleware.BasketMiddleware",
-    "django.contrib.flatpages.middleware.FlatpageFallbackMiddleware",
-]
-CONTEXT_PROCESSORS = [
-    "django.template.context_processors.request",
-    "django.template.context_processors.i18n",
-    "django.contrib.auth.context_processors.auth",
-    "django.contrib.messages.context_processors.messages",
-    "oscar.apps.search.context_processors.search_form",
-    "oscar.apps.checkout.context_processors.checkout",
-    "oscar.apps.communication.notifications.context_processors.notifications",
-    "oscar.core.context_processors.metadata",
-]
-PER_REQUEST = re.compile(r'(name="csrfmiddlewaretoken" value|<meta name="created" content)="[^"]*"')
-
-urlpatterns: list[Any] = []
+# A visit's cookies or bearer token.
+Session = dict[str, str]
 
 
-class Page(NamedTuple):
-    seconds: float
-    cpu_seconds: float
-    # Without CSRF tokens and the time of rendering, which templates take from the system clock.
+@dataclass(frozen=True)
+class Setup:
+    """The configuration of an application's processes."""
+
+    # The dataset's files other than the database.
+    files: Path
+    database_port: int
+    clients: int = 1
+    is_prepared: bool = False
+    # The hook's options, under their names in Django.
+    hook: dict[str, object] | None = None
+    # django-cachalot's server.
+    valkey_url: str | None = None
+    # Reads bypass every cache. Writes still notify django-cachalot, which does not observe the database.
+    is_reference: bool = False
+
+
+class Response(NamedTuple):
+    # Without the parts that differ at each request. If the request failed, the cause.
     text: str
+    session: Session
+    is_ok: bool = True
 
 
-class Clock:
-    """Gives both copies of the shop the same dates. No reading repeats, so a query on the time never hits."""
+class Server(Protocol):
+    """A running application. Each client, numbered from 0, makes one call at a time."""
 
-    start = datetime.now(UTC)
-    ticks: Iterator[int] = itertools.count()
+    def pids(self) -> list[int]: ...
 
-    @classmethod
-    def now(cls) -> datetime:
-        return cls.start + timedelta(microseconds=next(cls.ticks))
+    def sign_in(self, client: int, user: int) -> Session: ...
 
+    def fetch(self, client: int, request: Request, session: Session) -> Response: ...
 
-def start(folder: Path, port: int, hook: dict[str, object] | None) -> None:
-    vars(timezone)["now"] = Clock.now
-    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app", "HOST": "127.0.0.1"}
-    database["PASSWORD"] = "gcache"
-    templates = {"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}
-    search = {"ENGINE": f"{__package__}.search.Engine", "PATH": folder / "index.json"}
-    settings.configure(
-        **{name: value for name, value in vars(import_module("oscar.defaults")).items() if name.isupper()},
-        INSTALLED_APPS=["gcache_django"] * bool(hook) + import_module("oscar").INSTALLED_APPS + ["sorl.thumbnail"],
-        MIDDLEWARE=["gcache_django.middleware"] * bool(hook) + MIDDLEWARE,
-        GCACHE=hook,
-        DATABASES={"default": {**database, "PORT": port, "ATOMIC_REQUESTS": True, "CONN_MAX_AGE": None}},
-        TEMPLATES=[{**templates, "OPTIONS": {"context_processors": CONTEXT_PROCESSORS}}],
-        HAYSTACK_CONNECTIONS={"default": search},
-        ALLOWED_HOSTS=["testserver"],
-        MEDIA_ROOT=str(folder / "media"),
-        MEDIA_URL="/media/",
-        ROOT_URLCONF=__name__,
-        SECRET_KEY="benchmark",
-        SITE_ID=1,
-        STATIC_URL="/static/",
-        TIME_ZONE="UTC",
-    )
-    django.setup()
-    shop: Any = apps.get_app_config("oscar")
-    urlpatterns.append(path("i18n/", include("django.conf.urls.i18n")))
-    urlpatterns.extend([path("stock/<int:product>/", set_stock), path("", include(shop.urls[0]))])
+    def hook_counters(self) -> dict[str, float]: ...
 
 
-def set_stock(request: HttpRequest, product: int) -> HttpResponse:
-    """Stands in for a warehouse's webhook."""
-    record = apps.get_model("partner.StockRecord").objects.get(product=product)
-    record.num_in_stock = int(request.POST["count"])
-    record.save()
-    return HttpResponse(status=204)
+class Write(NamedTuple):
+    """A transaction of the background writer."""
+
+    weight: int
+    # With the fields {subject} and {number}. The number grows with each write.
+    sql: str
+    # Finds the number in a response. Only for rows that the application never writes, as it could undo the write.
+    pattern: str | None = None
 
 
-@cache
-def browser(visit: int, user: int | None) -> Client:
-    client = Client()
-    if user:
-        client.force_login(apps.get_model("auth.User").objects.get(pk=user))
-    return client
-
-
-def fetch(request: Request, now: datetime) -> Page:
-    Clock.start, Clock.ticks = now, itertools.count()
-    client = browser(request.visit, request.user)
-    started_at, cpu = time.perf_counter(), time.process_time()
-    response = client.post(request.path, request.form) if request.form else client.get(request.path)
-    seconds, cpu = time.perf_counter() - started_at, time.process_time() - cpu
-    if response.status_code not in ((204, 302) if request.form else (200,)):
-        raise RuntimeError(f"{request} returned {response.status_code}")
-    return Page(seconds, cpu, response.get("Location", "") + PER_REQUEST.sub("", response.content.decode()))
-
-
-def hook_counters() -> dict[str, float]:
-    return dict(import_module("gcache_django").stats())
+@dataclass(frozen=True)
+class Application:
+    name: str
+    title: str
+    # The files that determine the dataset.
+    sources: list[Path]
+    # Fills an empty database, and a directory for other files.
+    generate: Callable[[Supervisor, Postgres, Path], None]
+    start: Callable[[Supervisor, Setup], Server]
+    # Returns a function that commits a script in a process without the hook.
+    connect_writer: Callable[[Supervisor, Setup], Callable[[str], object]]
+    trace: Callable[[int], Iterator[Request]]
+    subjects: Zipf[int]
+    # An anonymous or signed-in request that shows a subject.
+    show: Callable[[int], Request]
+    writes: list[Write]
+    supports_cachalot: bool

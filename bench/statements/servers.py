@@ -5,7 +5,7 @@ import os
 import time
 from pathlib import Path
 
-from testkit import HOST, Gcache, Postgres, Supervisor
+from testkit import HOST, Gcache, Postgres, Supervisor, free_ports
 
 ROLES = """CREATE ROLE app LOGIN PASSWORD 'gcache'; CREATE ROLE cache LOGIN PASSWORD 'gcache';
     GRANT CREATE ON SCHEMA public TO app;
@@ -48,15 +48,23 @@ def cpu_seconds(root: int) -> float:
     raise RuntimeError(f"cannot read the CPU time of process {root}")
 
 
-def start_database(supervisor: Supervisor, wal_level: str, source: Path | None = None) -> Postgres:
+def start_database(supervisor: Supervisor, wal_level: str, source: Path | None = None, *flags: str) -> Postgres:
     """A new server with the roles `app` and `cache`, or a copy of a stopped one. One per WAL level and supervisor."""
-    database = Postgres(supervisor, "--", f"--wal_level={wal_level}", "--full_page_writes=on", name=wal_level)
+    database = Postgres(supervisor, "--", f"--wal_level={wal_level}", "--full_page_writes=on", *flags, name=wal_level)
     if source:
         supervisor.run("cp", "-a", source, database.directory)
     database.start()
     if not source:
         database.sql(ROLES)
     return database
+
+
+def start_valkey(supervisor: Supervisor) -> tuple[str, int]:
+    """Returns the server's URL and process ID."""
+    [port] = free_ports(1)
+    process = supervisor.start("valkey", "valkey-server", "--bind", HOST, "--port", str(port), "--save", "")
+    supervisor.wait_for_log("valkey", "Ready to accept connections")
+    return f"redis://{HOST}:{port}", process.pid
 
 
 class Cluster(Gcache):

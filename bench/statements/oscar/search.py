@@ -20,6 +20,11 @@ def documents() -> Any:
     return json.loads(settings.HAYSTACK_CONNECTIONS["default"]["PATH"].read_text())
 
 
+@cache
+def matches(word: str, categories: frozenset[int]) -> list[int]:
+    return [pk for pk, title, shelf in documents() if word in title and (not categories or shelf in categories)]
+
+
 def conditions(node: Any) -> Iterator[tuple[str, Any]]:
     for child in node.children:
         yield from [child] if isinstance(child, tuple) else conditions(child)
@@ -32,8 +37,7 @@ class Query(backends.BaseSearchQuery):  # type: ignore[misc]
 
 class Backend(backends.BaseSearchBackend):  # type: ignore[misc]
     def search(self, query: dict[str, Any], start_offset: int = 0, end_offset: int | None = None, **_: Any) -> object:
-        word, categories = str(query.get("content", "")), query.get("category__in")
-        found = [pk for pk, title, shelf in documents() if word in title and (not categories or shelf in categories)]
+        found = matches(str(query.get("content", "")), frozenset(query.get("category__in", ())))
         results = [models.SearchResult("catalogue", "product", str(pk), 1) for pk in found[start_offset:end_offset]]
         return {"results": results, "hits": len(found)}
 

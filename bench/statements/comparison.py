@@ -1,0 +1,110 @@
+"""Runs an application's sides, and formats their results."""
+
+from dataclasses import replace
+from statistics import median, quantiles
+
+from . import datasets, sides
+from .application import Application
+from .options import SIDES, Options
+from .recording import record
+from .sides import Result
+
+CHECKS = {
+    "failed": "Failed requests",
+    "different": "Responses that differ from those without a cache",
+    "stale": "Responses that miss an earlier commit",
+}
+
+
+def database_ms(result: Result) -> float:
+    return 1000 * result.cpu_seconds["database"] / len(result.latencies)
+
+
+def ceiling(result: Result) -> float:
+    return result.outcome_seconds["repeated"] / result.cpu_seconds["database"]
+
+
+def column(name: str, results: dict[str, Result]) -> dict[str, str]:
+    result, side = results[name], SIDES[name]
+    count, milliseconds = len(result.latencies), [1000 * seconds for seconds in result.latencies]
+
+    def saving(baseline: str) -> float | None:
+        is_comparable = baseline in results and baseline != name
+        return 1 - database_ms(result) / database_ms(results[baseline]) if is_comparable else None
+
+    saved, counters = saving("direct"), result.hook_counters
+    limit = ceiling(results["ceiling"]) if "ceiling" in results and side.cache and not side.is_prepared else None
+    shares = {
+        "Saved": saved,
+        "Saved, as a share of the ceiling": saved / limit if saved is not None and limit else None,
+        "Saved against prepared statements": saving("prepared") if side.is_prepared else None,
+    }
+    figures = {
+        "gcache or Valkey CPU, ms": 1000 * result.cpu_seconds["cache"] / count,
+        "Application CPU, ms": 1000 * result.cpu_seconds["application"] / count,
+        "Median latency, ms": median(milliseconds),
+        "p99 latency, ms": quantiles(milliseconds, n=100, method="inclusive")[-1],
+        **{kind: calls / count for kind, calls in result.statements.items()},
+    }
+    return {
+        "PostgreSQL CPU, ms": f"{database_ms(result):.2f}",
+        **{row: "" if share is None else f"{share:.0%}" for row, share in shares.items()},
+        **{row: f"{figure:.1f}" if figure else "" for row, figure in figures.items()},
+        **{
+            f"Hook's `{counter}`": f"{counters[counter] / count:.2f}" if counters else ""
+            for counter in ("hits", "misses", "uncached", "errors")
+        },
+        "Requests per second": f"{count / result.seconds:.1f}",
+        **{row: f"{result.wrong[check]} of {result.checked[check]}" for check, row in CHECKS.items()},
+    }
+
+
+def table(results: dict[str, Result]) -> str:
+    columns = {
+        side.title: column(name, results) for name, side in SIDES.items() if name in results.keys() - {"ceiling"}
+    }
+    if not columns:
+        return ""
+    rows = [["Per request", *columns], ["---", *["--:"] * len(columns)]]
+    for row in next(iter(columns.values())):
+        if any(cells := [cells[row] for cells in columns.values()]):
+            rows.append([row, *cells])
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def describe_warmup(result: Result) -> str:
+    if not (ratios := result.warmup_ratios):
+        return "The length of the warm-up was fixed."
+    ending = "was steady" if sides.is_steady(ratios) else "**was not steady at the limit**"
+    return f"The hit ratio {ending}: {', '.join(f'{ratio:.0%}' for ratio in ratios)}."
+
+
+def describe_ceiling(result: Result) -> str:
+    share = {outcome: seconds / result.cpu_seconds["database"] for outcome, seconds in result.outcome_seconds.items()}
+    return f"""\
+**The ceiling is {ceiling(result):.0%}** of {database_ms(result):.2f} ms of PostgreSQL CPU per request. \
+First reads take {share["first"]:.0%}, reads with changed rows {share["changed"]:.0%},
+other statements {share["other"]:.0%}, and work outside statements {max(0, 1 - sum(share.values())):.0%}.
+"""
+
+
+def report(application: Application, options: Options) -> tuple[str, bool]:
+    """Returns the results, and whether every response was correct."""
+    dataset, results = datasets.prepare(application), dict[str, Result]()
+    names = [name for name in SIDES if name in options.sides and (name != "cachalot" or application.supports_cachalot)]
+    if not names:
+        return "None of the chosen sides applies.\n", True
+    bindings = {SIDES[name].is_prepared for name in names if SIDES[name].has_gcache}
+    recordings = {is_prepared: record(application, dataset, options, is_prepared) for is_prepared in bindings}
+    # The first side chooses the length of the warm-up for all.
+    for name in sorted(names, key=lambda name: not SIDES[name].has_gcache):
+        recording = recordings[SIDES[name].is_prepared] if SIDES[name].has_gcache else None
+        results[name] = sides.run(application, dataset, name, options, recording)
+        options = replace(options, warmup=results[name].warmup)
+    conditions = f"""\
+{(dataset / "summary.txt").read_text()}
+{options.clients} clients sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
+The seed is {options.seed}. {describe_warmup(next(iter(results.values())))}
+"""
+    parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(results)]
+    return "\n".join(filter(None, parts)), not any(result.wrong.total() for result in results.values())

@@ -1,0 +1,33 @@
+"""Configures gcache and the hooks as docs/statements.md does. No other file has their flags or options."""
+
+import shutil
+from pathlib import Path
+
+from testkit import HOST, Gcache, Postgres, Supervisor
+
+from .servers import Cluster
+
+GROUP = "app"
+INIT_FLAGS = ["--include-secrets"]
+
+
+def record_options(file: Path, with_literals: bool) -> dict[str, object]:
+    return {"mode": "record", "file": str(file), "record_literals": with_literals}
+
+
+def serve_options(gcache: Gcache) -> dict[str, object]:
+    return {"mode": "serve", "group": GROUP, "roles": ["app"], "url": f"redis://{HOST}:{gcache.resp_port}"}
+
+
+def start(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path, is_cluster: bool) -> Gcache:
+    """Generates the group, prepares the database, and starts gcache. Its files are in the supervisor's directory."""
+    origin = f"--origin={database.url_of('cache')}"
+    statements, groups = supervisor.directory / f"{GROUP}.sql", supervisor.directory / "groups.toml"
+    shutil.copy(recording, statements)
+    done = supervisor.run(executable, "group", "init", origin, f"--statements={statements}", *INIT_FLAGS)
+    groups.write_text(done.stdout)
+    supervisor.log("group-init").write_text(done.stderr)
+    if is_cluster:
+        return Cluster(supervisor, executable, database, groups)
+    database.sql(supervisor.run(executable, "changes", "sql", groups, origin).stdout)
+    return Gcache(supervisor, executable, "serve", origin, f"--groups={groups}").wait_ready()

@@ -1,0 +1,93 @@
+"""The command line, and the sides that it can select."""
+
+import argparse
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from testkit import ROOT
+
+
+class Side(NamedTuple):
+    title: str
+    cache: Literal["cachalot", "serve", "cluster"] | None = None
+    is_prepared: bool = False
+
+    @property
+    def has_gcache(self) -> bool:
+        return self.cache in ("serve", "cluster")
+
+
+SIDES = {
+    "direct": Side("No cache"),
+    "ceiling": Side("No cache, instrumented"),
+    "prepared": Side("Prepared", is_prepared=True),
+    "cachalot": Side("django-cachalot", "cachalot"),
+    "serve": Side("`serve`", "serve"),
+    "cluster": Side("Three nodes", "cluster"),
+    "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
+}
+
+
+@dataclass(frozen=True)
+class Options:
+    gcache: Path
+    parts: list[str]
+    sides: list[str]
+    requests: int
+    warmup: int | None
+    max_warmup: int
+    record: int
+    record_literals: bool
+    checks: int
+    clients: int
+    rate: float | None
+    seed: int
+    memory: int
+    live: float
+    details: Path
+    out: Path
+
+
+def parse(all_parts: list[str]) -> Options:
+    description = "Measures statement groups under unmodified applications, and with a cache full of obsolete results."
+    parser = argparse.ArgumentParser("bench/statements/run", description=description)
+    parser.epilog = "Another part runs only when named, and has its own options: GCACHE unfavorable --help"
+    add = parser.add_argument
+    add("gcache", type=Path, help="gcache executable")
+    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all)")
+    add("--sides", default=",".join(SIDES), help="comma-separated sides (%(default)s)")
+    add("--requests", type=int, default=1000, help="measured requests per side (%(default)s)")
+    add("--warmup", type=int, help="requests before the measurement (until the hit ratio is steady)")
+    add("--max-warmup", type=int, default=4000, help="limit of a warm-up without --warmup (%(default)s)")
+    add("--pages", type=int, help="sets --warmup and --requests to half of this, and --record to a quarter")
+    add("--record", type=int, default=500, help="requests whose statements the hook records (%(default)s)")
+    add("--record-literals", action="store_true", help="also record statements with literals")
+    add("--checks", type=int, default=200, help="requests compared after the measurement (%(default)s)")
+    add("--clients", type=int, default=4, help="concurrent clients (%(default)s)")
+    add("--rate", type=float, help="limit of measured requests per second (none)")
+    add("--seed", type=int, default=1, help="seed of the trace; the recording uses the next one (%(default)s)")
+    add("--memory", type=int, default=1, help="obsolete: MiB per node of the small cache (%(default)s)")
+    add("--live", type=float, default=0.5, help="obsolete: share of the small cache with live values (%(default)s)")
+    add("--details", type=Path, help="directory for per-statement tables and logs (target/bench-statements)")
+    add("--out", type=Path, help="report file (report.md in that directory)")
+    given = parser.parse_intermixed_args()
+    if (pages := vars(given).pop("pages")) is not None:
+        given.warmup, given.requests, given.record = pages // 2, pages - pages // 2, pages // 4
+    given.gcache, given.parts, given.sides = given.gcache.resolve(), given.parts or all_parts, given.sides.split(",")
+    given.details = given.details or ROOT / "target/bench-statements"
+    given.out = given.out or given.details / "report.md"
+    options = Options(**vars(given))
+    if not (options.gcache.is_file() and os.access(options.gcache, os.X_OK)):
+        parser.error(f"{options.gcache} is not an executable")
+    for kind, chosen, known in ("part", options.parts, all_parts), ("side", options.sides, list(SIDES)):
+        if unknown := [name for name in chosen if name not in known]:
+            parser.error(f"unknown {kind} '{unknown[0]}'; choose from {', '.join(known)}")
+    if options.requests < 2 or min(options.warmup or 0, options.max_warmup, options.checks) < 0:
+        parser.error("--requests must be at least 2, and --warmup, --max-warmup and --checks at least 0")
+    if min(options.record, options.clients, options.memory) < 1 or (options.rate is not None and options.rate <= 0):
+        parser.error("--record, --clients, --memory and --rate must be positive")
+    if not 0.1 <= options.live <= 1:
+        parser.error("--live must be from 0.1 to 1")
+    return options

@@ -1,0 +1,145 @@
+"""Runs one side of the comparison on a fresh copy of the dataset: warm-up, measurement and checks."""
+
+import shutil
+import time
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from pathlib import Path
+
+from testkit import Postgres, Supervisor
+
+from . import checks, details, guide
+from .application import Application, Setup
+from .ceiling import Proxy
+from .load import Load, Writer
+from .options import SIDES, Options
+from .report import progress
+from .servers import cpu_seconds, own_seconds, start_database, start_valkey
+from .trace import Request
+
+DATABASE_FLAGS = [
+    "--shared_buffers=512MB",
+    "--timezone=UTC",
+    # A checkpoint would fall into only some measurements.
+    "--checkpoint_timeout=1d",
+    "--max_wal_size=8GB",
+    # The ceiling could not attribute a parallel worker's CPU.
+    "--max_parallel_workers_per_gather=0",
+    "--pg_stat_statements.max=50000",
+    "--pg_stat_statements.track_planning=on",
+]
+STATEMENT_KINDS = {
+    "Application's statements": "userid = 'app'::regrole AND query !~ 'AS token|pg_sleep'",
+    "Tokens and session checks": "userid = 'app'::regrole AND query ~ 'AS token'",
+    "Hook's waits for slow loads": "userid = 'app'::regrole AND query ~ 'pg_sleep'",
+    "gcache's loads and consistency checks": "userid = 'cache'::regrole AND query ~ 'octet_length'",
+    "gcache's probes and other statements": "userid = 'cache'::regrole AND query !~ 'octet_length'",
+}
+WINDOW_REQUESTS = 200
+STEADY_WINDOWS = 2
+STEADY_GAIN = 0.01
+
+
+@dataclass
+class Result:
+    """Totals of the measured requests, except that the checks cover the whole run."""
+
+    warmup: int
+    # The hit ratio of each window, if this side chose the length of the warm-up.
+    warmup_ratios: list[float]
+    latencies: list[float] = field(default_factory=list)
+    seconds: float = 0
+    # Of "database", "cache" and "application".
+    cpu_seconds: dict[str, float] = field(default_factory=dict)
+    statements: dict[str, int] = field(default_factory=dict)
+    hook_counters: dict[str, float] = field(default_factory=dict)
+    # The backends' CPU by the outcomes of `ceiling.Execution`.
+    outcome_seconds: dict[str, float] = field(default_factory=dict)
+    checked: Counter[str] = field(default_factory=Counter)
+    wrong: Counter[str] = field(default_factory=Counter)
+
+
+def is_steady(ratios: list[float]) -> bool:
+    earlier, latest = ratios[:-STEADY_WINDOWS], ratios[-STEADY_WINDOWS:]
+    return bool(earlier) and max(latest) < max(earlier) + STEADY_GAIN
+
+
+def warm_until_steady(load: Load, trace: Iterator[Request], limit: int) -> Result:
+    played, ratios = 0, list[float]()
+    while played < limit and not is_steady(ratios):
+        before = load.server.hook_counters()
+        played += len(load.play(islice(trace, min(WINDOW_REQUESTS, limit - played))))
+        after = load.server.hook_counters()
+        hits, *others = (after[name] - before[name] for name in ("hits", "misses", "uncached"))
+        ratios.append(hits / max(hits + sum(others), 1))
+    return Result(played, ratios)
+
+
+def count_statements(database: Postgres) -> dict[str, int]:
+    sums = ", ".join(f"coalesce(sum(calls) FILTER (WHERE {condition}), 0)" for condition in STATEMENT_KINDS.values())
+    counts = database.sql(f"SELECT {sums} FROM pg_stat_statements").split("|")
+    return dict(zip(STATEMENT_KINDS, map(int, counts), strict=True))
+
+
+def run(application: Application, dataset: Path, name: str, options: Options, recording: Path | None) -> Result:
+    """Without `options.warmup`, a side with gcache warms up until it is steady, and any other for the maximum."""
+    side, output = SIDES[name], options.details / application.name / name
+    progress(f"{application.name}, {name}: starting")
+    shutil.rmtree(output, ignore_errors=True)
+    output.mkdir(parents=True)
+    with Supervisor() as supervisor:
+        supervisor.callback(details.copy_files, supervisor.directory, output)
+        wal_level = "logical" if recording else "replica"
+        database = start_database(supervisor, wal_level, dataset / "postgres", *DATABASE_FLAGS)
+        proxy = Proxy(supervisor, database.port) if name == "ceiling" else None
+        plain, hook, cache_pids = Setup(dataset / "files", proxy.port if proxy else database.port), None, []
+        if recording:
+            gcache = guide.start(supervisor, options.gcache, database, recording, side.cache == "cluster")
+            hook, cache_pids = guide.serve_options(gcache), [gcache.process.pid]
+        elif side.cache == "cachalot":
+            url, pid = start_valkey(supervisor)
+            plain, cache_pids = replace(plain, valkey_url=url), [pid]
+        setup = replace(plain, clients=options.clients, is_prepared=side.is_prepared, hook=hook)
+        server, reference = application.start(supervisor, setup), replace(plain, is_reference=True)
+        writer = Writer(application, application.connect_writer(supervisor, reference), options.seed)
+        load, trace = Load(server, writer, options.clients), application.trace(options.seed)
+        application_pids = server.pids()
+
+        def read_cpu() -> dict[str, float]:
+            return {
+                "database": cpu_seconds(database.pid),
+                "cache": sum(map(own_seconds, cache_pids)),
+                "application": sum(map(own_seconds, application_pids)),
+            }
+
+        progress(f"{application.name}, {name}: warming up")
+        if options.warmup is None and hook:
+            result = warm_until_steady(load, trace, options.max_warmup)
+        else:
+            result = Result(options.max_warmup if options.warmup is None else options.warmup, [])
+            load.play(islice(trace, result.warmup))
+
+        progress(f"{application.name}, {name}: measuring after {result.warmup} requests")
+        requests, counters = list(islice(trace, options.requests)), server.hook_counters() if hook else {}
+        database.sql("SELECT pg_stat_statements_reset()")
+        if proxy:
+            proxy.reset()
+        before, started_at = read_cpu(), time.monotonic()
+        result.latencies = load.play(requests, options.rate)
+        result.seconds = time.monotonic() - started_at
+        result.cpu_seconds = {part: seconds - before[part] for part, seconds in read_cpu().items()}
+        result.statements = count_statements(database)
+        details.write_executed(database, output)
+        if hook:
+            result.hook_counters = {key: value - counters[key] for key, value in server.hook_counters().items()}
+        if proxy:
+            proxy.settle()
+            result.outcome_seconds = details.write_repeatable(proxy, result.cpu_seconds["database"], output)
+        elif options.checks:
+            progress(f"{application.name}, {name}: checking")
+            checks.compare(load, application.start(supervisor, reference), islice(trace, options.checks))
+            checks.contend(load, application, options.checks // 4)
+        result.checked, result.wrong = load.checked, load.wrong
+    return result
