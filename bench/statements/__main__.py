@@ -4,11 +4,11 @@ import sys
 
 from testkit import Supervisor
 
-from . import comparison, obsolete, oscar
+from . import comparison, machina, obsolete, oscar
 from .options import parse
 from .report import header, progress
 
-APPLICATIONS = [oscar.APPLICATION]
+APPLICATIONS = [oscar.APPLICATION, machina.APPLICATION]
 
 
 def main() -> None:
