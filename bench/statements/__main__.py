@@ -4,11 +4,11 @@ import sys
 
 from testkit import Supervisor
 
-from . import comparison, machina, obsolete, oscar
+from . import comparison, machina, obsolete, oscar, vendure
 from .options import parse
 from .report import header, progress
 
-APPLICATIONS = [oscar.APPLICATION, machina.APPLICATION]
+APPLICATIONS = [oscar.APPLICATION, machina.APPLICATION, vendure.APPLICATION]
 
 
 def main() -> None:
