@@ -27,11 +27,15 @@ const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
 // pooler can move the connection to a promoted server.
 const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
   CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token`;
-const FACTS = `session_user AS user, current_schemas(false)::text AS schemas, pg_is_in_recovery() AS replica,
+const FACTS = `session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
   pg_my_temp_schema() AS temporary_schema,
-  (SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
+  pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role`;
+// Half of a check's cost on a new connection, and the same for all sessions with equal `identityKey`.
+const IDENTITY = `(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
   (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us,
   has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep`;
+/** @type {(row: Record<string, string>) => string} */
+const identityKey = (row) => JSON.stringify([row.started_at, row.database, row.role]);
 const LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock";
 // After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
 const RECHECK_MS = 1000;
@@ -56,6 +60,7 @@ class Session {
   #checkedAgainst = null;
   #checkedAt = 0;
   #failedChecks = 0;
+  #bypassUntil = 0;
   #isSuitable = false;
   #maySleep = false;
   #budget = new Budget(CONNECTION_PAUSE_MS);
@@ -119,7 +124,7 @@ class Session {
     if ((isServing && route.skips(key, now)) || this.#gcache.isDown() || now < budget.pausedUntil) return false;
     if (isServing && now < budget.laggingUntil && route.isFast(key)) return false;
     if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return false;
-    if (this.#failedChecks > 1 && now < this.#checkedAt + RECHECK_MS) return false;
+    if (now < this.#bypassUntil) return false;
     if (!this.#canWait(timeoutMs, "a query_timeout")) return false;
     if (this.#mayShare && budget.affordsToken(route.cost)) return true;
     read.cost = route.cost;
@@ -237,13 +242,16 @@ class Session {
     // Reading pg_locks briefly blocks the lock manager.
     const locks = this.#mayHoldLock ? LOCKS : "false AS advisory_lock";
     const columns = `${WROTE}, ${FACTS}, ${expected.column(this.#customNames)}, ${locks}`;
-    let row = await this.#trySelect(`${this.#tokenSql}, ${columns}`);
-    if (!row.user) {
-      this.#tokenSql = "'now' AS token"; // Some services deny the WAL functions.
-      row = await this.#trySelect(`${this.#tokenSql}, ${columns}`);
+    const { since, identities } = expected.identities(performance.now());
+    let row = identities.size ? await this.#selectWithToken(columns) : {};
+    if (!identities.has(identityKey(row))) {
+      // Behind a pooler, a second statement can reach another server, so it repeats all columns.
+      row = await this.#selectWithToken(`${columns}, ${IDENTITY}`);
+      if (row.user) identities.set(identityKey(row), row);
     }
     let causes = ["a denied check"];
     if (row.user) {
+      row = { ...identities.get(identityKey(row)), ...row };
       const wanted = Object.entries({ ...expected.facts, replica: "f", temporary_schema: 0, advisory_lock: "f" });
       const { differences, limits } = expected.compare(this.#customNames, row.settings);
       causes = wanted.filter(([name, value]) => row[name] !== String(value)).map(([name]) => name);
@@ -254,8 +262,17 @@ class Session {
     for (const cause of causes) warnOnce(`a connection bypasses gcache because of: ${cause}`);
     [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];
     this.#failedChecks = causes.length ? this.#failedChecks + 1 : 0;
-    [this.#checkedAgainst, this.#checkedAt] = [expected, performance.now()];
+    this.#bypassUntil = this.#failedChecks > 1 ? performance.now() + RECHECK_MS : 0;
+    [this.#checkedAgainst, this.#checkedAt] = [expected, since];
     return row;
+  }
+
+  /** @param {string} columns */
+  async #selectWithToken(columns) {
+    const row = await this.#trySelect(`${this.#tokenSql}, ${columns}`);
+    if (row.user) return row;
+    this.#tokenSql = "'now' AS token"; // Some services deny the WAL functions.
+    return this.#trySelect(`${this.#tokenSql}, ${columns}`);
   }
 
   /** @param {string} columns */

@@ -25,6 +25,8 @@ const COMPUTED = "gcache.computed";
 class Expected {
   /** @type {Map<string, string>} The last value of each setting that matched, which saves its digest. */
   #matched = new Map();
+  /** @type {{since: number, identities: Map<string, Record<string, string>>}} */
+  #identities = { since: -Infinity, identities: new Map() };
 
   /** @param {string} reply */
   constructor(reply) {
@@ -41,6 +43,15 @@ class Expected {
     this.comparison = comparison;
     this.listed = [...new Set([...TIMEOUTS, ...Object.keys({ ...this.fixed, ...comparison?.digests })])];
     if (!this.listed.every((name) => NAME.test(name))) throw new Error("invalid setting name");
+  }
+
+  /**
+   * The identities that this process's checks have looked up, and since when. They expire together.
+   * @param {number} now
+   */
+  identities(now) {
+    if (now > this.#identities.since + this.maxStalenessMs) this.#identities = { since: now, identities: new Map() };
+    return this.#identities;
   }
 
   /** @param {Set<string>} custom */

@@ -4,6 +4,7 @@ import math
 import time
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 import psycopg
@@ -26,11 +27,14 @@ WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
 # pooler can move the connection to a promoted server.
 TOKEN = """CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
     CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token"""
-FACTS = """session_user AS user, current_schemas(false)::text AS schemas, pg_is_in_recovery() AS replica,
-    pg_my_temp_schema() AS temporary_schema"""
-IDENTITY = """(SELECT oid FROM pg_database WHERE datname = current_database()) AS database_oid,
+FACTS = """session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
+    pg_my_temp_schema() AS temporary_schema,
+    pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role"""
+# Half of a check's cost on a new connection, and the same for all sessions with equal IDENTITY_KEY.
+IDENTITY = """(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
     (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us,
     has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep"""
+IDENTITY_KEY = itemgetter("started_at", "database", "role")
 LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock"
 # After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
 RECHECK_SECONDS = 1
@@ -79,10 +83,9 @@ class Session:
         self._checked_against: Expected | None = None
         self._checked_at = self._bypass_until = self._active_at = 0.0
         self._failed_checks = 0
-        self._facts: dict[str, str] = {}
         self._custom_names: frozenset[str] = frozenset()
         self._timeouts = settings.Timeouts(math.inf, math.inf, math.inf)
-        self._is_suitable = self._may_have_changed = False
+        self._is_suitable = self._may_have_changed = self._may_sleep = False
         self._may_hold_lock = not is_new
         self._token_sql = TOKEN
         if not connection.closed:
@@ -163,7 +166,7 @@ class Session:
                 read.route.record_advice(read.key, "arguments", is_served=False)
             return None, False
         sent_at, waiter = time.monotonic(), None
-        if self._facts["may_sleep"] == "t":
+        if self._may_sleep:
             time_out = None if read.route.is_fast(read.key) else partial(self._stand_in, TIME_OUT)
             waiter = Waiter(self._timeouts.statement, partial(self._pause, read), time_out)
         if scope and after != "now":
@@ -215,10 +218,8 @@ class Session:
         if not expected or now < Session.last_ddl_at + expected.max_staleness:
             return None
         # A check expires, because a new schema or a configuration reload can change the session.
-        if self._checked_against is not expected or now > self._checked_at + expected.max_staleness:
-            row = self._check(expected, IDENTITY)
-            self._checked_against, self._checked_at = expected, now
-        elif self._may_have_changed:
+        has_expired = self._checked_against is not expected or now > self._checked_at + expected.max_staleness
+        if has_expired or self._may_have_changed:
             row = self._check(expected)
         elif not (self._is_suitable and self._idle_limit()):
             return None
@@ -238,17 +239,20 @@ class Session:
             tokens.share(ticket, token)
         return None if self._transaction else token
 
-    def _check(self, expected: Expected, *extra_columns: str) -> dict[str, str]:
+    def _check(self, expected: Expected) -> dict[str, str]:
         """Compares the session with gcache's, and takes a token in the same statement."""
         # Reading pg_locks briefly blocks the lock manager.
         locks = LOCKS if self._may_hold_lock else "false AS advisory_lock"
-        columns = [WROTE, FACTS, settings.column(expected, self._custom_names), locks, *extra_columns]
-        if not (row := self._try_select(self._token_sql, *columns)):  # Some services deny the WAL functions.
-            self._token_sql = "'now' AS token"
-            row = self._try_select(self._token_sql, *columns)
+        columns = [WROTE, FACTS, settings.column(expected, self._custom_names), locks]
+        since, identities = expected.identities(time.monotonic())
+        row = self._select_with_token(*columns) if identities else {}
+        # Behind a pooler, a second statement can reach another server, so it repeats all columns.
+        if not (row and IDENTITY_KEY(row) in identities) and (row := self._select_with_token(*columns, IDENTITY)):
+            identities[IDENTITY_KEY(row)] = row
         causes = ["a denied check"]
         if row:
-            row = self._facts = self._facts | row
+            row = identities[IDENTITY_KEY(row)] | row
+            self._may_sleep = row["may_sleep"] == "t"
             wanted = expected.facts | {"replica": "f", "temporary_schema": "0", "advisory_lock": "f"}
             differences, self._timeouts = settings.compare(expected, self._custom_names, row["settings"])
             causes = [name for name, value in wanted.items() if row.get(name) != value]
@@ -258,11 +262,17 @@ class Session:
         for cause in causes:
             warn_once(f"a connection bypasses gcache because of: {cause}")
         self._is_suitable, self._may_hold_lock = not causes, row.get("advisory_lock") != "f"
-        self._may_have_changed = False
+        self._checked_against, self._checked_at, self._may_have_changed = expected, since, False
         self._failed_checks = self._failed_checks + 1 if causes else 0
         if self._failed_checks > 1:
             self._bypass_until = time.monotonic() + RECHECK_SECONDS
         return row
+
+    def _select_with_token(self, *columns: str) -> dict[str, str]:
+        if row := self._try_select(self._token_sql, *columns):
+            return row
+        self._token_sql = "'now' AS token"  # Some services deny the WAL functions.
+        return self._try_select(self._token_sql, *columns)
 
     def _try_select(self, *columns: str) -> dict[str, str]:
         select, pgconn = f"SELECT {', '.join(columns)}", self._connection.pgconn

@@ -51,6 +51,13 @@ class Expected:
         self.facts = {name: str(fields[name]) for name in ("database_oid", "server_started_us", "schemas")}
         self.fixed: dict[str, str] = REQUIRED | fields["settings"]
         self.comparison: dict[str, Any] = fields.get("comparison") or {}
+        self._identities: tuple[float, dict[object, dict[str, str]]] = (-math.inf, {})
+
+    def identities(self, now: float) -> tuple[float, dict[object, dict[str, str]]]:
+        """The identities that this process's checks have looked up, and since when. They expire together."""
+        if now > self._identities[0] + self.max_staleness:
+            self._identities = (now, {})
+        return self._identities
 
 
 @lru_cache(16)

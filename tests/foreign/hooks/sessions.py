@@ -1,6 +1,7 @@
 """The transactions and session state that bypass gcache."""
 
 import re
+import time
 import uuid
 
 from .scenarios import (
@@ -145,6 +146,57 @@ def only_listed_roles_on_the_same_primary_are_served(app):
     for parameters in {"user": "other"}, {"dbname": "elsewhere"}, {"url": app.site.replica_url}:
         app.connect(**parameters)
         bypassed(app)
+
+
+def catalog_lookups(app):
+    return database_statements(app, "%pg_database%")
+
+
+@scenario()
+def new_connections_and_writes_repeat_no_catalog_lookup(app):
+    before = catalog_lookups(app)
+    for _ in range(3):
+        app.connect()
+        served(app)
+        app.sql(RENAME, "written")
+        served(app)
+    assert catalog_lookups(app) == before
+
+
+@scenario()
+def each_server_and_database_keeps_its_own_identity(app):
+    for attempt in range(2):
+        before = catalog_lookups(app)
+        for parameters in {"dbname": "elsewhere"}, {"url": app.site.copy_url}, {"url": app.site.replica_url}:
+            app.connect(**parameters)
+            bypassed(app)
+            app.connect()
+            served(app)
+        assert not attempt or catalog_lookups(app) == before
+
+
+@scenario(warm=False)
+def an_identity_expires_after_max_staleness(app):
+    """Also for a connection that is younger than that."""
+    app.relay.tamper = lambda _, reply: reply.replace(b'"max_staleness_ms":3600000', b'"max_staleness_ms":   1000')
+    served(app)
+    before = catalog_lookups(app)
+    time.sleep(0.6)
+    app.connect()
+    name(app)
+    time.sleep(0.45)
+    name(app)
+    assert catalog_lookups(app) > before
+
+
+@scenario()
+def a_new_connection_with_the_same_parameters_can_have_other_settings(app):
+    app.site.database.execute("ALTER ROLE app SET array_nulls = off")
+    try:
+        app.connect()
+        bypassed(app)
+    finally:
+        app.site.database.execute("ALTER ROLE app RESET array_nulls")
 
 
 @scenario()
