@@ -1,6 +1,7 @@
 """Runs an application's sides, and formats their results."""
 
 from dataclasses import replace
+from pathlib import Path
 from statistics import median, quantiles
 
 from . import datasets, sides
@@ -88,6 +89,16 @@ other statements {share["other"]:.0%}, and work outside statements {max(0, 1 - s
 """
 
 
+def describe(dataset: Path, options: Options, results: dict[str, Result]) -> str:
+    conditions = f"""\
+{(dataset / "summary.txt").read_text()}
+{options.clients} clients sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
+The seed is {options.seed}. {describe_warmup(next(iter(results.values())))}
+"""
+    parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(results)]
+    return "\n".join(filter(None, parts))
+
+
 def report(application: Application, options: Options) -> tuple[str, bool]:
     """Returns the results, and whether every response was correct."""
     dataset, results = datasets.prepare(application), dict[str, Result]()
@@ -101,10 +112,7 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
         recording = recordings[SIDES[name].is_prepared] if SIDES[name].has_gcache else None
         results[name] = sides.run(application, dataset, name, options, recording)
         options = replace(options, warmup=results[name].warmup)
-    conditions = f"""\
-{(dataset / "summary.txt").read_text()}
-{options.clients} clients sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
-The seed is {options.seed}. {describe_warmup(next(iter(results.values())))}
-"""
-    parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(results)]
-    return "\n".join(filter(None, parts)), not any(result.wrong.total() for result in results.values())
+        # An interrupted run keeps the sides that it has completed.
+        text = describe(dataset, options, results)
+        (options.details / application.name / "report.md").write_text(text)
+    return text, not any(result.wrong.total() for result in results.values())
