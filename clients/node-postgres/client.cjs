@@ -2,19 +2,19 @@
 const { counts, warnOnce } = require("./report.cjs");
 const { ReplyError, RespPool } = require("./resp.cjs");
 const { Expected } = require("./settings.cjs");
-const { MAX_REMEMBERED } = require("./sql.cjs");
 const { SLEEPER, StalledError, Wait, WaiterError } = require("./waiting.cjs");
 
 const SESSION_MS = 1000;
 const RETRY_MS = 1000;
 // For how long WAIT is omitted after a frontend has rejected it.
 const OLD_FRONTEND_MS = 10000;
+const MAX_UNMATCHED = 2048;
 // Errors of one statement, which say nothing about gcache's health.
 const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
 const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
 
 /**
- * @typedef {{text: string, values: string[]}} Statement
+ * @typedef {{text: string, textKey: number, values: string[]}} Statement
  * @typedef {{columns: {name: string, type: number}[], rows: (string | null)[][], isHit: boolean}} Answer
  * @typedef {object} Reply
  * @property {Answer | null} answer
@@ -47,7 +47,7 @@ function adviceOf(status) {
 
 /** Methods decline or return null instead of failing. */
 class Gcache {
-  /** @type {Set<string>} */
+  /** @type {Set<number>} The keys of texts, which can be long. A collision only sends a read to the database. */
   unmatched = new Set();
   #pool;
   /** @type {Promise<unknown> | null} */
@@ -141,7 +141,7 @@ class Gcache {
       (reply) => this.#setMatched(statement, Array.isArray(reply)),
       (error) => this.#fail(statement, error),
     );
-    return !this.unmatched.has(statement.text);
+    return !this.unmatched.has(statement.textKey);
   }
 
   /**
@@ -156,10 +156,10 @@ class Gcache {
    * @param {Statement} statement
    * @param {boolean} isMatched
    */
-  #setMatched({ text }, isMatched) {
-    if (isMatched) return void this.unmatched.delete(text);
-    if (this.unmatched.size >= MAX_REMEMBERED) this.unmatched.clear();
-    this.unmatched.add(text);
+  #setMatched({ textKey }, isMatched) {
+    if (isMatched) return void this.unmatched.delete(textKey);
+    if (this.unmatched.size >= MAX_UNMATCHED) this.unmatched.clear();
+    this.unmatched.add(textKey);
   }
 
   /**

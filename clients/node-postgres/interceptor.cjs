@@ -4,7 +4,7 @@
 // does any instrumentation of `Client.query`.
 const { counts, nameUncached, record, reportFailure } = require("./report.cjs");
 const { decode, serialize, toMessages } = require("./results.cjs");
-const { routeOf } = require("./routes.cjs");
+const { keyOf, routeOf } = require("./routes.cjs");
 const { bind } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
 const { customNames } = require("./settings.cjs");
@@ -65,8 +65,8 @@ class Interceptor {
       try {
         this.#inspect(call);
         if (call.statement && this.#mayRead(call, call.statement)) {
-          const { route, key } = routeOf(call.statement);
-          call.read = { route, key, budget: this.#session.budget };
+          const { route } = routeOf(call.statement.text);
+          call.read = { route, key: keyOf(call.statement), budget: this.#session.budget };
           if (this.#session.shouldAsk(call.read, timeoutMs)) return void this.#read(call, call.statement, call.read);
         }
       } catch (error) {
@@ -91,7 +91,7 @@ class Interceptor {
     call.readText = text;
     // An array of types declares the parameters' types.
     const texts = !binary && !rows && !Array.isArray(types) && serialize(this.#Client, values ?? []);
-    if (texts) call.statement = { text, values: texts };
+    if (texts) call.statement = { text, textKey: routeOf(text).textKey, values: texts };
   }
 
   /**

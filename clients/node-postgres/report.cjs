@@ -1,13 +1,13 @@
 // Counters, log messages and recordings, none of which contain argument values.
 const { appendFileSync } = require("./builtins.cjs").fs;
-const { MAX_REMEMBERED, hasLiterals, parameterize, redact } = require("./sql.cjs");
+const { hasPrivateLiterals, parameterize, redact } = require("./literals.cjs");
+const { remember } = require("./memo.cjs");
 
 const SUMMARY_MS = 60000;
 const MAX_LOGGED_CHARS = 16384;
 
 const counts = { hits: 0, misses: 0, uncached: 0, errors: 0, mismatches: 0, reordered: 0, raced: 0, stale: 0 };
-/** @type {Set<string>} */
-const written = new Set();
+const sightings = remember(() => ({ count: 0 }));
 
 /** @type {typeof import("./types.cjs").stats} */
 function stats() {
@@ -23,10 +23,7 @@ function logSummaries() {
 
 /** @param {string} line */
 function isNew(line) {
-  if (written.has(line)) return false;
-  if (written.size >= MAX_REMEMBERED) written.clear();
-  written.add(line);
-  return true;
+  return !sightings(line).count++;
 }
 
 /** @param {string} message */
@@ -61,7 +58,7 @@ function nameUncached(text, mayWrite) {
 function record(statement, { file, recordLiterals }) {
   const text = parameterize(statement);
   if (!isNew(text)) return;
-  if (hasLiterals(text) && !recordLiterals) {
+  if (hasPrivateLiterals(text) && !recordLiterals) {
     return warnOnce(`gcache records this statement only with recordLiterals: ${redact(text)}`);
   }
   try {

@@ -1,6 +1,7 @@
 // Remembers what gcache has declined, so that those reads cost no round trip and no token.
 const { Cost } = require("./costs.cjs");
-const { MAX_REMEMBERED, parameterize } = require("./sql.cjs");
+const { parameterize } = require("./literals.cjs");
+const { remember } = require("./memo.cjs");
 
 // More consecutive declines than these skip the statement, whatever its arguments.
 const TOLERATED_DECLINES = 3;
@@ -9,11 +10,6 @@ const FIRST_SKIP_READS = 16;
 const FIRST_SKIP_MS = 250;
 const MAX_DOUBLINGS = 5;
 const MAX_KEYS = 256;
-
-/** @type {Map<string, {route: Route, seed: number}>} */
-const byText = new Map();
-/** @type {Map<string, Route>} */
-const byShape = new Map();
 
 /** The reads of one statement. A key stands for its arguments. */
 class Route {
@@ -99,20 +95,12 @@ function hash(seed, text) {
   return seed;
 }
 
-/**
- * Texts that differ only in comments or inlined arguments have one route.
- * @param {import("./client.cjs").Statement} statement
- */
-function routeOf({ text, values }) {
-  let known = byText.get(text);
-  if (!known) {
-    const shape = parameterize(text);
-    known = { route: byShape.get(shape) ?? new Route(), seed: hash(1, text) };
-    for (const routes of [byText, byShape]) if (routes.size >= MAX_REMEMBERED) routes.clear();
-    byText.set(text, known);
-    byShape.set(shape, known.route);
-  }
-  return { route: known.route, key: values.reduce(hash, known.seed) };
-}
+const routeOfShape = remember(() => new Route());
 
-module.exports = { Route, routeOf };
+/** Texts that differ only in comments, inlined arguments or the lengths of lists have one route. */
+const routeOf = remember((text) => ({ route: routeOfShape(parameterize(text)), textKey: hash(1, text) }));
+
+/** @type {(statement: import("./client.cjs").Statement) => number} */
+const keyOf = ({ textKey, values }) => values.reduce(hash, textKey);
+
+module.exports = { Route, keyOf, routeOf };

@@ -148,7 +148,7 @@ class Session {
       if (gcache.session() !== expected) token = await this.#after(statement, gcache.session(), mayShare);
     }
     const { after, hasSharedToken = false } = token;
-    if (!after && gcache.unmatched.has(statement.text)) read.route.recordAdvice(read.key, "arguments", false);
+    if (!after && gcache.unmatched.has(statement.textKey)) read.route.recordAdvice(read.key, "arguments", false);
     if (!after || !(await this.#keepAlive())) return null;
     const sentAt = performance.now();
     const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
@@ -219,7 +219,7 @@ class Session {
       if (after) return { after, hasSharedToken: true };
     }
     // An unlisted statement is not worth a token, and gcache rejects it without a database query.
-    const isUnlisted = this.#gcache.unmatched.has(statement.text);
+    const isUnlisted = this.#gcache.unmatched.has(statement.textKey);
     if (isUnlisted && (await this.#keepAlive()) && !(await this.#gcache.matches(statement))) return {};
     return { after: await this.#takeToken(this.#send(`SELECT ${WROTE}, ${this.#tokenSql}`)) };
   }

@@ -1,7 +1,9 @@
-// Classifies SQL text by its possible effects, and removes values from it.
+// Classifies SQL text by its possible effects.
+const { remember } = require("./memo.cjs");
 
 const MAX_CHARS = 65536;
-const MAX_REMEMBERED = 2048;
+// A parameter that has no number yet.
+const FRESH = "$0";
 
 /** Each level may also have the effects of those before it. */
 const Effect = {
@@ -21,6 +23,23 @@ const PATTERNS = [
 ];
 const TOKEN = new RegExp(PATTERNS.map((pattern) => pattern.source).join("|"), "gs");
 const NESTED_COMMENT = /\/\*(?:(?!\*\/).)*\/\*/s;
+const PREFIXED = /[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)[\w\x80-\uffff]*\$).*?(?:\1|$)/.source;
+const QUOTED = String.raw`/\*|--[^\r\n]*|"[^"]*"?|'[^']*'?|(?<![\w$\x80-\uffff])(?:${PREFIXED})`;
+const LITERAL = /(?:'[^']*')+|(?<![\w$])-?\d+(\.\d+)?/g;
+// gcache matches lists of other types only at their listed length.
+const CAST = "::(?:int[248]?|integer|smallint|bigint|numeric|text|varchar|uuid|date)";
+const VALUE = String.raw`(?:\$\d+|(?:'[^']*')+|-?\d+(?:\.\d+)?)(?:${CAST})?`;
+const ELEMENT = String.raw`(?:${VALUE}|\(\s*${VALUE}\s*\))`;
+const ROW = String.raw`\(\s*${VALUE}(?:\s*,\s*${VALUE})+\s*\)`;
+const COLUMN = String.raw`(?:[\w.]|"[^"]*")+`;
+const LIST = new RegExp(
+  [
+    String.raw`/\*.*?(?:\*/|$)|${QUOTED}`,
+    String.raw`(?<![\w$])(in\s*\()\s*(${ELEMENT})(?:\s*,\s*${ELEMENT})*\s*\)`,
+    String.raw`(\(\s*${COLUMN}(?:\s*,\s*${COLUMN})+\s*\)\s*(?:not\s+)?in\s*\()\s*(${ROW})(?:\s*,\s*${ROW})*\s*\)`,
+  ].join("|"),
+  "gis",
+);
 const DDL = "create|alter|drop|truncate|grant|revoke|reassign|refresh|import|do";
 const CONTROL =
   /^(begin|start|commit|end|rollback|abort)( work| transaction| isolation level read committed| read only| ,)*$/;
@@ -30,25 +49,21 @@ const HARMLESS = new Set(
   group having ilike in intersect join lateral like limit materialized not numeric offset on or over returning row
   select set some then timestamp union using values varchar varying when where zone
   abs array_agg array_length array_position array_to_json array_to_string ascii avg bool_and bool_or btrim cardinality
-  ceil ceiling char_length chr coalesce concat concat_ws count cume_dist date date_part date_trunc dense_rank encode
-  every exp extract first_value floor format generate_series greatest initcap json_agg json_build_array
-  json_build_object json_extract_path json_extract_path_text json_object_agg jsonb_agg jsonb_array_elements
-  jsonb_array_elements_text jsonb_array_length jsonb_build_array jsonb_build_object jsonb_extract_path
-  jsonb_extract_path_text jsonb_object_agg jsonb_path_exists jsonb_path_query jsonb_path_query_first jsonb_typeof lag
-  last_value lead least left length ln log lower lpad ltrim make_interval max md5 min mod now nth_value ntile nullif
-  percent_rank percentile_cont phraseto_tsquery plainto_tsquery position power random rank regexp_replace replace
+  ceil ceiling char_length chr coalesce concat concat_ws count cume_dist date date_add date_part date_subtract
+  date_trunc dense_rank encode every exp extract first_value floor format generate_series greatest initcap json_agg
+  json_build_array json_build_object json_extract_path json_extract_path_text json_object_agg json_to_tsvector
+  jsonb_agg jsonb_array_elements jsonb_array_elements_text jsonb_array_length jsonb_build_array jsonb_build_object
+  jsonb_extract_path jsonb_extract_path_text jsonb_object_agg jsonb_path_exists jsonb_path_query
+  jsonb_path_query_first jsonb_to_tsvector jsonb_typeof lag last_value lead least left length ln log lower lpad ltrim
+  make_interval make_timestamptz max md5 min mod now nth_value ntile nullif overlaps percent_rank percentile_cont
+  phraseto_tsquery plainto_tsquery position power quote_literal quote_nullable random rank regexp_replace replace
   reverse right round row_number row_to_json rpad rtrim setweight sign split_part sqrt starts_with statement_timestamp
-  stddev_pop stddev_samp string_agg string_to_array strpos substr substring sum timezone to_char to_json to_jsonb
-  to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd unnest upper var_pop var_samp websearch_to_tsquery`.split(
+  stddev_pop stddev_samp string_agg string_to_array strpos substr substring sum timezone to_char to_date to_json
+  to_jsonb to_number to_timestamp to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd unnest upper
+  var_pop var_samp websearch_to_tsquery`.split(
     /\s+/,
   ),
 );
-// In an outline: a string, or a number that is compared or listed, except in the `1=0` of ORMs.
-const LITERAL = /'|(?<!0) (?:[<>=!]+|between(?: -)?(?: \S+ and)?|(?:in \(|array \[)(?:(?: -)? \S+ ,)*)(?: -)? 0/;
-const COMPARISONS = new Set("= <> != < <= > >= like ilike".split(" "));
-
-/** @type {Map<string, number>} */
-const effects = new Map();
 
 /** @param {RegExpMatchArray} token */
 function symbolOf({ 0: text, groups = {} }) {
@@ -56,11 +71,23 @@ function symbolOf({ 0: text, groups = {} }) {
 }
 
 /**
- * The lowercase tokens, separated by spaces, with one character for each literal and quoted name.
+ * Reduces each list of values to its first element, without its value. Ends before a nested comment.
+ * @param {string} text
+ */
+function shorten(text) {
+  /** @type {(literal: string, fraction?: string) => string} */
+  const blank = (literal, fraction) => (literal[0] === "'" ? FRESH : fraction ? "0.0" : "0");
+  return text.split(NESTED_COMMENT, 1)[0].replace(LIST, (match, _tag, start, element, rowStart, row) => {
+    return start || rowStart ? `${start ?? rowStart}${(element ?? row).replace(LITERAL, blank)})` : match;
+  });
+}
+
+/**
+ * The shortened text as lowercase tokens between spaces, with one character for each literal and quoted name.
  * @param {string} text
  */
 function outline(text) {
-  return Array.from(text.matchAll(TOKEN), symbolOf).filter(Boolean).join(" ");
+  return Array.from(shorten(text).matchAll(TOKEN), symbolOf).filter(Boolean).join(" ");
 }
 
 /** @param {string} text */
@@ -68,23 +95,20 @@ function classify(text) {
   if (text.length > MAX_CHARS || NESTED_COMMENT.test(text)) {
     return new RegExp(`(^|;)\\s*(${DDL})\\b`, "i").test(unquoted(text)) ? Effect.DDL : Effect.UNKNOWN;
   }
-  let effect = effects.get(text);
-  if (effect === undefined) {
-    const parts = outline(text).replace(/ ;$/, "").split(";");
-    effect = parts.map((part) => classifyOne(part.trim())).reduce((a, b) => Math.max(Effect.UNKNOWN, a, b));
-    if (effects.size >= MAX_REMEMBERED) effects.clear();
-    effects.set(text, effect);
-  }
-  return effect;
+  return classifyAll(text);
 }
+
+const classifyAll = remember((text) => {
+  const parts = outline(text).replace(/ ;$/, "").split(";");
+  return parts.map((part) => classifyOne(part.trim())).reduce((a, b) => Math.max(Effect.UNKNOWN, a, b));
+});
 
 /**
  * Drops strings, quoted names and nested comments, faster than an outline.
  * @param {string} text
  */
 function unquoted(text) {
-  const quoted =
-    /\/\*|--[^\r\n]*|"[^"]*"?|'[^']*'?|(?<![\w$])(?:[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)\w*\$).*?(?:\1|$))/gs;
+  const quoted = new RegExp(QUOTED, "gs");
   const marks = /\/\*|\*\//g;
   let [result, position] = ["", 0];
   for (let match; (match = quoted.exec(text)); quoted.lastIndex = position) {
@@ -109,43 +133,4 @@ function classifyOne(words) {
   return /\b(insert|update|delete|into|for (key )?share)\b/.test(words) ? Effect.WRITE : Effect.READ;
 }
 
-/**
- * Drops comments, and turns the literals that gcache treats as arguments into parameters.
- * @param {string} text
- */
-function parameterize(text) {
-  let number = Math.max(0, ...Array.from(outline(text).matchAll(/ \$(\d+)/g), (match) => Number(match[1])));
-  let [result, before, last, isList] = ["", "", "", false];
-  for (const token of text.matchAll(TOKEN)) {
-    const symbol = symbolOf(token);
-    if (!symbol || symbol === ";") {
-      result += " ";
-      continue;
-    }
-    const isValue = /^(\d+$|')/.test(token[0]);
-    const isCompared = COMPARISONS.has(last) && before !== "0" && before !== "'";
-    const isArgument = isList || isCompared || last === "limit" || last === "offset";
-    if (isArgument && symbol === "-" && /^-\d+(?![\w.])/.test(text.slice(token.index))) continue;
-    result += isValue && isArgument ? `${/\w/.test(result.slice(-1)) ? " " : ""}$${++number}` : token[0];
-    isList = (last === "in" && symbol === "(") || (isList && (isValue || ",$".includes(symbol[0])));
-    [before, last] = [last, symbol];
-  }
-  return result.trim();
-}
-
-/** @param {string} text */
-function hasLiterals(text) {
-  return LITERAL.test(outline(text));
-}
-
-/**
- * Drops comments and every literal.
- * @param {string} text
- */
-function redact(text) {
-  return Array.from(text.matchAll(TOKEN), ({ 0: token, groups = {} }) => {
-    return groups.space ? " " : groups.string || groups.number ? "?" : token;
-  }).join("");
-}
-
-module.exports = { Effect, MAX_CHARS, MAX_REMEMBERED, classify, hasLiterals, parameterize, redact };
+module.exports = { Effect, FRESH, MAX_CHARS, TOKEN, classify, shorten, symbolOf };

@@ -1,8 +1,8 @@
 // Compares gcache's answer with the database's response.
 const { isDeepStrictEqual } = require("./builtins.cjs").util;
+const { redact } = require("./literals.cjs");
 const { counts, reportFailure, warnOnce } = require("./report.cjs");
 const { contents, toMessages } = require("./results.cjs");
-const { redact } = require("./sql.cjs");
 
 /** @import { Answer, Gcache, Statement } from "./client.cjs" */
 /** @import { Message } from "./internals.cjs" */

@@ -2,16 +2,17 @@
 
 import re
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Any
 
 import psycopg
 from psycopg.adapt import PyFormat, Transformer
 
 from .client import Statement
-from .sql import MAX_CHARS, outline
+from .memo import remember
+from .sql import MAX_CHARS, outline, unquoted
 
 PLACEHOLDER = re.compile(r"%(?:\(([^)]+)\))?(.?)", re.S)
+PARAMETER = re.compile(r"(?<![\w$])\$([\w$]*)")
 
 
 def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | None:
@@ -37,7 +38,7 @@ def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | No
     return Statement(text, tuple(arguments), added_types) if sum(map(len, arguments)) <= MAX_CHARS else None
 
 
-@lru_cache(2048)
+@remember
 def _with_casts(template: str, casts: tuple[str, ...], are_literals: bool) -> tuple[str, frozenset[str]]:
     text = template % casts
     types = frozenset(suffix.strip(":[]") for suffix in casts) if _may_select_parameter(text) else frozenset()
@@ -53,7 +54,7 @@ def _may_select_parameter(text: str) -> bool:
     return True
 
 
-@lru_cache(2048)
+@remember
 def _parse(query: str, has_params: bool) -> tuple[str, list[int | str]] | None:
     """Returns a format string that takes each parameter's cast, and the parameters' keys."""
     keys: list[int | str] = []
@@ -65,9 +66,9 @@ def _parse(query: str, has_params: bool) -> tuple[str, list[int | str]] | None:
         return f"${len(keys)}%s" if match[2] == "s" else "%s"
 
     template = PLACEHOLDER.sub(number, query) if has_params else query.replace("%", "%%")
-    words = outline(template % (("",) * len(keys)))
+    words = outline(text := template % (("",) * len(keys)))
     # These differ for an unsupported placeholder, and for one inside a string, name or comment.
-    if re.findall(r" \$(\S*)", words) != [str(index + 1) for index in range(len(keys))]:
+    if PARAMETER.findall(unquoted(text)) != [str(index + 1) for index in range(len(keys))]:
         return None
     # A health check such as SELECT 1 must reach the database.
     return (template, keys) if " from " in words and not _has_column_position(words) else None

@@ -59,7 +59,8 @@ class Client:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.unmatched: set[str] = set()
+        # The hashes of texts, which can be long. A collision only sends a read to the database.
+        self._unmatched: set[int] = set()
         self._pool = RespPool(options.url, options.timeout)
         self._session: Expected | None = None
         self._session_expires_at = self._retry_at = self._omit_wait_until = 0.0
@@ -124,17 +125,21 @@ class Client:
             self._set_matched(statement, self._pool.send(self._command(statement, "STATUS", "CACHED")) is not None)
         except FAILURES as error:
             self._fail(statement, error)
-        return statement.text not in self.unmatched
+        return not self.is_unmatched(statement)
+
+    def is_unmatched(self, statement: Statement) -> bool:
+        """Whether the last reply for this text was that nothing matches."""
+        return hash(statement.text) in self._unmatched
 
     def _command(self, statement: Statement, *options: str) -> Command:
         return ("GCACHE.QUERY", self.options.group, statement.text, *options, "ARGS", *statement.arguments)
 
     def _set_matched(self, statement: Statement, is_matched: bool) -> None:
         if is_matched:
-            return self.unmatched.discard(statement.text)
-        if len(self.unmatched) >= MAX_UNMATCHED:
-            self.unmatched.clear()
-        self.unmatched.add(statement.text)
+            return self._unmatched.discard(hash(statement.text))
+        if len(self._unmatched) >= MAX_UNMATCHED:
+            self._unmatched.clear()
+        self._unmatched.add(hash(statement.text))
 
     def _find_load(self, statement: Statement, wait_option: tuple[str, ...]) -> float | None:
         reply = self._probe(self._command(statement, "STATUS", "CACHED", *wait_option))

@@ -132,7 +132,7 @@ class CachingCursor(psycopg.Cursor[Any]):
             verify.compare_text(session.client, call.statement, answer, self, call.has_shared_token)
             verify.compare_values(call.statement, answer, self, lambda: served.serve(answer, "", None).fetchall())
         elif call.is_read:
-            report.name_uncached(call.text, call.effect == Effect.UNKNOWN)
+            report.name_uncached(call.text[: report.MAX_LOGGED_CHARS], call.effect == Effect.UNKNOWN)
         if options.mode == "verify":
             report.log_summary(report.SUMMARY_SECONDS)
 

@@ -16,7 +16,7 @@ MAX_PREFETCHED = 32
 # Other threads can replace the token before each read, which discards what was prefetched.
 MAX_DISCARDED = 64
 MAX_SUCCESSORS = 8192
-# Larger results and arguments are not worth the memory or a wrong guess.
+# Larger results, texts and arguments are not worth the memory or a wrong guess.
 MAX_PREFETCHED_BYTES = 16 << 10
 MAX_ARGUMENT_BYTES = 512
 
@@ -50,6 +50,7 @@ class Answers:
                 if value:
                     self._answers[key] = value if value.is_hit else value._replace(is_hit=True)
                     self._bytes += value.size
+            self._bytes += len(statement.text) + sum(map(len, statement.arguments))
             answer = answers[0]
         if answer and statement not in self._seen:
             self._learn(statement, answer)
@@ -57,7 +58,10 @@ class Answers:
 
     def _learn(self, statement: Statement, answer: Answer) -> None:
         self._seen.add(statement)
-        if answer.size > MAX_PREFETCHED_BYTES or sum(map(len, statement.arguments)) > MAX_ARGUMENT_BYTES:
+        if (
+            max(answer.size, len(statement.text)) > MAX_PREFETCHED_BYTES
+            or sum(map(len, statement.arguments)) > MAX_ARGUMENT_BYTES
+        ):
             return
         if previous := self._previous:
             if len(_successors) >= MAX_SUCCESSORS:

@@ -1,11 +1,12 @@
 """Remembers what gcache has declined, so that those reads cost no round trip and no token."""
 
 import time
-from functools import lru_cache
 from typing import Any
 
 from .costs import Cost
-from .sql import MAX_CHARS, Effect, classify, is_query, parameterize
+from .literals import parameterize
+from .memo import remember
+from .sql import MAX_CHARS, Effect, classify, is_query
 
 # More consecutive declines than these skip the statement, whatever its arguments.
 TOLERATED_DECLINES = 3
@@ -89,17 +90,19 @@ def key_of(text: str, params: Any) -> int:
 
 def inspect(text: str) -> tuple[Effect, bool, Route | None]:
     """Returns the text's effect, whether it counts as a read, and its route if gcache might answer it."""
-    return _inspect(text) if len(text) <= MAX_CHARS else _inspect.__wrapped__(text)
+    return _inspect_remembered(text) if len(text) <= MAX_CHARS else _inspect(text)
 
 
-@lru_cache(2048)
 def _inspect(text: str) -> tuple[Effect, bool, Route | None]:
     if (effect := classify(text)) == Effect.READ:
         return effect, True, _route_of_shape(parameterize(text))
     return effect, effect == Effect.UNKNOWN and is_query(text), None
 
 
-@lru_cache(2048)
+_inspect_remembered = remember(_inspect)
+
+
+@remember
 def _route_of_shape(_shape: str) -> Route:
-    """Texts that differ only in comments or inlined arguments have one route."""
+    """Texts that differ only in comments, inlined arguments or the lengths of lists have one route."""
     return Route()

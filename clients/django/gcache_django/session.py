@@ -162,7 +162,7 @@ class Session:
             if client.session() is not expected:
                 after = self._after(statement, client.session(), known)
         if not after or not self._keep_alive():
-            if statement.text in client.unmatched:
+            if client.is_unmatched(statement):
                 read.route.record_advice(read.key, "arguments", is_served=False)
             return None, False
         sent_at, waiter = time.monotonic(), None
@@ -226,7 +226,7 @@ class Session:
         elif known and not self._transaction:
             return known
         # An unlisted statement is not worth a token, and gcache rejects it without a database query.
-        elif statement.text in self.client.unmatched and self._keep_alive() and not self.client.matches(statement):
+        elif self.client.is_unmatched(statement) and self._keep_alive() and not self.client.matches(statement):
             return None
         else:
             row = self._send(f"SELECT {WROTE}, {self._token_sql}")

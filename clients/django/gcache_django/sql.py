@@ -1,10 +1,11 @@
-"""Classifies SQL text by its possible effects, and removes values from it."""
+"""Classifies SQL text by its possible effects."""
 
-import itertools
 import re
 from enum import IntEnum
 
 MAX_CHARS = 65536
+# A parameter that has no number yet.
+FRESH = "$0"
 
 
 class Effect(IntEnum):
@@ -28,8 +29,20 @@ TOKEN = re.compile(
 NESTED_COMMENT = re.compile(r"/\*(?:(?!\*/).)*/\*", re.S)
 QUOTED = re.compile(
     r"""/\*|--[^\r\n]*|"[^"]*"?|'[^']*'?
-    |(?<![\w$])(?:[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)\w*\$).*?(?:\1|\Z))""",
-    re.X | re.S,
+    |(?<![\w$\x80-\U0010ffff])(?:[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)[\w\x80-\U0010ffff]*\$).*?(?:\1|\Z))""",
+    re.X | re.S | re.A,
+)
+LITERAL = re.compile(r"(?:'[^']*')+|(?<![\w$])-?\d+(\.\d+)?", re.A)
+# gcache matches lists of other types only at their listed length.
+CAST = r"::(?:int[248]?|integer|smallint|bigint|numeric|text|varchar|uuid|date)"
+VALUE = rf"(?:\$\d+|%(?:\(\w+\))?s|(?:'[^']*')+|-?\d+(?:\.\d+)?)(?:{CAST})?"
+ELEMENT, ROW = rf"(?:{VALUE}|\(\s*{VALUE}\s*\))", rf"\(\s*{VALUE}(?:\s*,\s*{VALUE})+\s*\)"
+COLUMN = r'(?:[\w.]|"[^"]*")+'
+LIST = re.compile(
+    rf"""/\*.*?(?:\*/|\Z)|{QUOTED.pattern}
+    |(?<![\w$])(in\s*\()\s*({ELEMENT})(?:\s*,\s*{ELEMENT})*\s*\)
+    |(\(\s*{COLUMN}(?:\s*,\s*{COLUMN})+\s*\)\s*(?:not\s+)?in\s*\()\s*({ROW})(?:\s*,\s*{ROW})*\s*\)""",
+    QUOTED.flags | re.I,
 )
 COMMENT_MARK = re.compile(r"/\*|\*/")
 DDL = "create|alter|drop|truncate|grant|revoke|reassign|refresh|import|do"
@@ -43,40 +56,50 @@ HARMLESS = frozenset(
     group having ilike in intersect join lateral like limit materialized not numeric offset on or over returning row
     select set some then timestamp union using values varchar varying when where zone
     abs array_agg array_length array_position array_to_json array_to_string ascii avg bool_and bool_or btrim
-    cardinality ceil ceiling char_length chr coalesce concat concat_ws count cume_dist date date_part date_trunc
-    dense_rank encode every exp extract first_value floor format generate_series greatest initcap json_agg
-    json_build_array json_build_object json_extract_path json_extract_path_text json_object_agg jsonb_agg
-    jsonb_array_elements jsonb_array_elements_text jsonb_array_length jsonb_build_array jsonb_build_object
-    jsonb_extract_path jsonb_extract_path_text jsonb_object_agg jsonb_path_exists jsonb_path_query
-    jsonb_path_query_first jsonb_typeof lag last_value lead least left length ln log lower lpad ltrim make_interval
-    max md5 min mod now nth_value ntile nullif percent_rank percentile_cont phraseto_tsquery plainto_tsquery position
-    power random rank regexp_replace replace reverse right round row_number row_to_json rpad rtrim setweight sign
-    split_part sqrt starts_with statement_timestamp stddev_pop stddev_samp string_agg string_to_array strpos substr
-    substring sum timezone to_char to_json to_jsonb to_tsquery to_tsvector trim trunc ts_headline ts_rank ts_rank_cd
-    unnest upper var_pop var_samp websearch_to_tsquery""".split()
+    cardinality ceil ceiling char_length chr coalesce concat concat_ws count cume_dist date date_add date_part
+    date_subtract date_trunc dense_rank encode every exp extract first_value floor format generate_series greatest
+    initcap json_agg json_build_array json_build_object json_extract_path json_extract_path_text json_object_agg
+    json_to_tsvector jsonb_agg jsonb_array_elements jsonb_array_elements_text jsonb_array_length jsonb_build_array
+    jsonb_build_object jsonb_extract_path jsonb_extract_path_text jsonb_object_agg jsonb_path_exists jsonb_path_query
+    jsonb_path_query_first jsonb_to_tsvector jsonb_typeof lag last_value lead least left length ln log lower lpad
+    ltrim make_interval make_timestamptz max md5 min mod now nth_value ntile nullif overlaps percent_rank
+    percentile_cont phraseto_tsquery plainto_tsquery position power quote_literal quote_nullable random rank
+    regexp_replace replace reverse right round row_number row_to_json rpad rtrim setweight sign split_part sqrt
+    starts_with statement_timestamp stddev_pop stddev_samp string_agg string_to_array strpos substr substring sum
+    timezone to_char to_date to_json to_jsonb to_number to_timestamp to_tsquery to_tsvector trim trunc ts_headline
+    ts_rank ts_rank_cd unnest upper var_pop var_samp websearch_to_tsquery""".split()
 )
-# In an outline: a string, or a number that is compared or listed, except in the `1=0` of ORMs.
-LITERAL = re.compile(r"'|(?<!0) (?:[<>=!]+|between(?: -)?(?: \S+ and)?|(?:in \(|array \[)(?:(?: -)? \S+ ,)*)(?: -)? 0")
 QUERY = re.compile(r"[\s(]*select\b.*\bfrom\b", re.I | re.S)
-COMPARISONS = frozenset("= <> != < <= > >= like ilike".split())
 
 
-def _symbol(token: re.Match[str]) -> str:
+def symbol_of(token: re.Match[str]) -> str:
     return {"string": "'", "name": '"', "number": "0"}.get(token.lastgroup or "") or token[0].lower()
 
 
+def shorten(text: str) -> str:
+    """Reduces each list of values to its first element, without its value. Ends before a nested comment."""
+
+    def replace(match: re.Match[str]) -> str:
+        if not (first := match[3] or match[5]):
+            return match[0]
+        first = LITERAL.sub(lambda it: FRESH if it[0][0] == "'" else "0.0" if it[1] else "0", first)
+        return f"{match[2] or match[4]}{first})"
+
+    return LIST.sub(replace, NESTED_COMMENT.split(text, 1)[0])
+
+
 def outline(text: str) -> str:
-    """The lowercase tokens, separated by spaces, with one character for each literal and quoted name."""
-    return " ".join(_symbol(token) for token in TOKEN.finditer(text) if token.lastgroup != "space")
+    """The shortened text as lowercase tokens between spaces, with one character for each literal and quoted name."""
+    return " ".join(symbol_of(token) for token in TOKEN.finditer(shorten(text)) if token.lastgroup != "space")
 
 
 def classify(text: str) -> Effect:
     if len(text) > MAX_CHARS or NESTED_COMMENT.search(text):
-        return Effect.DDL if re.search(rf"(^|;)\s*({DDL})\b", _unquoted(text), re.I) else Effect.UNKNOWN
+        return Effect.DDL if re.search(rf"(^|;)\s*({DDL})\b", unquoted(text), re.I) else Effect.UNKNOWN
     return _classify_all(text)
 
 
-def _unquoted(text: str) -> str:
+def unquoted(text: str) -> str:
     """Drops strings, quoted names and nested comments, faster than an outline."""
     parts, position = [], 0
     while match := QUOTED.search(text, position):
@@ -111,35 +134,3 @@ def _classify_one(words: str) -> Effect:
 def is_query(text: str) -> bool:
     """Whether the text looks like a read of a table, whatever its functions do."""
     return bool(QUERY.match(text[:MAX_CHARS]))
-
-
-def parameterize(text: str) -> str:
-    """Drops comments, and turns the literals that gcache treats as arguments into parameters."""
-    numbers = itertools.count(1 + max(map(int, re.findall(r" \$(\d{1,5})", outline(text))), default=0))
-    parts: list[str] = []
-    before = last = ""
-    is_list = False
-    for token in TOKEN.finditer(text):
-        if token.lastgroup == "space":
-            parts.append(" ")
-            continue
-        symbol = _symbol(token)
-        is_value = token[0].isdigit() or token[0][0] == "'"
-        is_argument = is_list or last in ("limit", "offset") or (last in COMPARISONS and before not in ("0", "'"))
-        if is_argument and symbol == "-" and re.match(r"\d+(?![\w.])", text[token.end() :]):
-            continue
-        gap = " " if parts and parts[-1].isalpha() else ""
-        parts.append(f"{gap}${next(numbers)}" if is_value and is_argument else token[0])
-        is_list = (last, symbol) == ("in", "(") or (is_list and (is_value or symbol[0] in ",$"))
-        before, last = last, symbol
-    return "".join(parts).strip("; ")
-
-
-def has_literals(text: str) -> bool:
-    return bool(LITERAL.search(outline(text)))
-
-
-def redact(text: str) -> str:
-    """Drops comments and every literal."""
-    masks = {"space": " ", "string": "?", "number": "?"}
-    return TOKEN.sub(lambda token: masks.get(token.lastgroup or "", token[0]), text)

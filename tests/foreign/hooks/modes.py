@@ -15,7 +15,37 @@ from .scenarios import (
 )
 from .site import DRIVERS
 
-NUMERIC_CONDITIONS = ["id > -1.5", "id BETWEEN id AND 7", "id IN (id, 7)", "id = ANY(ARRAY[7])"]
+# Conditions on `samples`, and how they are recorded.
+ARGUMENTS = {
+    "price > -7.5 AND id<>-7": "price > 0.0 AND id<>0",
+    "id BETWEEN -7 AND 77 AND day NOT BETWEEN '2077-01-01'::date AND '2077-01-02'": (
+        "id BETWEEN 0 AND 0 AND day NOT BETWEEN $1::date AND $2"
+    ),
+    "id IN ((7), (77)) AND label = ANY('{private}')": "id IN ((0)) AND label = ANY($1)",
+    "(id, \"label\") IN ((7, 'private'), (77, ') private'))": '(id, "label") IN ((0, $1))',
+}
+PUBLIC_CONDITIONS = [
+    "concat(label, ', ', '', E'\\\\_') LIKE '[' || label",
+    "doc->'a'->>'B c' = doc#>>'{a,0}' AND doc ? 'a'",
+    "jsonb_build_object('a', coalesce(id, id), 'b', ARRAY[id, id], 'c', id) = doc",
+    "to_tsvector('english', label) @@ plainto_tsquery('simple'::regconfig, label)",
+    "date_trunc('day', moment) > to_timestamp(extract('epoch' FROM moment))",
+]
+PRIVATE_CONDITIONS = [
+    "id BETWEEN id AND 7",
+    "id IN (id, 7)",
+    "id = ANY(ARRAY[7])",
+    "id * 2 > 77",
+    "id = 7 + id",
+    "(id + id, id) IN ((id, 7))",
+    "label = lower('🦀')",
+    "doc->>'a' = 'secret'",
+    "jsonb_build_object('a', 'secret') = doc",
+    "jsonb_build_object('a', ARRAY[label, 'secret']) = doc",
+    "to_tsvector(label) @@ to_tsquery('secret')",
+    "to_tsvector(label) @@ to_tsquery('secret'::text)",
+    "to_tsvector(label) @@ to_tsquery('simple', 'secret')",
+]
 
 
 @scenario(basic=True, mode="verify")
@@ -33,7 +63,8 @@ def verify_answers_from_the_database_and_reports(app):
     uncached = app.count("uncached")
     app.sql(f"{UNLISTED} WHERE name <> 'private'")
     app.sql("SELECT pg_backend_pid() FROM items")
-    assert app.count("uncached") == uncached + 2
+    app.sql("SELECT id FROM items /* /* */ private */")
+    assert app.count("uncached") == uncached + 3
     log = app.exit()
     assert f"this read: {UNLISTED} WHERE name <> ?" in log and "may write: SELECT pg_backend_pid()" in log, log
     assert "(mismatches): SELECT name FROM items WHERE id = $1" in log and "private" not in log, log
@@ -86,14 +117,22 @@ def recordings_hold_no_values(first):
             app.sql("SELECT 1 FROM items WHERE name LIKE'pri''vate' AND id IN (77, -78) AND 1=0 LIMIT 79;")
             app.sql("SELECT 'a', E'b\\'' FROM items")
             app.sql("SELECT $q$c$q$ FROM items")
-            for condition in NUMERIC_CONDITIONS:
-                app.sql(f"SELECT id FROM items WHERE {condition}")
+            for length in 3, 1, 1000:
+                app.sql(
+                    f"SELECT id FROM items WHERE name IN ({', '.join(['%s'] * length)}) AND name <> %s",
+                    *"x" * length,
+                    "y",
+                )
+            for condition in *ARGUMENTS, *PUBLIC_CONDITIONS, *PRIVATE_CONDITIONS:
+                app.sql(f"SELECT id FROM samples WHERE {condition}")
             app.sql(RENAME, "private")
             app.sql('SELECT id FROM "private', error="42601")
             assert not app.relay.afters and "private" not in app.exit()
+        conditions = [*ARGUMENTS.values(), *PUBLIC_CONDITIONS, *PRIVATE_CONDITIONS * with_literals]
         assert file.read_text().splitlines() == [
             "SELECT id FROM items WHERE name = $1;",
-            "SELECT 1 FROM items WHERE name LIKE $1 AND id IN ($2, $3) AND 1=0 LIMIT $4;",
+            "SELECT 1 FROM items WHERE name LIKE $1 AND id IN (0) AND 1=0 LIMIT $2;",
             *["SELECT 'a', E'b\\'' FROM items;", "SELECT $q$c$q$ FROM items;"] * with_literals,
-            *[f"SELECT id FROM items WHERE {condition};" for condition in NUMERIC_CONDITIONS] * with_literals,
+            "SELECT id FROM items WHERE name IN ($1) AND name <> $2;",
+            *[f"SELECT id FROM samples WHERE {condition};" for condition in conditions],
         ], file.read_text()
