@@ -14,7 +14,14 @@ const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
 const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
 
 /**
- * @typedef {{text: string, textKey: number, values: string[]}} Statement
+ * @typedef {object} Statement
+ * @property {string} text
+ * @property {number} textKey
+ * @property {(string | null)[]} values
+ * @property {number} bytes Of the values.
+ * @property {string} zone The session's TimeZone, or empty for UTC. It is set once the session has been checked.
+ */
+/**
  * @typedef {{columns: {name: string, type: number}[], rows: (string | null)[][], isHit: boolean}} Answer
  * @typedef {object} Reply
  * @property {Answer | null} answer
@@ -148,8 +155,11 @@ class Gcache {
    * @param {Statement} statement
    * @param {string[]} options
    */
-  #command({ text, values }, ...options) {
-    return ["GCACHE.QUERY", this.options.group, text, ...options, "ARGS", ...values];
+  #command({ text, values, zone }, ...options) {
+    if (zone) options.push("ZONE", zone);
+    const nulls = values.includes(null) && values.flatMap((it, index) => (it === null ? index + 1 : []));
+    if (nulls) options.push("NULLS", nulls.join());
+    return ["GCACHE.QUERY", this.options.group, text, ...options, "ARGS"].concat(values.map((it) => it ?? ""));
   }
 
   /**

@@ -8,7 +8,7 @@ const { keyOf, routeOf } = require("./routes.cjs");
 const { bind } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
 const { customNames } = require("./settings.cjs");
-const { Effect, classify } = require("./sql.cjs");
+const { Effect, MAX_CHARS, classify } = require("./sql.cjs");
 const { verify } = require("./verify.cjs");
 const { WaiterError } = require("./waiting.cjs");
 const { Wire } = require("./wire.cjs");
@@ -91,7 +91,9 @@ class Interceptor {
     call.readText = text;
     // An array of types declares the parameters' types.
     const texts = !binary && !rows && !Array.isArray(types) && serialize(this.#Client, values ?? []);
-    if (texts) call.statement = { text, textKey: routeOf(text).textKey, values: texts };
+    if (!texts) return;
+    const bytes = texts.reduce((sum, it) => sum + Buffer.byteLength(it ?? ""), 0);
+    if (bytes <= MAX_CHARS) call.statement = { text, textKey: routeOf(text).textKey, values: texts, bytes, zone: "" };
   }
 
   /**

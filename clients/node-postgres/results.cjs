@@ -1,12 +1,11 @@
 // Converts arguments and results between pg's forms and gcache's, with pg's own code.
-const { MAX_CHARS } = require("./sql.cjs");
 const { Wire } = require("./wire.cjs");
 
 /** @import { Answer } from "./client.cjs" */
 /** @import { Client, ClientClass, Field, Message, Result, Row } from "./internals.cjs" */
 
 /**
- * Returns the text that pg would send for each value, or null if one is NULL, binary or invalid.
+ * Returns the text that pg would send for each value, with null for NULL. Returns null if one is binary or invalid.
  * @param {ClientClass} Client
  * @param {unknown} values
  */
@@ -18,7 +17,7 @@ function serialize(Client, values) {
     const bind = (/** @type {typeof message} */ given) => (message = given);
     new Client.Query({ text: "" }).prepare({ bind, parse() {}, describe() {}, execute() {}, sync() {} });
     const texts = Array.from(values, (value) => message.valueMapper(value));
-    return texts.every((text) => typeof text === "string") && texts.join().length <= MAX_CHARS ? texts : null;
+    return texts.every((text) => text === null || typeof text === "string") ? texts : null;
   } catch {
     return null; // pg reports it when it runs the statement.
   }

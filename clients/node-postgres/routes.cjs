@@ -101,6 +101,6 @@ const routeOfShape = remember(() => new Route());
 const routeOf = remember((text) => ({ route: routeOfShape(parameterize(text)), textKey: hash(1, text) }));
 
 /** @type {(statement: import("./client.cjs").Statement) => number} */
-const keyOf = ({ textKey, values }) => values.reduce(hash, textKey);
+const keyOf = ({ textKey, values }) => values.reduce((key, value) => hash(key, value ?? "\0"), textKey);
 
 module.exports = { Route, keyOf, routeOf };

@@ -3,7 +3,7 @@ const { Budget } = require("./costs.cjs");
 const { warnOnce } = require("./report.cjs");
 const { contents } = require("./results.cjs");
 const { currentBudget, isInScope } = require("./scopes.cjs");
-const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts } = require("./settings.cjs");
+const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts, zoneOf } = require("./settings.cjs");
 const { Effect } = require("./sql.cjs");
 const tokens = require("./tokens.cjs");
 
@@ -28,7 +28,7 @@ const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
 const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
   CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token`;
 const FACTS = `session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
-  pg_my_temp_schema() AS temporary_schema,
+  pg_my_temp_schema() AS temporary_schema, current_setting('TimeZone') AS time_zone,
   pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role`;
 // Half of a check's cost on a new connection, and the same for all sessions with equal `identityKey`.
 const IDENTITY = `(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
@@ -150,6 +150,8 @@ class Session {
     const { after, hasSharedToken = false } = token;
     if (!after && gcache.unmatched.has(statement.textKey)) read.route.recordAdvice(read.key, "arguments", false);
     if (!after || !(await this.#keepAlive())) return null;
+    statement.zone = zoneOf(this.#wire.timeZone);
+    if (statement.zone && !gcache.session()?.features.includes("zone")) return null;
     const sentAt = performance.now();
     const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
     record(read, reply, after, startedAt, sentAt);
@@ -207,6 +209,7 @@ class Session {
    */
   async #after(statement, expected, mayShare) {
     if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return {};
+    if (!expected.accepts(statement)) return {};
     // A check expires, because a new schema or a configuration reload can change the session.
     if (this.#checkedAgainst !== expected || performance.now() > this.#checkedAt + expected.maxStalenessMs) {
       return { after: await this.#takeToken(this.#check(expected)) };
@@ -257,7 +260,7 @@ class Session {
       causes = wanted.filter(([name, value]) => row[name] !== String(value)).map(([name]) => name);
       if (!this.#gcache.options.roles.includes(row.user)) causes.push("roles");
       if (!causes.length) causes = differences;
-      [this.#timeouts, this.#maySleep] = [limits, row.may_sleep === "t"];
+      [this.#timeouts, this.#maySleep, this.#wire.timeZone] = [limits, row.may_sleep === "t", row.time_zone];
     }
     for (const cause of causes) warnOnce(`a connection bypasses gcache because of: ${cause}`);
     [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];

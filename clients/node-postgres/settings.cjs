@@ -1,5 +1,6 @@
 // Compares the settings of a database session with those of gcache's sessions.
 const { crypto } = require("./builtins.cjs");
+const { MAX_CHARS } = require("./sql.cjs");
 
 const REQUIRED = {
   role: "none",
@@ -35,14 +36,26 @@ class Expected {
     this.reply = reply;
     this.maxStalenessMs = Number(max_staleness_ms);
     this.maxWaitMs = Number(fields.max_wait_ms ?? 0);
+    this.maxArgumentBytes = Number(fields.max_argument_bytes ?? MAX_CHARS);
+    /** @type {string[]} */
+    this.features = fields.features ?? [];
     // The start time identifies the server, even among copies that share a system identifier.
     this.facts = { database_oid, server_started_us, schemas };
     /** @type {Record<string, string>} */
     this.fixed = { ...REQUIRED, ...settings };
+    if (this.features.includes("zone")) delete this.fixed.TimeZone;
     /** @type {{role: string, digests: Record<string, string[]>, ignored_prefixes: string[]}} */
     this.comparison = comparison;
     this.listed = [...new Set([...TIMEOUTS, ...Object.keys({ ...this.fixed, ...comparison?.digests })])];
     if (!this.listed.every((name) => NAME.test(name))) throw new Error("invalid setting name");
+  }
+
+  /**
+   * Whether gcache takes these arguments.
+   * @param {import("./client.cjs").Statement} statement
+   */
+  accepts({ values, bytes }) {
+    return bytes <= this.maxArgumentBytes && (this.features.includes("nulls") || !values.includes(null));
   }
 
   /**
@@ -136,9 +149,12 @@ function optionNames(options) {
   return valid(Array.from(options.matchAll(/(?:^|\s)(?:-c|--)?([^\s=]+)=/g), (it) => it[1].replaceAll("-", "_")));
 }
 
+/** @type {(timeZone: string) => string} Empty for UTC. */
+const zoneOf = (timeZone) => ((SYNONYMS.get(timeZone) ?? timeZone) === "UTC" ? "" : timeZone);
+
 /** @param {string[]} names */
 function valid(names) {
   return names.map((name) => name.replaceAll('"', "").toLowerCase()).filter((it) => it.includes(".") && NAME.test(it));
 }
 
-module.exports = { Expected, MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, customNames, optionNames, timeouts };
+module.exports = { Expected, MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, customNames, optionNames, timeouts, zoneOf };

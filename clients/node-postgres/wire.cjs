@@ -14,6 +14,8 @@ class Wire {
   isClosed = false;
   /** When the server last finished a statement. */
   activeAt = 0;
+  /** The server announces each change, also one by a function or a rollback. A check supplies the first value. */
+  timeZone = "UTC";
   #connection;
   #emit;
   /** @type {{messages: Message[], done: (messages: Message[]) => void} | null} */
@@ -31,6 +33,7 @@ class Wire {
       const isClosing = event === "end" || event === "error";
       const hasEnded = isClosing || event === "readyForQuery" || event === "errorMessage";
       if (hasEnded) [this.status, this.activeAt] = [event === "readyForQuery" ? message.status : "", performance.now()];
+      if (event === "parameterStatus" && message.parameterName === "TimeZone") this.timeZone = message.parameterValue;
       this.isClosed ||= isClosing;
       if (this.#capture && !isClosing && RESPONSES.has(message?.name)) {
         if (event !== "message") this.#capture.messages.push(message);

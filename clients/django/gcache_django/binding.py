@@ -1,6 +1,7 @@
 """Converts psycopg's placeholders and values to the parameters and arguments of GCACHE.QUERY."""
 
 import re
+import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,7 +16,7 @@ PLACEHOLDER = re.compile(r"%(?:\(([^)]+)\))?(.?)", re.S)
 PARAMETER = re.compile(r"(?<![\w$])\$([\w$]*)")
 
 
-def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | None:
+def bind(cursor: psycopg.Cursor[Any], query: str, params: Any, zone: str = "") -> Statement | None:
     """Returns None unless the statement is certain to mean the same with bound arguments."""
     if not (parsed := _parse(query, params is not None)):
         return None
@@ -23,19 +24,25 @@ def bind(cursor: psycopg.Cursor[Any], query: str, params: Any) -> Statement | No
     fits = len(params) == len(keys) if isinstance(params, list | tuple) else isinstance(params, Mapping | None)
     if not fits:
         return None
-    transformer, casts, arguments = Transformer(cursor), [], []
+    transformer, casts, size = Transformer(cursor), [], 0
+    arguments: list[bytes | None] = []
     cast = _literal_cast if isinstance(cursor, psycopg.ClientCursor) else _parameter_cast
     try:
         for key in keys:
             value = params[key]
-            if value is None or (argument := transformer.get_dumper(value, PyFormat.TEXT).dump(value)) is None:
+            if value is None:
+                arguments.append(None)
+                casts.append("")
+                continue
+            if (argument := transformer.get_dumper(value, PyFormat.TEXT).dump(value)) is None:
                 return None
             arguments.append(bytes(argument))
-            casts.append(cast(transformer, value))
+            casts.append(sys.intern(cast(transformer, value)))
+            size += len(argument)
     except (psycopg.Error, ArithmeticError, LookupError, TypeError, ValueError):  # psycopg raises it again.
         return None
     text, added_types = _with_casts(template, tuple(casts), cast is _literal_cast)
-    return Statement(text, tuple(arguments), added_types) if sum(map(len, arguments)) <= MAX_CHARS else None
+    return Statement(text, tuple(arguments), size, zone, added_types) if size <= MAX_CHARS else None
 
 
 @remember

@@ -14,6 +14,7 @@ from .options import Options
 from .report import count, log, warn_once
 from .resp import Command, ReplyError, RespPool
 from .settings import Expected
+from .sql import MAX_CHARS
 from .waiting import SLEEPER, StalledError, Wait, Waiter
 
 SESSION_SECONDS = 1
@@ -29,9 +30,18 @@ LOAD_ERROR = re.compile(r" (overloaded|origin-[a-z]*)$")
 
 class Statement(NamedTuple):
     text: str
-    arguments: tuple[bytes, ...]
+    # None is NULL.
+    arguments: tuple[bytes | None, ...]
+    argument_bytes: int
+    # The session's TimeZone, or empty for UTC.
+    zone: str
     # The types of casts that psycopg would not send. A column without an alias takes its name from such a cast.
     added_types: frozenset[str]
+
+    def fits(self, expected: Expected) -> bool:
+        """Whether gcache takes these arguments."""
+        is_short = self.argument_bytes <= expected.max_argument_bytes and len(self.text) <= MAX_CHARS
+        return is_short and ("nulls" in expected.features or None not in self.arguments)
 
 
 class Answer(NamedTuple):
@@ -132,7 +142,13 @@ class Client:
         return hash(statement.text) in self._unmatched
 
     def _command(self, statement: Statement, *options: str) -> Command:
-        return ("GCACHE.QUERY", self.options.group, statement.text, *options, "ARGS", *statement.arguments)
+        if statement.zone:
+            options += ("ZONE", statement.zone)
+        arguments: Any = statement.arguments
+        if None in arguments:
+            options += ("NULLS", ",".join(str(index + 1) for index, it in enumerate(arguments) if it is None))
+            arguments = [it or b"" for it in arguments]
+        return ("GCACHE.QUERY", self.options.group, statement.text, *options, "ARGS", *arguments)
 
     def _set_matched(self, statement: Statement, is_matched: bool) -> None:
         if is_matched:

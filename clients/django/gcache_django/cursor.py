@@ -110,8 +110,8 @@ class CachingCursor(psycopg.Cursor[Any]):
             call.read = Read(route, key_of(text, call.params), call.budget)
             if not session.should_ask(call.read):
                 return
-        if not (self.closed or self.format == pq.Format.BINARY or options.get("binary")):
-            call.statement = bind(self, text, call.params)
+        if not (self.closed or self.connection.closed or self.format == pq.Format.BINARY or options.get("binary")):
+            call.statement = bind(self, text, call.params, session.zone)
         if call.statement and call.read:
             call.answer, call.has_shared_token = session.read(call.statement, call.read)
 

@@ -50,7 +50,7 @@ class Answers:
                 if value:
                     self._answers[key] = value if value.is_hit else value._replace(is_hit=True)
                     self._bytes += value.size
-            self._bytes += len(statement.text) + sum(map(len, statement.arguments))
+            self._bytes += len(statement.text) + statement.argument_bytes
             answer = answers[0]
         if answer and statement not in self._seen:
             self._learn(statement, answer)
@@ -60,7 +60,7 @@ class Answers:
         self._seen.add(statement)
         if (
             max(answer.size, len(statement.text)) > MAX_PREFETCHED_BYTES
-            or sum(map(len, statement.arguments)) > MAX_ARGUMENT_BYTES
+            or statement.argument_bytes > MAX_ARGUMENT_BYTES
         ):
             return
         if previous := self._previous:

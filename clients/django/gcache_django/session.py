@@ -95,6 +95,12 @@ class Session:
     def is_usable(self) -> bool:
         return self._connection.pgconn.transaction_status in (TransactionStatus.IDLE, TransactionStatus.INTRANS)
 
+    @property
+    def zone(self) -> str:
+        """Empty for UTC. The server announces each change, also one by a function or a rollback."""
+        zone = (self._connection.pgconn.parameter_status(b"TimeZone") or b"?").decode(errors="replace")
+        return "" if settings.SYNONYMS.get(zone, zone) == "UTC" else zone
+
     def watch(self, names: set[str]) -> None:
         """Adds custom settings to the check."""
         if names and len(self._custom_names) <= settings.MAX_CUSTOM_NAMES:
@@ -161,7 +167,7 @@ class Session:
                 client.refresh()
             if client.session() is not expected:
                 after = self._after(statement, client.session(), known)
-        if not after or not self._keep_alive():
+        if not after or not self._keep_alive() or not self._can_use_zone(statement.zone):
             if client.is_unmatched(statement):
                 read.route.record_advice(read.key, "arguments", is_served=False)
             return None, False
@@ -182,6 +188,11 @@ class Session:
             return None, False
         self._keep_alive()
         return answer, bool(scope) and after == known
+
+    def _can_use_zone(self, zone: str) -> bool:
+        """The hook's own query can have brought a new one, after a configuration reload."""
+        expected = self._checked_against
+        return zone == self.zone and (not zone or (expected is not None and "zone" in expected.features))
 
     def _pause(self, read: Read, seconds: float) -> None:
         """Sleeps in the database, where a cancel request reaches the session and no idle timeout does."""
@@ -216,6 +227,8 @@ class Session:
         """Returns the argument of AFTER, or None to bypass gcache. `known` is one that needs no query."""
         now, ticket = time.monotonic(), tokens.ticket()
         if not expected or now < Session.last_ddl_at + expected.max_staleness:
+            return None
+        if not statement.fits(expected):
             return None
         # A check expires, because a new schema or a configuration reload can change the session.
         has_expired = self._checked_against is not expected or now > self._checked_at + expected.max_staleness

@@ -98,14 +98,14 @@ class Application(contextlib.ExitStack):
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Records each query's AFTER. `tamper(command, reply)` returns the bytes to send, or None to disconnect."""
+    """Records AFTERs and reports. `tamper(command, reply)` returns the bytes to send, or None to disconnect."""
 
     daemon_threads = True
     request_queue_size = 128
 
     def __init__(self, port):
         super().__init__((HOST, 0), Connection)
-        self.port, self.afters, self.tamper = port, [], None
+        self.port, self.afters, self.reports, self.tamper = port, [], [], None
         self.before_query = lambda: None
         self.url = "redis://{}:{}".format(*self.server_address)
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
@@ -120,6 +120,8 @@ class Connection(socketserver.BaseRequestHandler):
                 if command[0] == b"GCACHE.QUERY" and command[3] == b"AFTER":
                     self.server.afters.append(command[4].decode())
                     self.server.before_query()
+                elif command[0] == b"GCACHE.REPORT":
+                    self.server.reports.append(command[2])
                 gcache.sendall(hiredis.pack_command(tuple(command)))
                 _, reply = receive(gcache, replies)
                 if (tamper := self.server.tamper) and (reply := tamper(command, reply)) is None:

@@ -20,6 +20,16 @@ LISTED = [(NAME, 1), (SINCE, "2030-01-01 00:00:00+00"), (DIVIDE, 0), (REPORT, 0)
 GATED = "SELECT passed FROM gated WHERE id = %s"
 PADDED = "SELECT rpad(name, %s) AS padded FROM items WHERE id = 1"
 LISTED += [(GATED, 1), (PADDED, 1)]
+OPTIONAL = "SELECT coalesce(%s, name) AS a, coalesce(%s, name) AS b FROM items WHERE id = 1"
+CLOCK = "SELECT to_char(moment, %s) FROM samples WHERE id = %s"
+LOCAL = "SELECT moment, to_json(moment) AS text, date_trunc('day', moment) AS day FROM samples WHERE id = %s"
+AMONG = "SELECT id FROM samples WHERE uid IN ({})"
+COUNTED = "SELECT name AS counted FROM items WHERE id = %s"
+# What an ORM that inlines its values sends.
+INLINED = """SELECT json_build_object('a', doc->'a', 'b', coalesce(doc#>>'{{a,0}}', '')) AS object FROM samples
+    WHERE price < {} AND id BETWEEN {} AND 3 AND (id, label) NOT IN ({}) AND id IN ({})"""
+LISTED += [(OPTIONAL, "a", "b"), (LOCAL, 1), (AMONG.format("%s"), str(uuid.UUID(int=1))), (COUNTED, 1)]
+LISTED += [(CLOCK, "HH24", 1), (INLINED.format(0.5, 2, "(1, 'a')", "(1), (2)"),)]
 UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 

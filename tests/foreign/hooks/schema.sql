@@ -11,6 +11,7 @@ CREATE TABLE items (id int PRIMARY KEY, name text);
 INSERT INTO items VALUES (1, 'one'), (2, 'two'), (3, 'three');
 CREATE FUNCTION rename_item(text) RETURNS int LANGUAGE sql AS 'UPDATE items SET name = $1 WHERE id = 2 RETURNING id';
 CREATE VIEW writing_view AS SELECT rename_item('by a view');
+CREATE VIEW travelling_view AS SELECT set_config('TimeZone', 'Asia/Kathmandu', true);
 
 CREATE SCHEMA acme;
 CREATE TABLE acme.items AS SELECT 1 AS id, text 'acme' AS name;

@@ -45,7 +45,6 @@ def session_state_bypasses_while_it_lasts(app):
     for change, undo in [
         ("BEGIN ISOLATION LEVEL REPEATABLE READ", "COMMIT"),
         ("SET default_transaction_isolation = serializable", "RESET ALL"),
-        ("SET TIME ZONE 'Asia/Tokyo'", "RESET ALL"),
         ("SET DateStyle = 'ISO, MDY'", "RESET ALL"),
         ("SET lc_time = 'POSIX'", "RESET ALL"),
         ("SET bytea_output = escape", "RESET ALL"),

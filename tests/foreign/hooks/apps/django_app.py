@@ -226,6 +226,10 @@ def sql(alias, text, values):
         return {"error": error.__cause__.sqlstate or str(error)}
 
 
+def printed(text, values):
+    return repr(fetch(text, values, "main"))
+
+
 def repeat(count, *statements):
     for _ in range(count):
         for text, *values in statements:
@@ -338,7 +342,7 @@ def serve():
         function, *arguments = json.loads(line)
         if function == "end":
             return
-        print(json.dumps(globals()[function](*arguments)), flush=True)
+        print(json.dumps(globals()[function](*arguments), default=str), flush=True)
 
 
 opened, others, started, loop = {}, {}, [], asyncio.new_event_loop()

@@ -163,6 +163,8 @@ const calls = {
     );
   },
 
+  printed: async (text, values) => inspect((await calls.sql("main", text, values)).rows),
+
   async repeat(count, ...statements) {
     while (count--) for (const [text, ...values] of statements) await calls.sql("main", text, values);
   },
@@ -239,6 +241,12 @@ const calls = {
   read_during_stall(ms) {
     setTimeout(setImmediate, 150, () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms));
     return nameOf(clients.main, 1);
+  },
+
+  stall_after_sending(text, ms) {
+    const result = calls.sql("main", text, []);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+    return result;
   },
 
   // Only the fields of cached results have no table.
