@@ -2,6 +2,7 @@
 const { counts, warnOnce } = require("./report.cjs");
 const { ReplyError, RespPool } = require("./resp.cjs");
 const { Expected } = require("./settings.cjs");
+const { Usage } = require("./usage.cjs");
 const { SLEEPER, StalledError, Wait, WaiterError } = require("./waiting.cjs");
 
 const SESSION_MS = 1000;
@@ -27,10 +28,11 @@ const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
  * @property {Answer | null} answer
  * @property {string} skip That of gcache's status, or `stalled` if the reply was overdue.
  * @property {number | null} loadMs
+ * @property {string} outcome For the report.
  */
 
-/** @type {(skip: string) => Reply} */
-const decline = (skip) => ({ answer: null, skip, loadMs: null });
+/** @type {(skip: string, outcome: string) => Reply} */
+const decline = (skip, outcome) => ({ answer: null, skip, loadMs: null, outcome });
 /** @type {(error: unknown) => string} The detail of a query's error can quote an argument. */
 const reasonOf = (error) => String(Object(error).message).split(/[:'"]/)[0];
 /** @type {(error: unknown) => boolean} */
@@ -73,6 +75,7 @@ class Gcache {
     this.options = options;
     this.#sessionCommand = ["GCACHE.SESSION", options.group];
     this.#pool = new RespPool(options);
+    this.usage = new Usage(options, this.#pool);
   }
 
   /** The last reply to GCACHE.SESSION, or null while gcache is unavailable. */
@@ -105,6 +108,7 @@ class Gcache {
   #setSession(reply) {
     if (reply !== this.#session?.reply) this.#session = reply ? new Expected(String(reply)) : null;
     this.#sessionExpiresAt = performance.now() + SESSION_MS;
+    this.usage.isSupported = Boolean(this.#session?.features.includes("report"));
     if (!this.#session || this.#session.comparison) return;
     warnOnce("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`");
     this.#session = null;
@@ -127,10 +131,11 @@ class Gcache {
     try {
       const reply = await this.#pool.send(this.#command(statement, "AFTER", after, "STATUS", ...option), wait);
       this.#setMatched(statement, Array.isArray(reply));
-      if (!Array.isArray(reply)) return decline("arguments");
+      if (!Array.isArray(reply)) return decline("arguments", "unmatched");
       const { skip, loadMs } = adviceOf(reply[1]);
-      if (!reply[0]) return decline(skip || "briefly");
-      return { answer: { ...JSON.parse(reply[0]), isHit: reply[1].includes("; hit") }, skip, loadMs };
+      if (!reply[0]) return decline(skip || "briefly", skip === "briefly" ? "unavailable" : "declined");
+      const outcome = reply[1].includes("; hit") ? "hit" : reply[1].includes("; reload") ? "invalidated" : "miss";
+      return { answer: { ...JSON.parse(reply[0]), isHit: outcome === "hit" }, skip, loadMs, outcome };
     } catch (error) {
       if (error instanceof WaiterError) throw error;
       if (!limitMs || !rejectsWait(error)) return this.#fail(statement, error);
@@ -206,11 +211,11 @@ class Gcache {
   async #fail(statement, error) {
     counts.errors++;
     const skip = skipFor(error);
-    if (skip) return decline(skip);
+    if (skip) return decline(skip, skip === "arguments" ? "declined" : "unavailable");
     // A frontend without working nodes still answers GCACHE.SESSION.
     const probe = this.#command(statement, "STATUS", "CACHED");
     if (!(error instanceof ReplyError && (await this.#isWorking(probe)))) this.#openBreaker(probe, reasonOf(error));
-    return decline("briefly");
+    return decline("briefly", "unavailable");
   }
 
   /**

@@ -2,6 +2,8 @@
 //
 // It takes over a query only when pg submits it, so pg's own queue, events, timeouts and decoding apply to hits, and so
 // does any instrumentation of `Client.query`.
+const { masked } = require("./literals.cjs");
+const { remember } = require("./memo.cjs");
 const { counts, nameUncached, record, reportFailure } = require("./report.cjs");
 const { decode, serialize, toMessages } = require("./results.cjs");
 const { keyOf, routeOf } = require("./routes.cjs");
@@ -9,7 +11,8 @@ const { bind } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
 const { customNames } = require("./settings.cjs");
 const { Effect, MAX_CHARS, classify } = require("./sql.cjs");
-const { verify } = require("./verify.cjs");
+const { Stopwatch, mark } = require("./stopwatch.cjs");
+const { TRANSIENT_ERROR, verify } = require("./verify.cjs");
 const { WaiterError } = require("./waiting.cjs");
 const { Wire } = require("./wire.cjs");
 
@@ -23,8 +26,16 @@ const { Wire } = require("./wire.cjs");
  * @property {string} [readText] Set if it looks like a read of a table.
  * @property {Statement} [statement] Set if gcache might answer it.
  * @property {Read} [read]
- * @property {number} sentAt
+ * @property {import("./stopwatch.cjs").Mark} [sent]
+ * @property {string} sql For the report.
+ * @property {string} outcome For the report, unless there is a `read`.
+ * @property {Stopwatch | null} stopwatch Null for a cursor, which is open for as long as the application likes.
  */
+
+// How much of a text over MAX_CHARS is reported.
+const PREFIX_CHARS = 2048;
+const writes = new Stopwatch();
+const stopwatchOf = remember(() => new Stopwatch());
 
 class Interceptor {
   #Client;
@@ -44,7 +55,7 @@ class Interceptor {
     this.#Client = Client;
     this.#client = client;
     this.#gcache = gcache;
-    this.#wire = new Wire(client.connection, () => this.#onEnd());
+    this.#wire = new Wire(client.connection, (error) => this.#onEnd(error));
     if (!client.hasExecuted) this.#wire.status = "I";
     this.#session = new Session(client, this.#wire, gcache);
   }
@@ -61,13 +72,15 @@ class Interceptor {
     query.submit = bind(() => {
       query.submit = submit;
       /** @type {Call} */
-      const call = { query, effect: Effect.UNKNOWN, sentAt: 0 };
+      const call = { query, effect: Effect.UNKNOWN, sql: "", outcome: "write", stopwatch: writes };
       try {
         this.#inspect(call);
         if (call.statement && this.#mayRead(call, call.statement)) {
           const { route } = routeOf(call.statement.text);
-          call.read = { route, key: keyOf(call.statement), budget: this.#session.budget };
-          if (this.#session.shouldAsk(call.read, timeoutMs)) return void this.#read(call, call.statement, call.read);
+          call.read = { route, key: keyOf(call.statement), budget: this.#session.budget, outcome: "session" };
+          const cause = this.#session.bypassCause(call.read, timeoutMs);
+          if (!cause) return void this.#read(call, call.statement, call.read);
+          call.read.outcome = cause;
         }
       } catch (error) {
         reportFailure(error);
@@ -80,20 +93,31 @@ class Interceptor {
   #inspect(call) {
     const { name, values, binary, rows, types, submit, prepare } = call.query;
     const text = call.query.text || this.#client.connection.parsedStatements[name ?? ""];
-    if (typeof text !== "string") return;
     // A cursor or stream can send anything.
     const isPlain = submit === this.#Client.Query.prototype.submit && prepare === this.#Client.Query.prototype.prepare;
+    if (!isPlain) call.stopwatch = null;
+    if (typeof text !== "string") return;
     call.effect = Math.max(classify(text), isPlain ? Effect.NONE : Effect.UNKNOWN);
     if (call.effect >= Effect.WRITE) this.#session.watch(customNames(text, values));
-    if (call.effect === Effect.UNKNOWN && /^[\s(]*select\b.*\bfrom\b/is.test(text)) call.readText = text;
+    if (call.effect > Effect.READ && /^[\s(]*select\b.*\bfrom\b/is.test(text)) {
+      if (call.effect === Effect.UNKNOWN) call.readText = text;
+      const isLong = text.length > MAX_CHARS;
+      // A slice would keep the whole text in memory.
+      call.sql = masked(isLong ? Buffer.from(text.slice(0, PREFIX_CHARS)).toString() : text);
+      call.outcome = isLong ? "arguments" : "function";
+      call.stopwatch &&= stopwatchOf(call.sql);
+    }
     // A health check such as SELECT 1 must reach the database.
     if (call.effect !== Effect.READ || !/\bfrom\b/i.test(text)) return;
-    call.readText = text;
+    const { route, textKey } = routeOf(text);
+    [call.readText, call.sql, call.stopwatch] = [text, route.reportedSql(this.#gcache.options), route.stopwatch];
+    call.outcome = "arguments";
     // An array of types declares the parameters' types.
     const texts = !binary && !rows && !Array.isArray(types) && serialize(this.#Client, values ?? []);
     if (!texts) return;
     const bytes = texts.reduce((sum, it) => sum + Buffer.byteLength(it ?? ""), 0);
-    if (bytes <= MAX_CHARS) call.statement = { text, textKey: routeOf(text).textKey, values: texts, bytes, zone: "" };
+    if (bytes > MAX_CHARS) return;
+    [call.statement, call.outcome] = [{ text, textKey, values: texts, bytes, zone: "" }, "session"];
   }
 
   /**
@@ -113,22 +137,27 @@ class Interceptor {
    * @param {Read} read
    */
   async #read(call, statement, read) {
-    const wire = this.#wire;
+    const [wire, { usage }, startedAt] = [this.#wire, this.#gcache, performance.now()];
     /** @type {Message[] | undefined} */
     let response;
     try {
       const found = await this.#session.read(statement, read);
       if (found) {
         const isVerifying = this.#gcache.options.mode === "verify";
+        const sent = isVerifying && mark();
         // The session does not see a verified read, which thus leaves the shared token as a served one would.
         response = isVerifying ? await wire.exchange(() => this.#send(call)) : toMessages(found.answer, wire.status);
         counts[found.answer.isHit ? "hits" : "misses"]++;
+        const outcome = sent && found.answer.isHit ? "verified-hit" : read.outcome;
+        usage.add(call.sql, outcome, sent ? read.route.stopwatch.msSince(sent) : found.databaseMs);
         if (isVerifying && wire.status) {
           const config = { rowMode: call.query._rowMode, types: call.query._result._types };
           await verify(this.#gcache, { statement, ...found }, response, (it) => decode(this.#Client, config, it));
         }
       }
     } catch (error) {
+      read.outcome = "unavailable";
+      if (error instanceof WaiterError) usage.add(call.sql, "miss", performance.now() - startedAt);
       // The wait or the transaction has failed, and the read would only report a consequence of that.
       const failure = error instanceof WaiterError ? error.cause : wire.status === "E" && error;
       if (failure) response ??= [/** @type {Message} */ (failure), { name: "readyForQuery", status: wire.status }];
@@ -150,7 +179,7 @@ class Interceptor {
   #run(call) {
     if (call.readText || call.effect === Effect.READ) counts.uncached++;
     if (call.effect) this.#session.budget.recordDatabase(Boolean(call.read?.isDiverted));
-    call.sentAt = performance.now();
+    call.sent = mark();
     const error = this.#send(call);
     if (!this.#client.pipeline) this.#running.length = 0;
     if (!error) this.#running.push(call);
@@ -170,13 +199,20 @@ class Interceptor {
     }
   }
 
-  #onEnd() {
+  /** @param {unknown} error */
+  #onEnd(error) {
     const call = this.#wire.status ? this.#running.shift() : this.#running[0];
     this.#session.observe(call?.effect ?? (this.#client.hasExecuted ? Effect.UNKNOWN : Effect.NONE));
-    // A malformed statement would corrupt the recording.
-    if (call && !this.#wire.status) call.readText = undefined;
-    if (!call?.readText) return;
-    const ms = performance.now() - call.sentAt;
+    if (!call?.sent) return;
+    if (!this.#wire.status) {
+      // A malformed statement would corrupt the recording, and can have values outside its literals.
+      if (!TRANSIENT_ERROR.test(Object(error).code)) call.sql = "";
+      call.readText = undefined;
+      return;
+    }
+    this.#gcache.usage.add(call.sql, (call.read ?? call).outcome, call.stopwatch?.msSince(call.sent) ?? 0);
+    if (!call.readText) return;
+    const ms = performance.now() - call.sent.at;
     call.read?.route.recordTime(call.read.key, ms);
     call.read?.cost?.recordDatabase(ms);
     const { options } = this.#gcache;

@@ -107,4 +107,7 @@ function redact(text) {
   }).join("");
 }
 
-module.exports = { hasPrivateLiterals, parameterize, redact };
+/** The reported SQL of a statement that is not recorded. */
+const masked = remember((text) => redact(parameterize(text)));
+
+module.exports = { hasPrivateLiterals, masked, parameterize, redact };

@@ -24,13 +24,14 @@ class RespPool {
    * @param {string[]} command
    * @param {import("./waiting.cjs").Wait} [wait] Replaces the timeout.
    */
-  async send(command, wait) {
+  async send(command, wait, isBackground = false) {
     this.#idle = this.#idle.filter((socket) => socket.writable);
     const reused = this.#idle.pop();
     const socket = reused ?? this.#connect();
     let ticks = 0;
     const tick = () => ++ticks === TIMEOUT_TICKS && socket.destroy(new Error("timeout"));
     const timer = wait ? undefined : setInterval(tick, this.timeoutMs / TIMEOUT_TICKS);
+    if (isBackground) timer?.unref();
     try {
       const pending = reused ? exchange(socket, command) : this.#logIn(socket).then(() => exchange(socket, command));
       const reply = await (wait ? wait.until(pending) : pending);
@@ -42,6 +43,23 @@ class RespPool {
     } finally {
       clearInterval(timer);
     }
+  }
+
+  /**
+   * It does not keep the process alive.
+   * @param {string[]} command
+   */
+  sendInBackground(command) {
+    return this.send(command, undefined, true);
+  }
+
+  /**
+   * For an exiting process, which can still write to an open connection, but gets no reply.
+   * @param {string[][]} commands
+   */
+  sendLast(commands) {
+    const socket = this.#idle.filter((it) => it.writable).pop();
+    socket?.write(commands.map(encode).join(""));
   }
 
   /** @param {Socket} socket */
@@ -58,6 +76,11 @@ class RespPool {
     ownSockets.add(socket);
     return socket.setNoDelay().unref();
   }
+}
+
+/** @param {string[]} command */
+function encode(command) {
+  return `*${command.length}\r\n${command.map((part) => `$${Buffer.byteLength(part)}\r\n${part}\r\n`).join("")}`;
 }
 
 /**
@@ -81,8 +104,7 @@ function exchange(socket, command) {
       }
     };
     socket.on("data", onData).on("close", onClose);
-    const parts = command.map((part) => `$${Buffer.byteLength(part)}\r\n${part}\r\n`);
-    socket.write(`*${parts.length}\r\n${parts.join("")}`);
+    socket.write(encode(command));
   });
 }
 

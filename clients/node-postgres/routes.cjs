@@ -1,7 +1,8 @@
 // Remembers what gcache has declined, so that those reads cost no round trip and no token.
 const { Cost } = require("./costs.cjs");
-const { parameterize } = require("./literals.cjs");
+const { hasPrivateLiterals, parameterize, redact } = require("./literals.cjs");
 const { remember } = require("./memo.cjs");
+const { Stopwatch } = require("./stopwatch.cjs");
 
 // More consecutive declines than these skip the statement, whatever its arguments.
 const TOLERATED_DECLINES = 3;
@@ -14,23 +15,44 @@ const MAX_KEYS = 256;
 /** The reads of one statement. A key stands for its arguments. */
 class Route {
   cost = new Cost();
+  stopwatch = new Stopwatch();
+  /** The outcome of the last reply, if that had no result. */
+  cause = "";
   /** @type {Map<number, null>} These are worth a round trip whatever the statement's other arguments are. */
   slow = new Map();
-  /** @type {Map<number, {until: number, doublings: number}>} */
+  /** @type {Map<number, {until: number, doublings: number, cause: string}>} */
   #declined = new Map();
   /** @type {Map<number, number>} Sent during a skip, until this many declines. gcache could see no reuse otherwise. */
   #sampled = new Map();
   #declines = 0;
   #skippedReads = 0;
   #skipUntil = 0;
+  #shape;
+  #sql = "";
+
+  /** @param {string} shape */
+  constructor(shape) {
+    this.#shape = shape;
+  }
 
   /**
+   * The text as it would be recorded, and else without literals.
+   * @param {{recordLiterals: boolean}} options
+   */
+  reportedSql({ recordLiterals }) {
+    return (this.#sql ||= recordLiterals || !hasPrivateLiterals(this.#shape) ? this.#shape : redact(this.#shape));
+  }
+
+  /**
+   * The outcome of a read that is to be skipped, and else empty.
    * @param {number} key
    * @param {number} now
    */
   skips(key, now) {
-    if (now < (this.#declined.get(key)?.until ?? 0)) return true;
-    return now < this.#skipUntil && !this.#sampled.has(key) && !this.slow.has(key) && this.#skippedReads-- > 0;
+    const declined = this.#declined.get(key);
+    if (declined && now < declined.until) return declined.cause;
+    if (now >= this.#skipUntil || this.#sampled.has(key) || this.slow.has(key) || this.#skippedReads-- <= 0) return "";
+    return this.cause || "declined";
   }
 
   /**
@@ -53,9 +75,10 @@ class Route {
   /**
    * @param {number} key
    * @param {string} skip The parameter of gcache's status, or empty.
-   * @param {boolean} isServed
+   * @param {string} cause The read's outcome, unless it was served.
    */
-  recordAdvice(key, skip, isServed) {
+  recordAdvice(key, skip, cause) {
+    const isServed = !(this.cause = cause);
     const [declined, chances, now] = [this.#declined.get(key), this.#sampled.get(key), performance.now()];
     this.#declined.delete(key);
     this.#sampled.delete(key);
@@ -65,7 +88,7 @@ class Route {
     }
     if (skip === "arguments" || skip === "stalled") {
       const doublings = declined ? Math.min(declined.doublings + 1, MAX_DOUBLINGS) : 2;
-      put(this.#declined, key, { until: now + (FIRST_SKIP_MS << doublings), doublings });
+      put(this.#declined, key, { until: now + (FIRST_SKIP_MS << doublings), doublings, cause: cause || "declined" });
       if (declined) return;
     } else if (skip === "statement") {
       if (isServed || chances !== 1) put(this.#sampled, key, isServed ? 2 : 1);
@@ -95,7 +118,7 @@ function hash(seed, text) {
   return seed;
 }
 
-const routeOfShape = remember(() => new Route());
+const routeOfShape = remember((shape) => new Route(shape));
 
 /** Texts that differ only in comments, inlined arguments or the lengths of lists have one route. */
 const routeOf = remember((text) => ({ route: routeOfShape(parameterize(text)), textKey: hash(1, text) }));

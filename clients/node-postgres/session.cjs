@@ -5,6 +5,7 @@ const { contents } = require("./results.cjs");
 const { currentBudget, isInScope } = require("./scopes.cjs");
 const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts, zoneOf } = require("./settings.cjs");
 const { Effect } = require("./sql.cjs");
+const { Stopwatch, mark } = require("./stopwatch.cjs");
 const tokens = require("./tokens.cjs");
 
 /** @import { Gcache, Reply, Statement } from "./client.cjs" */
@@ -19,6 +20,7 @@ const tokens = require("./tokens.cjs");
  * @property {Budget} budget
  * @property {Cost} [cost] Set if the measured times decide between gcache and the database.
  * @property {boolean} [isDiverted]
+ * @property {string} outcome For the report.
  */
 
 // Reveals a write that the text did not, such as one by a function in a view.
@@ -50,6 +52,7 @@ const CONNECTION_PAUSE_MS = 1000;
 const TIME_OUT = "SET LOCAL statement_timeout = 1; SELECT pg_catalog.pg_sleep(10)";
 
 let lastDdlAt = -Infinity;
+const [ownQueries, hits] = [new Stopwatch(), new Stopwatch()];
 
 class Session {
   #wire;
@@ -115,25 +118,27 @@ class Session {
   }
 
   /**
-   * Whether to try gcache.
+   * The outcome of a read that is not to try gcache, and else empty.
    * @param {Read} read
    * @param {number} timeoutMs The read's `query_timeout`.
    */
-  shouldAsk(read, timeoutMs) {
+  bypassCause(read, timeoutMs) {
     const [{ route, key, budget }, now, isServing] = [read, performance.now(), this.#gcache.options.mode === "serve"];
-    if ((isServing && route.skips(key, now)) || this.#gcache.isDown() || now < budget.pausedUntil) return false;
-    if (isServing && now < budget.laggingUntil && route.isFast(key)) return false;
-    if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return false;
-    if (now < this.#bypassUntil) return false;
-    if (!this.#canWait(timeoutMs, "a query_timeout")) return false;
-    if (this.#mayShare && budget.affordsToken(route.cost)) return true;
+    const skipped = isServing && route.skips(key, now);
+    if (skipped) return skipped;
+    if (this.#gcache.isDown() || now < budget.pausedUntil) return "unavailable";
+    if (isServing && now < budget.laggingUntil && route.isFast(key)) return "unavailable";
+    if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return "transaction";
+    if (now < this.#bypassUntil || !this.#canWait(timeoutMs, "a query_timeout")) return "session";
+    if (this.#mayShare && budget.affordsToken(route.cost)) return "";
     read.cost = route.cost;
     read.isDiverted = isServing && !route.slow.has(key) && !route.cost.prefersCache();
-    return !read.isDiverted;
+    return read.isDiverted ? route.cause || "direct" : "";
   }
 
   /**
-   * Returns gcache's answer, if any, and whether its token was older than the read.
+   * Returns gcache's answer, if any, whether its token was older than the read, and the database's part of the wait.
+   * It sets the read's outcome.
    * @param {Statement} statement
    * @param {Read} read
    */
@@ -147,19 +152,27 @@ class Session {
       if (await this.#keepAlive()) await gcache.refresh();
       if (gcache.session() !== expected) token = await this.#after(statement, gcache.session(), mayShare);
     }
-    const { after, hasSharedToken = false } = token;
-    if (!after && gcache.unmatched.has(statement.textKey)) read.route.recordAdvice(read.key, "arguments", false);
+    const { after, hasSharedToken = false, cause = "session" } = token;
+    read.outcome = this.#transaction >= Effect.WRITE ? "transaction" : cause;
+    if (!after && gcache.unmatched.has(statement.textKey)) {
+      read.route.recordAdvice(read.key, "arguments", (read.outcome = "unmatched"));
+    }
     if (!after || !(await this.#keepAlive())) return null;
     statement.zone = zoneOf(this.#wire.timeZone);
     if (statement.zone && !gcache.session()?.features.includes("zone")) return null;
-    const sentAt = performance.now();
+    const sent = mark();
     const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
-    record(read, reply, after, startedAt, sentAt);
+    record(read, reply, after, startedAt, sent.at);
+    const isLoad = reply.answer && !reply.answer.isHit;
+    const databaseMs = isLoad ? read.route.stopwatch.msSince(sent, gcache.usage.typicalHitMs(after)) : 0;
+    if (reply.answer?.isHit) gcache.usage.recordHit(after, hits.msSince(sent));
+    read.outcome = reply.answer ? "unavailable" : reply.outcome;
     // The wait has already applied the timeout to a load that reports its time.
     const isLate = performance.now() - startedAt > this.#timeouts.statement;
     if (!reply.answer || (isLate && (reply.answer.isHit || reply.loadMs === null))) return null;
     await this.#keepAlive();
-    return { answer: reply.answer, hasSharedToken };
+    read.outcome = reply.outcome;
+    return { answer: reply.answer, hasSharedToken, databaseMs };
   }
 
   /**
@@ -170,8 +183,8 @@ class Session {
   #waiter({ route, key }) {
     return {
       statementTimeoutMs: this.#timeouts.statement,
-      pause: (ms) => this.#send(`SELECT pg_catalog.pg_sleep(${(ms / 1000).toFixed(4)})`),
-      timeOut: route.isFast(key) ? null : () => this.#send(TIME_OUT),
+      pause: (ms) => this.#send(`SELECT pg_catalog.pg_sleep(${(ms / 1000).toFixed(4)})`, true),
+      timeOut: route.isFast(key) ? null : () => this.#send(TIME_OUT, true),
     };
   }
 
@@ -205,11 +218,11 @@ class Session {
    * @param {Statement} statement
    * @param {Expected | null} expected
    * @param {boolean} mayShare
-   * @returns {Promise<{after?: string | null, hasSharedToken?: boolean}>}
+   * @returns {Promise<{after?: string | null, hasSharedToken?: boolean, cause?: string}>}
    */
   async #after(statement, expected, mayShare) {
-    if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return {};
-    if (!expected.accepts(statement)) return {};
+    if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return { cause: "unavailable" };
+    if (!expected.accepts(statement)) return { cause: "arguments" };
     // A check expires, because a new schema or a configuration reload can change the session.
     if (this.#checkedAgainst !== expected || performance.now() > this.#checkedAt + expected.maxStalenessMs) {
       return { after: await this.#takeToken(this.#check(expected)) };
@@ -294,10 +307,13 @@ class Session {
   /**
    * Returns the first row as text.
    * @param {string} text
+   * @param {boolean} isPause It takes none of the database's time.
    * @returns {Promise<Record<string, string>>}
    */
-  async #send(text) {
+  async #send(text, isPause = false) {
+    const sent = mark();
     const { error, columns, rows } = contents(await this.#wire.exchange((connection) => connection.query(text)));
+    this.#gcache.usage.add("", "token", isPause ? 0 : ownQueries.msSince(sent));
     if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
     return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0][index] ?? ""]));
   }
@@ -317,7 +333,7 @@ function tokenOf({ wal_file, token }) {
  */
 function record({ route, key, budget, cost }, reply, after, startedAt, sentAt) {
   const [{ answer, skip, loadMs }, now] = [reply, performance.now()];
-  route.recordAdvice(key, skip, Boolean(answer));
+  route.recordAdvice(key, skip, answer ? "" : reply.outcome);
   budget.recordCache(route.cost, Boolean(answer));
   if (answer) route.cost.recordAnswer(answer.isHit);
   if (cost) cost.recordCache(now - startedAt, reply);

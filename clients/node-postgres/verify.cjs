@@ -48,4 +48,4 @@ async function verify(gcache, { statement, answer, hasSharedToken }, response, d
   if (hasSharedToken) report("stale");
 }
 
-module.exports = { verify };
+module.exports = { TRANSIENT_ERROR, verify };

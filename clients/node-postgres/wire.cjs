@@ -23,7 +23,8 @@ class Wire {
 
   /**
    * @param {Connection} connection
-   * @param {() => void} onEnd Called when a statement of the application has ended, before the application resumes.
+   * @param {(last: unknown) => void} onEnd Gets the message or error that has ended a statement of the application,
+   *   before the application resumes.
    */
   constructor(connection, onEnd) {
     this.#connection = connection;
@@ -42,7 +43,7 @@ class Wire {
       }
       // The server's last error is the reason why it closed the connection.
       if (isClosing) this.deliver(this.#endCapture().filter(({ name }) => name === "error"));
-      if (hasEnded) onEnd();
+      if (hasEnded) onEnd(message);
       return this.#emit(event, ...args);
     };
   }

@@ -15,6 +15,7 @@ from .report import count, log, warn_once
 from .resp import Command, ReplyError, RespPool
 from .settings import Expected
 from .sql import MAX_CHARS
+from .usage import Usage
 from .waiting import SLEEPER, StalledError, Wait, Waiter
 
 SESSION_SECONDS = 1
@@ -52,6 +53,9 @@ class Answer(NamedTuple):
     size: int
     skip: str = ""
     load_seconds: float | None = None
+    # For the report.
+    outcome: str = "hit"
+    database_seconds: float = 0
 
 
 @dataclass(frozen=True)
@@ -59,6 +63,8 @@ class Decline:
     """No answer. `skip` is that of gcache's status, or `stalled` if the reply was overdue."""
 
     skip: str
+    # For the report.
+    outcome: str
 
     def __bool__(self) -> Literal[False]:
         return False
@@ -68,7 +74,7 @@ class Client:
     """Safe across threads and forks. Methods decline or return None instead of failing."""
 
     def __init__(self, options: Options) -> None:
-        self.options = options
+        self.options, self.usage = options, Usage(options)
         # The hashes of texts, which can be long. A collision only sends a read to the database.
         self._unmatched: set[int] = set()
         self._pool = RespPool(options.url, options.timeout)
@@ -120,9 +126,15 @@ class Client:
         commands += [self._command(it, "AFTER", after, "STATUS", "CACHED", *option) for it in statements[1:]]
         wait = Wait(waiter or SLEEPER, partial(self._find_load, first, option), timeout, limit)
         try:
-            replies = self._pool.send_all(commands, wait)
+            sent_at, replies = time.monotonic(), self._pool.send_all(commands, wait)
+            seconds = time.monotonic() - sent_at
             self._set_matched(first, replies[0] is not None)
-            return list(map(_decode, statements, replies))
+            answers = list(map(_decode, statements, replies))
+            if (answer := answers[0]) and not answer.is_hit:
+                answers[0] = answer._replace(database_seconds=self.usage.beyond_hit(after, seconds))
+            elif answer and len(answers) == 1:
+                self.usage.record_hit(after, seconds)
+            return answers
         except FAILURES as error:
             if limit and _rejects_wait(error):
                 self._omit_wait_until = time.monotonic() + OLD_FRONTEND_SECONDS
@@ -182,12 +194,12 @@ class Client:
     def _fail(self, statement: Statement, error: Exception) -> Decline:
         _count(error)
         if skip := _skip_for(error):
-            return Decline(skip)
+            return Decline(skip, "declined" if skip == "arguments" else "unavailable")
         # A frontend without working nodes still answers GCACHE.SESSION.
         probe = self._command(statement, "STATUS", "CACHED")
         if not (isinstance(error, ReplyError) and self._is_working(probe)):
             self._open_breaker(probe, _reason(error))
-        return Decline("briefly")
+        return Decline("briefly", "unavailable")
 
     def _open_breaker(self, probe: Command, reason: str) -> None:
         if not self._failure:
@@ -231,16 +243,17 @@ def _advice(status: bytes) -> tuple[str, float | None]:
 
 def _decode(statement: Statement, reply: Any) -> Answer | Decline:
     if not reply or isinstance(reply, ReplyError):
-        return Decline("arguments")
+        return Decline("arguments", "unmatched")
     skip, load_seconds = _advice(reply[1])
     if not reply[0]:
-        return Decline(skip or "briefly")
+        return Decline(skip or "briefly", "unavailable" if skip == "briefly" else "declined")
     # Inside a JSON string, these quotes would be escaped.
     header, _, rows = reply[0].decode().partition(',"rows":')
     names, types = _columns(header)
     if not statement.added_types.isdisjoint(names):
-        return Decline("arguments")
-    return Answer(names, types, json.loads(rows[:-1]), b"; hit" in reply[1], len(reply[0]), skip, load_seconds)
+        return Decline("arguments", "arguments")
+    outcome = "hit" if b"; hit" in reply[1] else "invalidated" if b"; reload" in reply[1] else "miss"
+    return Answer(names, types, json.loads(rows[:-1]), outcome == "hit", len(reply[0]), skip, load_seconds, outcome)
 
 
 @lru_cache(2048)

@@ -15,8 +15,9 @@ from . import failures, report, scopes, settings, verify
 from .binding import bind
 from .client import Answer, Statement
 from .costs import Budget
+from .literals import reported
 from .results import CachedResult, RowLoader
-from .routes import inspect, key_of
+from .routes import inspect, key_of, masked
 from .session import Read, Session
 from .sql import Effect
 from .waiting import WaiterError
@@ -44,6 +45,14 @@ class Call:
     read: Read | None = None
     answer: Answer | None = None
     has_shared_token: bool = False
+    # For the report. A read has its own outcome.
+    outcome: str = "write"
+    sql: str = ""
+
+    def database_outcome(self) -> str:
+        if self.answer:
+            return "verified-hit" if self.answer.is_hit else self.answer.outcome
+        return self.read.outcome if self.read else self.outcome
 
 
 class CachingCursor(psycopg.Cursor[Any]):
@@ -52,11 +61,13 @@ class CachingCursor(psycopg.Cursor[Any]):
         if not session:
             return super().execute(query, params, **kwargs)
         call, mode = Call(query, params, scopes.budget(session.budget)), session.client.options.mode
+        usage, started_at = session.client.usage, time.monotonic()
         try:
             self._look_up(session, call, kwargs)
             if call.answer and mode == "serve":
                 self.serve(call.answer, query, params)
         except WaiterError as error:
+            usage.add(call.sql, "miss", time.monotonic() - started_at)
             raise error.args[0] from None
         except Exception as error:
             # The connection or transaction has failed, and the read would only report a consequence of that.
@@ -67,19 +78,23 @@ class CachingCursor(psycopg.Cursor[Any]):
         if call.is_read:
             report.count("uncached" if not call.answer else "hits" if call.answer.is_hit else "misses")
         if call.answer and mode == "serve":
+            usage.add(call.sql, call.answer.outcome, 0 if call.answer.is_hit else call.answer.database_seconds)
             return self
         # A verified read must leave the shared token as a served one would.
         session.running, started_at = Effect.NONE if call.answer else call.effect, time.monotonic()
         try:
             super().execute(query, params, **kwargs)
         except psycopg.Error as error:
+            # A malformed statement can have values outside its literals.
+            if not (error.sqlstate or "").startswith(verify.TRANSIENT_ERRORS):
+                call.sql = ""
             if call.statement and call.answer and not (error.sqlstate or "08").startswith(verify.TRANSIENT_ERRORS):
                 verify.report_difference("mismatches", call.statement)
             raise
         finally:
-            session.running = None
+            session.running, seconds = None, time.monotonic() - started_at
+            usage.add(call.sql, call.database_outcome(), seconds)
         if (read := call.read) and self.pgresult:
-            seconds = time.monotonic() - started_at
             read.route.record_time(read.key, seconds)
             if read.cost:
                 read.cost.record_database(seconds)
@@ -95,25 +110,39 @@ class CachingCursor(psycopg.Cursor[Any]):
     def executemany(self, query: Any, *args: Any, **kwargs: Any) -> None:
         if (session := vars(self.connection).get("gcache")) and isinstance(query, str):
             session.watch(settings.custom_names(query, None))
-        super().executemany(query, *args, **kwargs)
+        started_at = time.monotonic()
+        try:
+            super().executemany(query, *args, **kwargs)
+        finally:
+            if session:
+                session.client.usage.add("", "write", time.monotonic() - started_at)
 
     def _look_up(self, session: Session, call: Call, options: dict[str, Any]) -> None:
         if (text := call.query if type(call.query) is str else self._text(call.query)) is None:
             return
         call.text = text
-        call.effect, call.is_read, route = inspect(text)
+        call.effect, call.is_read, route, call.outcome, call.sql = inspect(text)
         if not route:
             if call.effect >= Effect.WRITE:
                 session.watch(settings.custom_names(text, call.params))
             return
-        if session.client.options.mode != "record":
-            call.read = Read(route, key_of(text, call.params), call.budget)
-            if not session.should_ask(call.read):
-                return
-        if not (self.closed or self.connection.closed or self.format == pq.Format.BINARY or options.get("binary")):
-            call.statement = bind(self, text, call.params, session.zone)
-        if call.statement and call.read:
-            call.answer, call.has_shared_token = session.read(call.statement, call.read)
+        if session.client.options.mode == "record":
+            call.statement = self._bind(session, call, options)
+            return
+        read = call.read = Read(route, key_of(text, call.params), call.budget)
+        # The reported SQL has the casts of a statement, so even a read that bypasses gcache may need one.
+        should_ask = session.should_ask(read)
+        if (should_ask or not route.sql) and (statement := self._bind(session, call, options)):
+            route.sql = reported(statement.text, session.client.options.record_literals)
+            call.statement = statement if should_ask else None
+        call.sql = route.sql or masked(text)
+        if call.statement:
+            call.answer, call.has_shared_token = session.read(call.statement, read)
+
+    def _bind(self, session: Session, call: Call, options: dict[str, Any]) -> Statement | None:
+        if self.closed or self.connection.closed or self.format == pq.Format.BINARY or options.get("binary"):
+            return None
+        return bind(self, call.text, call.params, session.zone)
 
     def _text(self, query: Any) -> str | None:
         text = query.as_string(self) if isinstance(query, Composable) else query

@@ -91,6 +91,13 @@ def has_private_literals(text: str) -> bool:
     return False
 
 
+@remember
+def reported(text: str, with_literals: bool) -> str:
+    """The text as it would be recorded, and else without literals."""
+    text = parameterize(text)
+    return text if with_literals or not has_private_literals(text) else redact(text)
+
+
 def redact(text: str) -> str:
     """Drops comments and every literal, and shortens lists."""
     masks = {"space": " ", "string": "?", "number": "?"}

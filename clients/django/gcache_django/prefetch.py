@@ -48,7 +48,7 @@ class Answers:
             answers = client.query_all(statements, self._token, waiter)
             for key, value in zip(statements, answers, strict=True):
                 if value:
-                    self._answers[key] = value if value.is_hit else value._replace(is_hit=True)
+                    self._answers[key] = value if value.is_hit else value._replace(is_hit=True, outcome="hit")
                     self._bytes += value.size
             self._bytes += len(statement.text) + statement.argument_bytes
             answer = answers[0]

@@ -1,12 +1,13 @@
 """Remembers what gcache has declined, so that those reads cost no round trip and no token."""
 
+import re
 import time
-from typing import Any
+from typing import Any, NamedTuple
 
 from .costs import Cost
-from .literals import parameterize
+from .literals import parameterize, redact
 from .memo import remember
-from .sql import MAX_CHARS, Effect, classify, is_query
+from .sql import FRESH, MAX_CHARS, Effect, classify, is_query
 
 # More consecutive declines than these skip the statement, whatever its arguments.
 TOLERATED_DECLINES = 3
@@ -15,6 +16,10 @@ FIRST_SKIP_READS = 16
 FIRST_SKIP_SECONDS = 0.25
 MAX_DOUBLINGS = 5
 MAX_KEYS = 256
+# How much of a text over MAX_CHARS is reported.
+PREFIX_CHARS = 2048
+FROM = re.compile(r"\bfrom\b", re.I)
+PLACEHOLDER = re.compile(r"%(?:\(\w+\))?s")
 
 
 class Route:
@@ -22,22 +27,25 @@ class Route:
 
     def __init__(self) -> None:
         self.cost = Cost()
+        # For the report: the SQL once a read has been bound, and the outcome of the last reply if that had no result.
+        self.sql = self.cause = ""
         # These are worth a round trip whatever the statement's other arguments are.
         self.slow: dict[int, None] = {}
-        # When each key's skip ends, and its doublings.
-        self._declined: dict[int, tuple[float, int]] = {}
+        # When each key's skip ends, its doublings and its cause.
+        self._declined: dict[int, tuple[float, int, str]] = {}
         # Keys that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
         self._sampled: dict[int, int] = {}
         self._declines = self._skipped_reads = 0
         self._skip_until = 0.0
 
-    def skips(self, key: int, now: float) -> bool:
+    def skips(self, key: int, now: float) -> str:
+        """The outcome of a read that is to be skipped, and else empty."""
         if (declined := self._declined.get(key)) and now < declined[0]:
-            return True
+            return declined[2]
         if self._skipped_reads <= 0 or now >= self._skip_until or key in self._sampled or key in self.slow:
-            return False
+            return ""
         self._skipped_reads -= 1
-        return True
+        return self.cause or "declined"
 
     def is_fast(self, key: int) -> bool:
         """Whether the last execution was fast, and none with these arguments was slow."""
@@ -50,8 +58,9 @@ class Route:
         elif self.slow:
             self.slow.pop(key, None)
 
-    def record_advice(self, key: int, skip: str, is_served: bool) -> None:
-        """`skip` is the parameter of gcache's status, or empty."""
+    def record_advice(self, key: int, skip: str, cause: str) -> None:
+        """`skip` is the parameter of gcache's status, or empty. `cause` is the read's outcome, unless it was served."""
+        self.cause, is_served = cause, not cause
         declined, chances = self._declined.pop(key, None), self._sampled.pop(key, 0)
         if not skip:
             self._declines = self._skipped_reads = 0
@@ -59,7 +68,7 @@ class Route:
         now = time.monotonic()
         if skip in ("arguments", "stalled"):
             doublings = min(declined[1] + 1, MAX_DOUBLINGS) if declined else 2
-            _put(self._declined, key, (now + FIRST_SKIP_SECONDS * 2**doublings, doublings))
+            _put(self._declined, key, (now + FIRST_SKIP_SECONDS * 2**doublings, doublings, cause or "declined"))
             if declined:
                 return
         elif skip == "statement":
@@ -88,15 +97,34 @@ def key_of(text: str, params: Any) -> int:
         return hash((text, repr(params)))
 
 
-def inspect(text: str) -> tuple[Effect, bool, Route | None]:
-    """Returns the text's effect, whether it counts as a read, and its route if gcache might answer it."""
+class Inspection(NamedTuple):
+    effect: Effect
+    # Whether the counters include it.
+    is_read: bool = False
+    # Set if gcache might answer it.
+    route: Route | None = None
+    # How it is reported otherwise.
+    outcome: str = "write"
+    sql: str = ""
+
+
+def inspect(text: str) -> Inspection:
     return _inspect_remembered(text) if len(text) <= MAX_CHARS else _inspect(text)
 
 
-def _inspect(text: str) -> tuple[Effect, bool, Route | None]:
+def _inspect(text: str) -> Inspection:
     if (effect := classify(text)) == Effect.READ:
-        return effect, True, _route_of_shape(parameterize(text))
-    return effect, effect == Effect.UNKNOWN and is_query(text), None
+        return Inspection(effect, True, _route_of_shape(parameterize(text)) if FROM.search(text) else None)
+    if not is_query(text):
+        return Inspection(effect)
+    outcome, shown = ("function", text) if len(text) <= MAX_CHARS else ("arguments", text[:PREFIX_CHARS])
+    return Inspection(effect, effect == Effect.UNKNOWN, None, outcome, masked(shown))
+
+
+@remember
+def masked(text: str) -> str:
+    """The reported SQL of a query with psycopg's placeholders that is not recorded."""
+    return redact(parameterize(PLACEHOLDER.sub(FRESH, text)))
 
 
 _inspect_remembered = remember(_inspect)

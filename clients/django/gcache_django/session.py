@@ -55,6 +55,9 @@ OPERATIONS = {
     "_set_autocommit_gen": Effect.NONE,
     "_set_isolation_level_gen": Effect.NONE,
 }
+# The outcomes of operations that are statements, besides a cursor's execute() and executemany().
+OUTCOMES = dict.fromkeys(["_commit_gen", "_rollback_gen", "_execute_gen", "_start_copy"], "write")
+OUTCOMES |= dict.fromkeys(["_declare_gen", "_fetch_gen"], "function")
 IN_PROGRESS = (TransactionStatus.ACTIVE, TransactionStatus.INTRANS, TransactionStatus.INERROR)
 
 
@@ -67,6 +70,8 @@ class Read:
     cost: Cost | None = None
     is_diverted: bool = False
     is_cancelled: bool = False
+    # For the report, unless gcache answers.
+    outcome: str = "arguments"
 
 
 class Session:
@@ -106,6 +111,11 @@ class Session:
         if names and len(self._custom_names) <= settings.MAX_CUSTOM_NAMES:
             self._custom_names |= names
 
+    def report(self, operation: str, was_idle: bool, seconds: float) -> None:
+        """Called after an operation whose text is unknown. Without a transaction, psycopg sends no COMMIT."""
+        if operation in OUTCOMES and not (was_idle and operation in OPERATIONS):
+            self.client.usage.add("", OUTCOMES[operation], seconds)
+
     def observe(self, operation: str) -> None:
         """Called after each of psycopg's operations, before the application sees its outcome."""
         if self.running is Effect.READ and not self._transaction:  # The usual case, in fewer steps.
@@ -129,26 +139,34 @@ class Session:
             self._transaction = Effect.NONE
 
     def should_ask(self, read: Read) -> bool:
-        """Whether to try gcache. Reads that bypass it pay only for this, so the cheapest tests come first."""
+        """Whether to try gcache. If not, it sets the read's outcome."""
+        if cause := self._bypass_cause(read):
+            read.outcome = cause
+        return not cause
+
+    def _bypass_cause(self, read: Read) -> str:
+        """Reads that bypass gcache pay only for this, so the cheapest tests come first."""
         now, connection, is_serving = time.monotonic(), self._connection, self.client.options.mode == "serve"
+        if is_serving and (cause := read.route.skips(read.key, now)):
+            return cause
         if (
-            (is_serving and read.route.skips(read.key, now))
-            or self.client.is_down()
+            self.client.is_down()
             or now < read.budget.paused_until
             or (is_serving and now < read.budget.lagging_until and read.route.is_fast(read.key))
-            or now < self._bypass_until
-            or self._transaction >= Effect.WRITE
         ):
-            return False
+            return "unavailable"
+        if self._transaction >= Effect.WRITE:
+            return "transaction"
+        if now < self._bypass_until:
+            return "session"
         if not (self._sharing_scope() and read.budget.affords_token(read.route.cost)):
             read.cost = read.route.cost
             read.is_diverted = is_serving and read.key not in read.route.slow and not read.cost.prefers_cache()
-        return (
-            not read.is_diverted
-            and self.is_usable
-            and not connection.pgconn.pipeline_status
-            and connection.isolation_level in (None, psycopg.IsolationLevel.READ_COMMITTED)
-        )
+        if not self.is_usable or connection.isolation_level not in (None, psycopg.IsolationLevel.READ_COMMITTED):
+            return "transaction"
+        if read.is_diverted:
+            return read.route.cause or "direct"
+        return "session" if connection.pgconn.pipeline_status else ""
 
     def _sharing_scope(self) -> scopes.Scope | None:
         return scopes.current() if self.client.options.share_tokens and self._token_sql == TOKEN else None
@@ -159,19 +177,20 @@ class Session:
         self.last_read = read
         started_at, expected, known = time.monotonic(), client.session(), tokens.shared() if scope else "now"
         # The check precedes any wait for gcache, because it reads the timeouts.
-        after = self._after(statement, expected, known)
+        after = self._after(statement, read, expected, known)
         if client.needs_refresh():
             if self._may_have_changed or not self._checked_against:
                 self._timeouts = settings.timeouts(self._send(settings.SELECT_TIMEOUTS).values())
             if self._keep_alive():
                 client.refresh()
             if client.session() is not expected:
-                after = self._after(statement, client.session(), known)
+                after = self._after(statement, read, client.session(), known)
         if not after or not self._keep_alive() or not self._can_use_zone(statement.zone):
             if client.is_unmatched(statement):
-                read.route.record_advice(read.key, "arguments", is_served=False)
+                read.outcome = "unmatched"
+                read.route.record_advice(read.key, "arguments", read.outcome)
             return None, False
-        sent_at, waiter = time.monotonic(), None
+        sent_at, waiter, read.outcome = time.monotonic(), None, "unavailable"
         if self._may_sleep:
             time_out = None if read.route.is_fast(read.key) else partial(self._stand_in, TIME_OUT)
             waiter = Waiter(self._timeouts.statement, partial(self._pause, read), time_out)
@@ -223,12 +242,14 @@ class Session:
             self._send("")
         return bool(limit)
 
-    def _after(self, statement: Statement, expected: Expected | None, known: str | None) -> str | None:
+    def _after(self, statement: Statement, read: Read, expected: Expected | None, known: str | None) -> str | None:
         """Returns the argument of AFTER, or None to bypass gcache. `known` is one that needs no query."""
-        now, ticket = time.monotonic(), tokens.ticket()
+        now, ticket, read.outcome = time.monotonic(), tokens.ticket(), "session"
         if not expected or now < Session.last_ddl_at + expected.max_staleness:
+            read.outcome = "unavailable"
             return None
         if not statement.fits(expected):
+            read.outcome = "arguments"
             return None
         # A check expires, because a new schema or a configuration reload can change the session.
         has_expired = self._checked_against is not expected or now > self._checked_at + expected.max_staleness
@@ -250,7 +271,10 @@ class Session:
         if self._token_sql == TOKEN:
             token = row["wal_file"] and row["token"] and f"{row['wal_file'][:8]}:{row['token']}"
             tokens.share(ticket, token)
-        return None if self._transaction else token
+        if self._transaction:
+            read.outcome = "transaction"
+            return None
+        return token
 
     def _check(self, expected: Expected) -> dict[str, str]:
         """Compares the session with gcache's, and takes a token in the same statement."""
@@ -302,7 +326,7 @@ class Session:
 
     def _send(self, text: str, begins_transaction: bool = False) -> dict[str, str]:
         """Returns the first row as text. A cursor would begin a transaction, and apply the application's loaders."""
-        connection = self._connection
+        connection, sent_at = self._connection, time.monotonic()
         with connection.lock:
             self.running = Effect.NONE
             try:
@@ -313,6 +337,8 @@ class Session:
             finally:
                 self.running = None
         self._active_at, row = time.monotonic(), {}
+        # A pause takes none of the database's time.
+        self.client.usage.add("", "token", 0 if begins_transaction else self._active_at - sent_at)
         for result in results:
             if result.status == ExecStatus.FATAL_ERROR:
                 raise error_from_result(result)
@@ -323,7 +349,7 @@ class Session:
 
 def _record(read: Read, answer: Answer | Decline, after: str, started_at: float, sent_at: float) -> None:
     now = time.monotonic()
-    read.route.record_advice(read.key, answer.skip, bool(answer))
+    read.route.record_advice(read.key, answer.skip, "" if answer else answer.outcome)
     read.budget.record_cache(read.route.cost, bool(answer))
     if answer:
         read.route.cost.record_answer(answer.is_hit)
@@ -332,6 +358,7 @@ def _record(read: Read, answer: Answer | Decline, after: str, started_at: float,
     elif answer and answer.is_hit:
         read.budget.record_hit(after, sent_at, now)
     if not answer:
+        read.outcome = answer.outcome
         read.budget.record_decline(answer.skip, sent_at, now)
     elif answer.load_seconds is not None:
         read.route.record_time(read.key, answer.load_seconds)

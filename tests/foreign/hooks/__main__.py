@@ -8,7 +8,7 @@ import traceback
 from functools import partial
 from pathlib import Path
 
-from . import arguments, declines, freshness, modes, sessions, transfers, transparency, waiting  # noqa: F401
+from . import arguments, declines, freshness, modes, reports, sessions, transfers, transparency, waiting  # noqa: F401
 from .application import LANGUAGES, Application
 from .scenarios import LISTED, SCENARIOS
 from .site import RELEASE, Site

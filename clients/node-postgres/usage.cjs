@@ -1,0 +1,105 @@
+// Sums the outcomes and database times of the application's statements, and sends them with GCACHE.REPORT.
+
+const INTERVAL_MS = 10000;
+// Further statements are counted without their SQL.
+const MAX_STATEMENTS = 2048;
+const MAX_TOTAL_CHARS = 2 << 20;
+const MAX_COMMAND_BYTES = 255 << 10;
+// Longer than a listed statement, and fits in a command however it is escaped.
+const MAX_SQL_CHARS = 20000;
+// The factor by which each hit moves the estimate of the median.
+const MEDIAN_STEP = 1.05;
+
+/** Its failures affect no read, and it never keeps the process alive. */
+class Usage {
+  #options;
+  #pool;
+  /** @type {Map<string, Record<string, [count: number, ms: number]>>} By SQL and outcome. */
+  #tallies = new Map();
+  #chars = 0;
+  /** @type {Map<boolean, number>} By whether the read has a barrier of its own. */
+  #hitMs = new Map();
+  /** Whether the last reply to GCACHE.SESSION had the feature. */
+  isSupported = false;
+
+  /**
+   * @param {{mode: string, group: string}} options
+   * @param {import("./resp.cjs").RespPool} pool
+   */
+  constructor(options, pool) {
+    this.#options = options;
+    this.#pool = pool;
+    // Unlike `beforeExit`, this also follows process.exit(), and makes no listener of the application run twice.
+    process.once("exit", () => this.isSupported && pool.sendLast(this.#takeCommands()));
+  }
+
+  /**
+   * @param {string} sql
+   * @param {string} outcome
+   * @param {number} ms
+   */
+  add(sql, outcome, ms) {
+    if (this.#options.mode === "record") return;
+    let outcomes = this.#tallies.get(sql);
+    if (!outcomes) {
+      if (!this.#tallies.size) this.#schedule();
+      if (this.#tallies.size >= MAX_STATEMENTS || this.#chars + sql.length > MAX_TOTAL_CHARS) sql = "";
+      this.#chars += sql.length;
+      this.#tallies.set(sql, (outcomes = this.#tallies.get(sql) ?? {}));
+    }
+    const tally = (outcomes[outcome] ??= [0, 0]);
+    tally[0] += 1;
+    tally[1] += ms;
+  }
+
+  /**
+   * Moves the estimate of a typical hit's wait, faster downwards, because the first hits are slow.
+   * @param {string} after
+   * @param {number} ms
+   */
+  recordHit(after, ms) {
+    const typical = this.typicalHitMs(after) || ms;
+    this.#hitMs.set(after === "now", Math.min(typical * MEDIAN_STEP, Math.max(ms, typical / MEDIAN_STEP), 2 * ms));
+  }
+
+  /** @param {string} after */
+  typicalHitMs(after) {
+    return this.#hitMs.get(after === "now") ?? 0;
+  }
+
+  #schedule() {
+    setTimeout(() => this.#send().catch(() => {}), INTERVAL_MS).unref();
+  }
+
+  /** Keeps the tallies for as long as gcache is unreachable. */
+  async #send() {
+    try {
+      const session = await this.#pool.sendInBackground(["GCACHE.SESSION", this.#options.group]);
+      this.isSupported = Boolean(JSON.parse(String(session)).features?.includes("report"));
+    } catch {
+      return this.#schedule();
+    }
+    const commands = this.#takeCommands();
+    if (this.isSupported) for (const command of commands) await this.#pool.sendInBackground(command);
+  }
+
+  #takeCommands() {
+    /** @type {string[][]} */
+    const reports = [];
+    let bytes = Infinity;
+    for (const [sql, outcomes] of this.#tallies) {
+      for (const tally of Object.values(outcomes)) tally[1] = Math.round(tally[1] * 1000);
+      const entry = JSON.stringify({ sql: sql.slice(0, MAX_SQL_CHARS), outcomes });
+      const size = Buffer.byteLength(entry) + 1;
+      if ((bytes += size) > MAX_COMMAND_BYTES) {
+        reports.push([]);
+        bytes = size;
+      }
+      reports[reports.length - 1].push(entry);
+    }
+    [this.#tallies, this.#chars] = [new Map(), 0];
+    return reports.map((entries) => ["GCACHE.REPORT", this.#options.group, `[${entries}]`]);
+  }
+}
+
+module.exports = { Usage };

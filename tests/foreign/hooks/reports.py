@@ -1,0 +1,124 @@
+"""What the hooks report to `gcache group report`."""
+
+import json
+import time
+from collections import Counter
+
+from testkit import until
+
+from .scenarios import COUNTED, RENAME, queries_only, rename_elsewhere, scenario, served
+
+
+def totals(app, sql):
+    """The counts by outcome in the group's report."""
+    counts = Counter()
+    for it in app.site.gcache.control("group", "report", "shop")["statements"]:
+        if it["name"] and sql in it["sql"]:
+            counts += Counter({"hits": it["hits"]} | {cause["outcome"]: cause["count"] for cause in it["causes"]})
+    return counts
+
+
+def reported(app):
+    """Ends the application, and returns the count and microseconds of each SQL and outcome."""
+    app.exit()
+    until("a report arrives", lambda: app.relay.reports, 5)
+    time.sleep(0.2)
+    found = {}
+    for report in app.relay.reports:
+        assert len(report) <= 256 << 10 and b"private" not in report, report[:2000]
+        for it in json.loads(report):
+            for outcome, tally in it["outcomes"].items():
+                found[it["sql"], outcome] = [
+                    a + b for a, b in zip(tally, found.get((it["sql"], outcome), [0, 0]), strict=True)
+                ]
+    return found
+
+
+@scenario()
+def the_report_has_each_read_of_a_listed_statement_once(app):
+    before, hits = totals(app, "AS counted"), app.count("hits")
+    reads = Counter()
+    for _ in range(2):
+        rename_elsewhere(app)
+        misses = app.count("misses")
+        until(
+            "it is loaded",
+            lambda misses=misses: reads.update("x") or (app.sql(COUNTED, 2) and app.count("misses") > misses),
+        )
+    until("it is a hit", lambda: reads.update("x") or (app.sql(COUNTED, 2) and app.count("hits") > hits))
+    hits = app.count("hits") - hits
+    for statement in "BEGIN", RENAME % "'private'", COUNTED % 2, "ROLLBACK", "SET ROLE other", COUNTED % 2:
+        app.sql(statement)
+    app.exit()
+    new = until(
+        "all are reported", lambda: (it := totals(app, "AS counted") - before).total() >= reads["x"] + 2 and it, 30
+    )
+    assert new.total() == reads["x"] + 2 and new["invalidated"], new
+    assert (new["hits"], new["transaction"], new["session"]) == (hits, 1, 1), new
+
+
+@scenario()
+def the_report_names_causes_and_no_values(app):
+    app.call("scoped", "repeat", 30, ["SELECT min(id) FROM items WHERE name IN (%s, %s) -- private", "private", "b"])
+    app.sql("SELECT id FROM items WHERE name = lower('private') AND id = 77")
+    app.sql("SELECT pg_sleep(0.1) FROM items WHERE id = 1 AND name <> %s /* /* */ private */", "private")
+    app.sql("SELECT id FROM items WHERE id = 1 FOR UPDATE")
+    app.sql("SELECT id FROM items WHERE name = %s", "private" * 9000)
+    app.sql("SELECT id FROM items WHERE name = 'a'private''", error="42601")
+    app.sql(RENAME, "private")
+    found = reported(app)
+    assert found.pop(("", "token"))[1] > 0
+    assert 100_000 <= found["SELECT pg_sleep(?) FROM items WHERE id = ? AND name <> $1", "function"][1] < 10_000_000
+    assert {key: count for key, (count, _) in found.items() if not key[0].startswith("SELECT name")} == {
+        ("SELECT min(id) FROM items WHERE name IN ($1)", "unmatched"): 30,
+        ("SELECT id FROM items WHERE name = lower(?) AND id = ?", "unmatched"): 1,
+        ("SELECT pg_sleep(?) FROM items WHERE id = ? AND name <> $1", "function"): 1,
+        ("SELECT id FROM items WHERE id = ? FOR UPDATE", "function"): 1,
+        ("SELECT id FROM items WHERE name = $1", "arguments"): 1,
+        ("", "unmatched"): 1,
+        ("", "write"): found["", "write"][0],
+    }, found
+
+
+@scenario()
+def a_skipped_read_keeps_the_cause_of_the_decline(app):
+    status = b"gcache; fwd=miss; skip=statement"
+    app.relay.tamper = queries_only(lambda _: b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status))
+    app.call("scoped", "repeat", 40, ["SELECT id FROM items WHERE name = %s", "a"])
+    assert reported(app)["SELECT id FROM items WHERE name = $1", "declined"][0] == 40
+
+
+@scenario(mode="verify")
+def verify_reports_while_it_runs_and_splits_a_large_report(app):
+    padding = "x" * 60
+    columns = ", ".join(f"id AS {padding}{number}" for number in range(200))
+    for number in range(200):
+        app.sql(f"SELECT {columns}, id AS a{number} FROM items WHERE false FOR SHARE")
+
+    def count():
+        return sum(it["outcomes"].get("function", [0])[0] for report in app.relay.reports for it in json.loads(report))
+
+    until("all are reported", lambda: count() == 200, 30)
+    until("it is a prediction", lambda: app.site.gcache.control("group", "report", "shop")["is_prediction"], 30)
+    hits = app.count("hits")
+    [(verified, micros)] = [tally for (_, outcome), tally in reported(app).items() if outcome == "verified-hit"]
+    assert verified == hits and micros > 0
+
+
+@scenario()
+def a_failing_report_delays_no_read_or_exit(app):
+    app.relay.tamper = lambda command, reply: b"" if command[0] == b"GCACHE.REPORT" else reply
+    until("a report is sent", lambda: app.relay.reports, 30)
+    served(app)
+    assert not app.count("errors")
+    started_at = time.monotonic()
+    assert "unavailable" not in app.exit() and time.monotonic() < started_at + 20
+
+
+@scenario(only="node")
+def a_stalled_event_loop_is_no_database_time(app):
+    text = "SELECT id FROM items FOR SHARE"
+    for stall_ms in 0, 0, 2000:
+        app.call("stall_after_sending", text, stall_ms)
+    count, micros = reported(app)[text, "function"]
+    assert count == 3 and micros < 1_000_000, micros
