@@ -13,6 +13,7 @@ const MAX_UNMATCHED = 2048;
 // Errors of one statement, which say nothing about gcache's health.
 const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
 const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
+const TOKEN_ERROR = /^(?:(NOAUTH)|WRONGPASS|NOPERM) /;
 
 /**
  * @typedef {object} Statement
@@ -225,6 +226,11 @@ class Gcache {
   #openBreaker(probe, reason) {
     if (this.#failure) return;
     [this.#failure, this.#retryAt] = [probe, performance.now() + RETRY_MS];
+    const refusal = TOKEN_ERROR.exec(reason);
+    if (refusal) {
+      const remedy = "put a valid one in the option url, as in redis://:TOKEN@HOST:9379";
+      reason = `it ${refusal[1] ? "requires a" : "rejects the"} token for group ${this.options.group}; ${remedy}`;
+    }
     console.warn(`gcache is unavailable, so reads use the database: ${reason}`);
   }
 

@@ -27,6 +27,7 @@ FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeEr
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
 LOAD_ERROR = re.compile(r" (overloaded|origin-[a-z]*)$")
+TOKEN_ERRORS = {"NOAUTH": "requires a token", "WRONGPASS": "rejects the token", "NOPERM": "rejects the token"}
 
 
 class Statement(NamedTuple):
@@ -106,7 +107,8 @@ class Client:
                 session = Expected(reply) if reply else None
         except FAILURES as error:
             _count(error)
-            return self._open_breaker(command, str(error))
+            # That of an invalid URL can quote a part of the token.
+            return self._open_breaker(command, _reason(error) if isinstance(error, ValueError) else str(error))
         if session and not session.comparison:
             warn_once("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`")
             session = None
@@ -204,6 +206,9 @@ class Client:
     def _open_breaker(self, probe: Command, reason: str) -> None:
         if not self._failure:
             self._retry_at, self._failure = time.monotonic() + RETRY_SECONDS, probe
+            if problem := TOKEN_ERRORS.get(reason.partition(" ")[0]):
+                remedy = 'put a valid one in GCACHE["url"], as in redis://:TOKEN@HOST:9379'
+                reason = f"it {problem} for group {self.options.group}; {remedy}"
             log.warning("gcache is unavailable, so reads use the database: %s", reason)
 
     def _recover(self, probe: Command) -> None:

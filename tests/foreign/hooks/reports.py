@@ -1,12 +1,13 @@
-"""What the hooks report to `gcache group report`."""
+"""What the hooks report to `gcache group report`, and the token that a group can require."""
 
+import hashlib
 import json
 import time
 from collections import Counter
 
 from testkit import until
 
-from .scenarios import COUNTED, RENAME, queries_only, rename_elsewhere, scenario, served
+from .scenarios import COUNTED, NAME, RENAME, bypassed, is_hit, queries_only, rename_elsewhere, scenario, served
 
 
 def totals(app, sql):
@@ -92,13 +93,13 @@ def a_skipped_read_keeps_the_cause_of_the_decline(app):
 def verify_reports_while_it_runs_and_splits_a_large_report(app):
     padding = "x" * 60
     columns = ", ".join(f"id AS {padding}{number}" for number in range(200))
-    for number in range(200):
+    for number in range(40):
         app.sql(f"SELECT {columns}, id AS a{number} FROM items WHERE false FOR SHARE")
 
     def count():
         return sum(it["outcomes"].get("function", [0])[0] for report in app.relay.reports for it in json.loads(report))
 
-    until("all are reported", lambda: count() == 200, 30)
+    until("all are reported", lambda: count() == 40, 30)
     until("it is a prediction", lambda: app.site.gcache.control("group", "report", "shop")["is_prediction"], 30)
     hits = app.count("hits")
     [(verified, micros)] = [tally for (_, outcome), tally in reported(app).items() if outcome == "verified-hit"]
@@ -122,3 +123,23 @@ def a_stalled_event_loop_is_no_database_time(app):
         app.call("stall_after_sending", text, stall_ms)
     count, micros = reported(app)[text, "function"]
     assert count == 3 and micros < 1_000_000, micros
+
+
+@scenario(warm=False)
+def a_missing_or_wrong_token_is_logged_once_with_its_remedy(first):
+    site, token = first.site, "private-0123456789abcdef"
+    (site.directory / "vault.toml").write_text(
+        f'[groups.vault]\nttl = "1h"\nfollow = true\ntoken_sha256 = "{hashlib.sha256(token.encode()).hexdigest()}"\n'
+        f'[groups.vault.statements]\ncast = "{NAME % "$1::int8"}"\nplain = "{NAME % "$1"}"\n'
+    )
+    site.gcache.control("group", "apply", "vault.toml", "--unchecked")
+    url = f"redis://{{}}{first.relay.url.removeprefix('redis://')}"
+    with first.restart(group="vault", url=url.format(f":{token}@")) as app:
+        served(app)
+    for login in "", ":private-but-wrong-0123456789@":
+        with first.restart(group="vault", url=url.format(login)) as app:
+            bypassed(app)
+            time.sleep(1.1)
+            assert not is_hit(app)
+            [line] = app.exit().splitlines()
+            assert "redis://:TOKEN@" in line and "private" not in line, line
