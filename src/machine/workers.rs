@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::scaling::{Cpus, SAMPLE_INTERVAL, Sample, Scaler};
 use crate::metrics::Registry;
-use crate::net::{Core, Cores, Placement};
+use crate::net::{Core, Cores, Placement, THREAD_PREFIX};
 use crate::shutdown::Shutdown;
 
 /// The environment variable that varies the active worker count regardless of load, to test connection migration.
@@ -25,11 +25,15 @@ pub(crate) fn rotates_workers() -> bool {
 pub(crate) fn scale_workers(cores: &Cores, registry: &Registry, shutdown: &Shutdown) {
     let active = registry.gauge("gcache_process_active_workers", &[]);
     let moves = registry.counter("gcache_process_connection_moves_total", &[]);
+    let cpu = registry.seconds_total("gcache_process_worker_cpu_seconds_total", &[]);
     let scraped = cores.clone();
     registry.on_scrape(move || {
         let placement = scraped.placement();
         active.set(placement.map_or(scraped.count(), Placement::active) as f64);
         moves.absolute(placement.map_or(0, Placement::moves));
+        if let Some(time) = cpu_time() {
+            cpu.absolute(time);
+        }
         true
     });
     let (cores, stop) = (cores.clone(), shutdown.clone());
@@ -46,6 +50,14 @@ pub(crate) fn scale_workers(cores: &Cores, registry: &Registry, shutdown: &Shutd
             () = stop.begun() => {}
         }
     });
+}
+
+/// The CPU time of all workers. `None` if the kernel does not report it.
+fn cpu_time() -> Option<Duration> {
+    let threads = Process::myself().ok()?.tasks().ok()?.flatten();
+    let workers = threads.filter(|it| it.stat().is_ok_and(|it| it.comm.starts_with(THREAD_PREFIX)));
+    let times = workers.map(|it| Some(Duration::from_nanos(it.schedstat().ok()?.sum_exec_runtime)));
+    times.sum()
 }
 
 async fn rotate(cores: &Cores, placement: &Placement) {

@@ -23,6 +23,9 @@ use tokio_util::sync::CancellationToken;
 use super::affinity::Placement;
 use crate::shutdown::Shutdown;
 
+/// The start of a worker thread's name.
+pub(crate) const THREAD_PREFIX: &str = "core-";
+
 /// The weight of a pipeline when a core is chosen, in ordinary connections.
 const PIPELINE_WEIGHT: usize = 64;
 
@@ -176,7 +179,7 @@ impl Core {
             paused_ns: AtomicU64::new(0),
         };
         let stop = stop.clone();
-        let thread = std::thread::Builder::new().name(format!("core-{number}"));
+        let thread = std::thread::Builder::new().name(format!("{THREAD_PREFIX}{number}"));
         thread.spawn(move || {
             runtime.block_on(stop.cancelled());
             runtime.shutdown_background();

@@ -32,7 +32,7 @@ pub use caller::{
 };
 pub use connect::{chain, dial, open};
 pub use cores::{Core, Cores};
-pub(crate) use cores::{Handoff, PipelineGuard};
+pub(crate) use cores::{Handoff, PipelineGuard, THREAD_PREFIX};
 pub(crate) use expiry::Expiry;
 pub use grpc::PerConnection;
 pub(crate) use handshake::PendingHandshakes;

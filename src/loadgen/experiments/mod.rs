@@ -31,7 +31,7 @@ pub use self::report::{chart, save};
 pub(crate) use self::run::Environment;
 pub(crate) use self::run::live::LiveMetrics;
 pub(crate) use self::run::load_target::LoadTarget;
-pub(crate) use self::run::run_spec;
+pub(crate) use self::run::{WorkerSample, WorkerSampler, run_spec};
 pub use self::run::{calm, run};
 pub use self::scenario::action;
 pub use self::scenario::measure::Measure;

@@ -44,6 +44,12 @@ pub(super) const PART: Part = Part {
             &[],
             "Worker threads that connections are assigned to. With `process.workers = 0`, it follows the load",
         ),
+        metric(
+            Kind::Seconds,
+            "gcache_process_worker_cpu_seconds_total",
+            &[],
+            "CPU time of the worker threads, which serve connections. The rest of the process does background work",
+        ),
         counter(
             "gcache_process_connection_moves_total",
             &[],

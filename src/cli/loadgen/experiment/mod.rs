@@ -329,7 +329,13 @@ async fn until_signal(
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let shutdown = Shutdown::new();
-    let mut running = boxed_local(experiments::run_spec(scenario, context, record, &shutdown));
+    let mut running = boxed_local(experiments::run_spec(
+        scenario,
+        context,
+        Some(context.cluster),
+        record,
+        &shutdown,
+    ));
     tokio::select! {
         result = running.as_mut() => return Ok(result?),
         _ = signals.next() => shutdown.begin(),

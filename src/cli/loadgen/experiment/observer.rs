@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::cli::cluster_client::Cluster;
@@ -13,6 +14,7 @@ use crate::ids::NodeId;
 use crate::loadgen::experiments::ring::keys_by_partition;
 use crate::loadgen::experiments::sample::{self, ClusterSample, Node, NodeMetrics};
 use crate::loadgen::experiments::totals::Counters;
+use crate::loadgen::experiments::{WorkerSample, WorkerSampler};
 use crate::metrics::{CACHE_ENTRIES, LOADED_KEYS, NODE_CALLS};
 use crate::net::Caller;
 use crate::rpc::control::{commit, process, shown};
@@ -125,19 +127,34 @@ impl sample::Cluster for Observer {
     }
 
     async fn look(&self) -> Result<ClusterSample, String> {
-        let state = self.state().await?;
-        let unix_ms = unix_ms() as f64;
-        let mut seen = BTreeSet::new();
-        // The nodes of `dev` share one port.
-        let processes = state.members().map(process);
-        let processes =
-            processes.filter(|process| seen.insert((process.host.clone(), process.admin_port)));
-        let scrapes = join_all(processes.map(scrape)).await;
-        Ok(ClusterSample {
-            unix_ms,
-            ..build_snapshot(&state, &scrapes, &self.keys)
+        Ok(self.sample_workers().await?.0)
+    }
+}
+
+impl WorkerSampler for Observer {
+    fn sample_workers(&self) -> BoxFuture<'_, Result<WorkerSample, String>> {
+        Box::pin(async {
+            let state = self.state().await?;
+            let unix_ms = unix_ms() as f64;
+            let mut seen = BTreeSet::new();
+            // The nodes of `dev` share one port.
+            let processes = state.members().map(process);
+            let processes =
+                processes.filter(|process| seen.insert((process.host.clone(), process.admin_port)));
+            let scrapes = join_all(processes.map(scrape)).await;
+            let sample = ClusterSample {
+                unix_ms,
+                ..build_snapshot(&state, &scrapes, &self.keys)
+            };
+            Ok((sample, scrapes.iter().filter_map(worker_cpu).collect()))
         })
     }
+}
+
+fn worker_cpu(scrape: &Scrape) -> Option<(String, f64)> {
+    let mut samples = scrape.samples.iter();
+    let sample = samples.find(|it| it.name == "gcache_process_worker_cpu_seconds_total")?;
+    Some((scrape.process.name.clone(), sample.value))
 }
 
 fn build_snapshot(state: &State, scrapes: &[Scrape], keys: &[u32]) -> ClusterSample {

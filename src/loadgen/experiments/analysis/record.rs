@@ -259,11 +259,11 @@ pub struct Stage {
 pub struct Direct {
     /// The total throughput of all nodes.
     pub lookups_per_second: f64,
-    /// CPU time per lookup, in microseconds, excluding idle usage.
+    /// CPU time per lookup, in microseconds, excluding background work.
     pub cpu_us: f64,
     /// Mean CPU usage per node under load.
     pub cores_per_node: f64,
-    /// Mean CPU usage per node while idle.
+    /// Mean CPU usage per node for background work, such as Raft and leases.
     pub rest_cores: f64,
 }
 

@@ -185,7 +185,7 @@ fn direct_scope(record: &Record) -> String {
     let cap = record.stages.iter().find_map(|stage| stage.cores_per_vcpu);
     let cap = cap.map(|cores| format!(" and capped at {cores} cores per vCPU"));
     format!(
-        "nodes were queried directly{}; idle CPU is subtracted",
+        "nodes were queried directly{}; background CPU is subtracted",
         cap.unwrap_or_default()
     )
 }

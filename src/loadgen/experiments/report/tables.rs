@@ -119,8 +119,8 @@ fn direct(record: &Record) -> Section {
             "Lookups/s",
             "CPU cap per node (cores)",
             "CPU used per node (cores)",
-            "Idle CPU per node (cores)",
-            "CPU per lookup, less idle (µs)",
+            "Background CPU per node (cores)",
+            "CPU per lookup, less background (µs)",
         ],
         rows: record.stages.iter().filter_map(row).collect(),
     };

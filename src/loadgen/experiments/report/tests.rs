@@ -193,7 +193,7 @@ fn a_scaling_report_shows_eviction_and_states_the_scope_of_node_throughput() {
         &[
             "larger than memory, the hit ratio was 80% on 3 nodes and 90% on 6 nodes.",
             "| held | Node throughput scales linearly with nodes and vCPUs | ≥ 80% | ≥ 90% (refuted) | 85% |",
-            "queried directly and capped at 0.05 cores per vCPU; idle CPU is subtracted",
+            "queried directly and capped at 0.05 cores per vCPU; background CPU is subtracted",
             "| not measured | End-to-end throughput scales linearly |",
             "share 2 cores",
         ],

@@ -2,11 +2,13 @@
 //!
 //! Each node receives only keys that it owns, at the same concurrency, so a slow node does not throttle the others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,7 +18,7 @@ use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::loadgen::experiments::analysis::record::Direct;
 use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
-use crate::loadgen::experiments::analysis::steps::{cores, cpu_and_lookups};
+use crate::loadgen::experiments::analysis::steps::cpu_and_lookups;
 use crate::metrics::Registry;
 use crate::rpc::pipeline::{Metrics, Pipeline, Target};
 use crate::rpc::proto::Call;
@@ -32,18 +34,28 @@ const DEPTH: usize = 512;
 /// The timeout for opening all pipelines, and for each lookup.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long idle CPU usage is sampled.
-const IDLE_SAMPLE_TIME: Duration = Duration::from_secs(3);
+/// The cheapest of this many measurements counts, because interference from the host only adds CPU time.
+const WINDOWS: usize = 3;
 
 /// How long the load runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Sends lookups for `keys` of `group` to their owners for `seconds`. The keys must already be cached.
+/// A sample of the cluster, and the CPU seconds of each process's worker threads at the same moment.
+pub(crate) type WorkerSample = (ClusterSample, BTreeMap<String, f64>);
+
+/// Takes [`WorkerSample`]s, which the released [`Cluster`] cannot provide.
+pub(crate) trait WorkerSampler: Sync {
+    /// Fails if no node provides the topology.
+    fn sample_workers(&self) -> BoxFuture<'_, Result<WorkerSample, String>>;
+}
+
+/// Sends lookups for `keys` of `group` to their owners, in windows of `seconds`. The keys must already be cached.
 ///
 /// # Errors
 /// A member is unreachable, a lookup fails, or the nodes' metrics are unavailable.
 pub(super) async fn drive(
     cluster: &impl Cluster,
+    workers: Option<&dyn WorkerSampler>,
     group: &str,
     keys: impl Iterator<Item = Bytes>,
     seconds: u64,
@@ -88,44 +100,61 @@ pub(super) async fn drive(
         epoch: view.epoch().0,
         ..Call::default()
     };
-    let sample = async || cluster.look().await.map_err(anyhow::Error::msg);
-    let idle = sample().await?;
-    sleep(IDLE_SAMPLE_TIME).await;
-    let rest_cores = cores(&[idle, sample().await?]);
     let mut tasks = JoinSet::new();
     for (pipeline, keys) in pipelines {
         tasks.spawn(send_lookups(pipeline, keys, call));
     }
     sleep(WARM_UP).await;
-    let first = sample().await?;
-    sleep(Duration::from_secs(seconds)).await;
-    let last = sample().await?;
+    let measured = measure(cluster, workers, Duration::from_secs(seconds)).await;
     let early_exit = tasks.try_join_next();
     shutdown.begin();
     drop(tasks);
     if let Some(reason) = early_exit {
         anyhow::bail!("a lookup failed: {}", reason?);
     }
-    summarize(&first, &last, rest_cores)
+    measured
+}
+
+async fn measure(
+    cluster: &impl Cluster,
+    workers: Option<&dyn WorkerSampler>,
+    window: Duration,
+) -> anyhow::Result<Direct> {
+    let sample = async || match workers {
+        Some(workers) => workers.sample_workers().await,
+        None => Ok((cluster.look().await?, BTreeMap::new())),
+    };
+    let mut first = sample().await.map_err(anyhow::Error::msg)?;
+    let mut results = Vec::new();
+    for _ in 0..WINDOWS {
+        sleep(window).await;
+        let last = sample().await.map_err(anyhow::Error::msg)?;
+        results.push(summarize(&first, &last)?);
+        first = last;
+    }
+    results.sort_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
+    Ok(results[0])
 }
 
 /// Computes throughput and CPU usage between two samples.
-fn summarize(
-    first: &ClusterSample,
-    last: &ClusterSample,
-    rest_cores: f64,
-) -> anyhow::Result<Direct> {
-    let (used, lookups, nodes) = cpu_and_lookups(first, last);
-    let seconds = (last.unix_ms - first.unix_ms) / 1e3;
+///
+/// Background work is measured under the load. At rest it costs twice as much, because each timer wakes an idle CPU.
+fn summarize(first: &WorkerSample, last: &WorkerSample) -> anyhow::Result<Direct> {
+    let (used, lookups, nodes) = cpu_and_lookups(&first.0, &last.0);
+    let seconds = (last.0.unix_ms - first.0.unix_ms) / 1e3;
     ensure!(
         lookups > 0.0 && seconds > 0.0,
         "the nodes reported no lookups"
     );
+    let increases = (last.1.iter()).filter_map(|(name, now)| Some(now - first.1.get(name)?));
+    let workers: f64 = increases.sum();
+    // Older nodes do not report their workers.
+    let for_lookups = if workers > 0.0 { workers } else { used };
     Ok(Direct {
         lookups_per_second: (lookups / seconds).round(),
-        cpu_us: 1e6 * (used - rest_cores * nodes * seconds).max(0.0) / lookups,
+        cpu_us: 1e6 * for_lookups / lookups,
         cores_per_node: used / seconds / nodes,
-        rest_cores,
+        rest_cores: (used - for_lookups).max(0.0) / seconds / nodes,
     })
 }
 
@@ -173,7 +202,7 @@ mod tests {
     use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
-    fn a_look_up_costs_what_nodes_used_by_what_they_answered() {
+    fn background_cpu_is_not_charged_to_lookups() {
         let at = |seconds: f64| {
             let mut sample = sample(&[1, 1]);
             sample.unix_ms = seconds * 1e3;
@@ -184,12 +213,14 @@ mod tests {
                     ..NodeMetrics::default()
                 });
             }
-            sample
+            let workers = ["a", "b"].map(|name| (name.to_owned(), seconds * 0.04));
+            (sample, workers.into())
         };
-        let direct = summarize(&at(10.0), &at(14.0), 0.01).unwrap();
+        let direct = summarize(&at(10.0), &at(14.0)).unwrap();
+        assert!((direct.rest_cores - 0.01).abs() < 1e-9);
         assert_eq!(direct.lookups_per_second, 10_000.0);
         assert!((direct.cpu_us - 8.0).abs() < 1e-9);
         assert!((direct.cores_per_node - 0.05).abs() < 1e-9);
-        assert!(summarize(&at(1.0), &at(1.0), 0.0).is_err());
+        assert!(summarize(&at(1.0), &at(1.0)).is_err());
     }
 }

@@ -14,6 +14,7 @@ mod steady;
 
 use tokio::time::Instant;
 
+pub(crate) use self::direct::{WorkerSample, WorkerSampler};
 use self::live::LiveMetrics;
 use self::load_target::LoadTarget;
 use self::monitor::Monitor;
@@ -53,7 +54,7 @@ pub async fn run<C: Cluster>(
 ) -> anyhow::Result<()> {
     let mut results = Results::from(record.clone());
     let spec = Spec::from(scenario.clone());
-    let result = Box::pin(run_spec(&spec, env, &mut results, shutdown)).await;
+    let result = Box::pin(run_spec(&spec, env, None, &mut results, shutdown)).await;
     *record = results.record;
     result
 }
@@ -62,6 +63,7 @@ pub async fn run<C: Cluster>(
 pub(crate) async fn run_spec<C: Cluster>(
     scenario: &Spec,
     env: &Environment<'_, C>,
+    workers: Option<&dyn WorkerSampler>,
     results: &mut Results,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
@@ -87,7 +89,7 @@ pub(crate) async fn run_spec<C: Cluster>(
         };
     }
     if result.is_ok() && !scenario.stages.is_empty() && !shutdown.has_begun() {
-        result = stages::run(scenario, env, shutdown, record).await;
+        result = stages::run(scenario, env, workers, shutdown, record).await;
     }
     let restored = match env.driver {
         Some(driver) => driver.end().await,

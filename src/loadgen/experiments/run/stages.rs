@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::caller_pool::CallerPool;
 use super::load_target::Steady;
 use super::monitor::Monitor;
-use super::{Environment, direct};
+use super::{Environment, WorkerSampler, direct};
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::record::{ClientResults, Record, Stage};
 use crate::loadgen::experiments::analysis::sample::Cluster;
@@ -36,6 +36,7 @@ const DIRECT_KEYS: u64 = 5_000;
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
     env: &Environment<'_, C>,
+    workers: Option<&dyn WorkerSampler>,
     shutdown: &Shutdown,
     record: &mut Record,
 ) -> anyhow::Result<()> {
@@ -43,6 +44,7 @@ pub(super) async fn run<C: Cluster>(
     let stages = Stages {
         scenario,
         env,
+        workers,
         monitor: &monitor,
     };
     for (number, stage) in scenario.stages.iter().enumerate() {
@@ -61,6 +63,7 @@ pub(super) async fn run<C: Cluster>(
 struct Stages<'a, C> {
     scenario: &'a Spec,
     env: &'a Environment<'a, C>,
+    workers: Option<&'a dyn WorkerSampler>,
     monitor: &'a Monitor<'a, C>,
 }
 
@@ -96,7 +99,8 @@ impl<C: Cluster> Stages<'_, C> {
             let keys = (1..=DIRECT_KEYS).map(|key| Bytes::from(key.to_string()));
             let group = self.env.place.group.as_deref().unwrap_or(group);
             self.monitor.set_paused(true);
-            let throughput = direct::drive(self.monitor.cluster, group, keys, seconds).await;
+            let throughput =
+                direct::drive(self.monitor.cluster, self.workers, group, keys, seconds).await;
             self.monitor.set_paused(false);
             match throughput {
                 Ok(throughput) => result.direct = Some(throughput),

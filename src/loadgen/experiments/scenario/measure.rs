@@ -47,7 +47,7 @@ pub enum Measure {
     PartitionsOffPercent,
     /// A member's deviation from its share of keys, in percent.
     KeysOffPercent,
-    /// Node CPU time per direct lookup, excluding idle usage, relative to the first stage.
+    /// Node CPU time per direct lookup, excluding background work, relative to the first stage.
     CostGrowth,
     /// Direct lookup throughput per CPU, as a percentage of the first stage's. Stages in which the load generator did
     /// not saturate the nodes are excluded.

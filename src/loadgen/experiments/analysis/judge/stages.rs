@@ -21,7 +21,7 @@ impl Throughput<'_> {
 
     /// Lookups per second per available core, given `cores_per_vcpu` cores per vCPU.
     ///
-    /// Idle CPU is subtracted, because under a small cap it takes a large share, which depends on the node size.
+    /// Background CPU is subtracted, because under a small cap it takes a large share, which depends on the node size.
     fn per_available_core(self, cores_per_vcpu: f64) -> f64 {
         let idle = self.direct.rest_cores * self.stage.members as f64;
         let available = cores_per_vcpu * self.stage.power - idle;
