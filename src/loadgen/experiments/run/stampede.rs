@@ -30,6 +30,9 @@ const MAX_BASELINE_ROUNDS: u64 = 20;
 /// The timeout for the cluster to regain all members after a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long both ends get to close the connections of another group, which would otherwise delay the next wave.
+const CLOSE_TIME: Duration = Duration::from_secs(2);
+
 /// The polling interval of these waits.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -203,9 +206,10 @@ impl<C: Cluster> Waves<'_, C> {
     ) -> anyhow::Result<Result<Wave, String>> {
         let (first, keys) = (self.next, wave.keys);
         self.next += keys * wave.times;
-        // Connections of another group are closed first.
-        let cached = self.pool.take().filter(|(name, _)| name == group);
-        let mut pool = match cached {
+        if self.pool.take_if(|(name, _)| name != group).is_some() {
+            sleep(CLOSE_TIME).await;
+        }
+        let mut pool = match self.pool.take() {
             Some((_, pool)) => pool,
             None => CallerPool::new(self.env.place, group).await?,
         };
