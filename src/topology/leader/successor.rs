@@ -10,7 +10,7 @@ use crate::topology::state::State;
 const RESPONSIVE_TICKS: u64 = 5;
 
 /// Selects the responsive voter to which leader `me` should transfer leadership. The criteria, in order, are: status
-/// up, low replication lag, preferred voter, and highest matched index.
+/// up, low replication lag, owns partitions, preferred voter, and highest matched index.
 ///
 /// Returns `None` if this node is not the leader or no other voter is responsive. This is safe, because the other
 /// voters then hold an election.
@@ -28,7 +28,15 @@ pub fn heir(me: NodeId, state: &State, status: &RaftStatus) -> Option<NodeId> {
     let has_low_lag = |peer: &Progress| peer.matched + MAX_LAG >= status.commit;
     let order = |peer: &&Progress| {
         let (is_up, votes_last) = (state.is_up(peer.node), votes_last(peer.node));
-        (is_up, has_low_lag(peer), !votes_last, peer.matched)
+        // A member without partitions may have been drained, because it is starved of CPU.
+        let has_partitions = state.table().owned_by(peer.node) > 0;
+        (
+            is_up,
+            has_low_lag(peer),
+            has_partitions,
+            !votes_last,
+            peer.matched,
+        )
     };
     let best = candidates.max_by_key(order);
     best.map(|peer| peer.node)

@@ -163,3 +163,13 @@ fn the_lowest_accepted_budget_has_room_for_the_successor_of_a_dead_reader() {
         assert!(share > READER_CONNECTIONS, "{share} of {members} members");
     }
 }
+
+#[test]
+fn a_drained_reader_stays_until_a_spare_can_take_over() {
+    let mut state = following(2);
+    assert_eq!(roles(&mut state), [2, 1]);
+    let reader = |state: &State| choose(state, LEADER, Some(NodeId(2))).0.unwrap().node;
+    assert_eq!(reader(&state), NodeId(1));
+    set_status(&mut state, 1, MemberStatus::Down);
+    assert_eq!(reader(&state), NodeId(2));
+}

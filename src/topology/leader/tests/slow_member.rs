@@ -235,3 +235,15 @@ fn a_member_that_is_slow_only_while_it_starts_gets_its_partitions() {
     harness.run(16, &ALL_HEALTHY);
     assert!(harness.owned(3) >= 1365);
 }
+
+#[test]
+fn a_leader_that_steps_down_avoids_the_drained_member() {
+    let mut harness = Harness::drained();
+    for peer in &mut harness.standing.progress {
+        peer.silent_ticks = Some(0);
+    }
+    assert_eq!(
+        heir(NodeId(1), &harness.state, &harness.standing),
+        Some(NodeId(2))
+    );
+}
