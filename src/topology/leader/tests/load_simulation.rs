@@ -10,12 +10,12 @@ use fastrand::Rng;
 use super::*;
 use crate::topology::fixtures::following;
 
-const SEEDS: u64 = 6;
+const SEEDS: u64 = 12;
 const STEP_MS: u64 = 500;
 const STEPS_PER_SECOND: u64 = 1_000 / STEP_MS;
 
 /// The share of a CPU that a starved member gets.
-const STARVED: Range<f64> = 0.01..0.06;
+const STARVED: Range<f64> = 0.01..0.1;
 
 struct World {
     harness: Harness,
@@ -74,7 +74,7 @@ impl World {
 
     /// A delay that varies by a factor of six, with an occasional pause of the whole process.
     fn noisy(&mut self, delay_ms: f64) -> u32 {
-        let pause_ms = if self.rng.u32(..50) == 0 { 300.0 } else { 0.0 };
+        let pause_ms = if self.rng.u32(..25) == 0 { 300.0 } else { 0.0 };
         ((delay_ms + 0.5) * self.within(0.3..1.8) + pause_ms) as u32
     }
 
