@@ -123,3 +123,23 @@ pub(crate) fn set_aside(root: &Path, reason: &str) -> io::Result<PathBuf> {
     File::open(&path)?.sync_all()?;
     Ok(path)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_empty_log_of_a_start_under_another_name_does_not_hide_damage() {
+        let root = tempfile::tempdir().unwrap();
+        let [own, other] =
+            ["n1", "other"].map(|name| Directory::new(root.path(), name).unwrap().log());
+        for log in [&own, &other] {
+            fs::create_dir_all(log).unwrap();
+            drop(RocksDisk::open_now(log).unwrap());
+        }
+        fs::write(own.join("CURRENT"), "").unwrap();
+        assert!(find_damage(root.path(), "n1").is_some());
+        fs::write(other.join("CURRENT"), "").unwrap();
+        assert_eq!(find_damage(root.path(), "n1"), None);
+    }
+}

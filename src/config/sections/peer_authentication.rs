@@ -55,3 +55,46 @@ impl RuntimeConfig {
         is_wanted && address.is_loopback()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use crate::config::{Layers, load_layers};
+
+    fn authenticates(environment: &[&str], sets: &[&str]) -> bool {
+        let pairs = environment.iter().filter_map(|it| it.split_once('='));
+        let layers = Layers {
+            environment: pairs
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+            sets: sets.iter().map(ToString::to_string).collect(),
+            ..Layers::default()
+        };
+        let config = load_layers(&layers).unwrap().config;
+        config.authenticates_peers(Ipv4Addr::LOCALHOST.into())
+    }
+
+    #[test]
+    fn tokens_enable_it_unless_another_host_is_advertised() {
+        let tokens = "frontend.tokens=name=app;env=TOKEN";
+        assert!(!authenticates(&[], &[]) && authenticates(&[], &[tokens]));
+        assert!(!authenticates(
+            &[],
+            &[tokens, "process.advertise_host=cache.example"]
+        ));
+    }
+
+    #[test]
+    fn the_packaged_units_enable_it_without_tokens() {
+        for unit in [
+            include_str!("../../../config/package/gcache.service"),
+            include_str!("../../../config/package/gcache-node.service"),
+        ] {
+            let variables = unit
+                .lines()
+                .filter_map(|it| it.strip_prefix("Environment="));
+            assert!(authenticates(&variables.collect::<Vec<_>>(), &[]));
+        }
+    }
+}

@@ -201,6 +201,7 @@ async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
     let servers = [
         ("good", trusted_ca.issue(&["db.test", "127.0.0.1"], false)),
         ("chained", chained),
+        ("nul", trusted_ca.issue(&["a\0.test", "db.test"], false)),
         ("misnamed", trusted_ca.issue(&["other.test"], false)),
         (
             "foreign",
@@ -213,8 +214,9 @@ async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
         // Another key under the trusted CA's name.
         ("v1-forged", TestCa::new("ours").issue_v1("db.test", false)),
     ];
-    let all_servers = "good chained misnamed foreign expired v1 v1-misnamed v1-expired v1-forged";
-    let chain = "good chained misnamed v1 v1-misnamed";
+    let all_servers =
+        "good chained nul misnamed foreign expired v1 v1-misnamed v1-expired v1-forged";
+    let chain = "good chained nul misnamed v1 v1-misnamed";
     for (host, query, accepted) in [
         ("db.test", "sslmode=disable".to_owned(), all_servers),
         ("db.test", NO_TLS_PARAMETERS.to_owned(), all_servers),
