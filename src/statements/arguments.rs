@@ -11,17 +11,25 @@ const RELATIVE_DATES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 /// A valid argument.
 #[derive(Debug)]
 pub(super) struct Argument<'a> {
-    pub(super) text: Cow<'a, str>,
+    /// `None` is NULL.
+    pub(super) text: Option<Cow<'a, str>>,
     /// The elements that are not NULL, if this is an array of a type that narrows dependencies.
     pub(super) elements: Option<Vec<String>>,
 }
 
 impl<'a> Argument<'a> {
     /// An argument that only PostgreSQL validates.
-    pub(super) fn unchecked(text: Cow<'a, str>) -> Self {
+    pub(super) fn unchecked(text: Option<Cow<'a, str>>) -> Self {
         Self {
             text,
             elements: None,
+        }
+    }
+
+    pub(super) fn into_owned(self) -> Argument<'static> {
+        Argument {
+            text: self.text.map(|it| it.into_owned().into()),
+            elements: self.elements,
         }
     }
 
@@ -29,7 +37,13 @@ impl<'a> Argument<'a> {
     ///
     /// # Errors
     /// Describes what is expected.
-    pub(super) fn parse(text: Cow<'a, str>, parameter: ParameterType) -> Result<Self, String> {
+    pub(super) fn parse(
+        text: Option<Cow<'a, str>>,
+        parameter: ParameterType,
+    ) -> Result<Self, String> {
+        let Some(text) = text else {
+            return Ok(Self::unchecked(None));
+        };
         let key_type = match parameter.element {
             ValueType::Smallint => KeyType::Smallint,
             ValueType::Integer => KeyType::Integer,
@@ -37,11 +51,11 @@ impl<'a> Argument<'a> {
             ValueType::Text => KeyType::Text,
             ValueType::Uuid => KeyType::Uuid,
             ValueType::Date => KeyType::Date,
-            ValueType::Numeric | ValueType::Other => return Ok(Self::unchecked(text)),
+            ValueType::Numeric | ValueType::Other => return Ok(Self::unchecked(Some(text))),
         };
         if !parameter.is_array {
             let text = canonical(text, key_type).ok_or_else(|| key_type.expects())?;
-            return Ok(Self::unchecked(text));
+            return Ok(Self::unchecked(Some(text)));
         }
         let expected = || {
             format!(
@@ -56,7 +70,7 @@ impl<'a> Argument<'a> {
                 .into_owned();
         }
         Ok(Self {
-            text: array_literal(elements.iter().map(Option::as_deref)).into(),
+            text: Some(array_literal(elements.iter().map(Option::as_deref)).into()),
             elements: Some(elements.into_iter().flatten().collect()),
         })
     }

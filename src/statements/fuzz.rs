@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::request::Request;
-use super::shape::{Shape, generalize};
-use super::{Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType};
+use super::shape::{Generality, Shape, generalize};
+use super::{
+    Binding, Dependency, Derivation, Derived, ParameterType, Statements, TextRead, ValueType,
+};
 use crate::property::{Property, texts};
 
 const LISTED: &str = "SELECT v FROM t WHERE a = $1 AND b = ANY($2)";
@@ -16,6 +18,7 @@ pub(crate) const PROPERTIES: &[Property] = &[
         seeds: || {
             texts(&[
                 "SELECT v FROM t WHERE a = -7 AND b IN ('x''y', $1) -- c",
+                "SELECT v FROM t WHERE (a, t.b) IN ((1, $1::int2), (2, 3::int4)) AND a BETWEEN 1.5 AND $2::int8",
                 "select 1.5e-3, x'f', E'\\'', $q$ ' $q$ from \"t\" where a not in ($1::int4) /* /* */ */ limit 5;",
             ])
         },
@@ -24,8 +27,14 @@ pub(crate) const PROPERTIES: &[Property] = &[
     Property {
         name: "statement key",
         check: key,
-        seeds: || texts(&["s/7/{a,\"b~1\\\"\",NULL}", "s/-1/{}"]),
-        tokens: "/ ~0 ~1 { } , \" \\ NULL",
+        seeds: || {
+            texts(&[
+                "s/7/{a,\"b~1\\\"\",NULL}",
+                "s/-1/{}",
+                "s/~zAsia~1Tokyo/~n/{a}",
+            ])
+        },
+        tokens: "/ ~0 ~1 ~n ~z ~h { } , \" \\ NULL",
     },
 ];
 
@@ -61,7 +70,10 @@ fn group() -> (Statements, Derivation) {
 fn shape(input: &[u8]) {
     let sql = String::from_utf8_lossy(&input[..input.len().min(16 << 10)]);
     let text = Shape::of(&sql).map(|shape| shape.text);
-    assert_eq!(generalize(&sql).is_some(), text.is_some());
+    assert_eq!(
+        generalize(&sql, Generality::Widest).is_some(),
+        text.is_some()
+    );
     if text.is_some() {
         assert_eq!(
             Shape::of(&format!("/* ' */ {sql}\n-- '")).map(|shape| shape.text),
@@ -69,7 +81,12 @@ fn shape(input: &[u8]) {
         );
     }
     let (statements, derivation) = group();
-    if let Some(matched) = statements.key_of(&derivation, &sql, &["z"]) {
+    let read = TextRead {
+        sql: &sql,
+        arguments: &[Some("z")],
+        zone: None,
+    };
+    if let Some(matched) = statements.key_of(&derivation, read) {
         key(matched.as_bytes());
     }
 }

@@ -3,21 +3,36 @@
 //! | Entry | Key |
 //! |---|---|
 //! | A version | `v/DEPENDENCY/\0[/VALUE...]` |
-//! | A result | `\0result/DIGEST/FORMAT/STATEMENT/NAME[/ARGUMENT...]` |
-//! | A result that is never stored | `u/FORMAT//NAME[/ARGUMENT...]` |
+//! | A result | `\0result/DIGEST/FORMAT/STATEMENT/REQUEST` |
+//! | A result that is never stored | `u/FORMAT//REQUEST` |
+//!
+//! A `REQUEST` is `NAME[/~zZONE][/ARGUMENT...]`, with `~n` for NULL. If that is too long, a frontend still sends it, and
+//! the node replaces it with `NAME/~hSHA256`. A version without values changes with any row of its table.
 //!
 //! `DEPENDENCY` and `STATEMENT` are the IDs of an admission. Before cluster version 19, both are the derivation's hash,
 //! and the dependency's index replaces the NUL.
 
-use bytes::Bytes;
+use std::borrow::Cow;
 
-use crate::hash::{MAX_KEY_BYTES, RESULT_MARKER, without_digest};
+use bytes::Bytes;
+use ring::digest::{SHA256, digest};
+
+use crate::hash::{KeyHash, MAX_KEY_BYTES, RESULT_MARKER, without_digest};
+use crate::ids::GroupId;
+use crate::keys::parts;
 
 /// The length of a result key without its statement and arguments.
 const RESULT_PREFIX_BYTES: usize = 60;
 
-/// The maximum length of a statement's name with its arguments.
+/// The maximum length of a request that is part of its key.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_KEY_BYTES - RESULT_PREFIX_BYTES;
+
+/// The maximum length of any request. Its call fits in the lowest `pipeline.max_message`.
+pub(crate) const MAX_LONG_REQUEST_BYTES: usize = 60 << 10;
+
+const NULL: &str = "~n";
+const ZONE: &str = "~z";
+const SHORTENED: &str = "/~h";
 
 /// The length of an admitted dependency's version key without its values.
 const DEPENDENCY_PREFIX_BYTES: usize = 20;
@@ -111,6 +126,97 @@ impl<'a> ResultKey<'a> {
             request,
         })
     }
+}
+
+impl ResultKey<'_> {
+    /// Whether the request has been replaced by its SHA-256.
+    pub(crate) fn is_shortened(&self) -> bool {
+        self.request.contains(SHORTENED)
+    }
+}
+
+/// Builds a request. `None` is NULL.
+pub(crate) fn request_key<'a>(
+    name: &str,
+    zone: Option<&str>,
+    arguments: impl IntoIterator<Item = Option<&'a str>>,
+) -> String {
+    let mut key = name.as_bytes().to_vec();
+    if let Some(zone) = zone {
+        push_part(&mut key, zone);
+        let start = name.len() + 1;
+        key.splice(start..start, ZONE.bytes());
+    }
+    for argument in arguments {
+        match argument {
+            Some(text) => push_part(&mut key, text),
+            None => key.extend(b"/".iter().chain(NULL.as_bytes())),
+        }
+    }
+    String::from_utf8(key).expect("only ASCII is replaced")
+}
+
+/// The unescaped parts of a request.
+pub(super) struct RequestParts<'a> {
+    pub(super) name: &'a str,
+    pub(super) zone: Option<Cow<'a, str>>,
+    pub(super) arguments: Vec<Option<Cow<'a, str>>>,
+}
+
+impl<'a> RequestParts<'a> {
+    /// The inverse of [`request_key`].
+    pub(super) fn parse(request: &'a str) -> Option<Self> {
+        let unescaped = |text| parts(text)?.pop();
+        let mut texts = request.split('/').peekable();
+        let name = texts.next()?;
+        let zone = match texts.next_if(|it| it.starts_with(ZONE)) {
+            Some(text) => Some(unescaped(&text[ZONE.len()..])?),
+            None => None,
+        };
+        let arguments = texts.map(|text| {
+            if text == NULL {
+                Some(None)
+            } else {
+                unescaped(text).map(Some)
+            }
+        });
+        Some(Self {
+            name,
+            zone,
+            arguments: arguments.collect::<Option<_>>()?,
+        })
+    }
+}
+
+/// Splits a result key that is too long for the cache into the key with its request's SHA-256, and that request.
+pub(crate) fn shorten(key: &[u8]) -> Option<(Bytes, &str)> {
+    let long = ResultKey::parse(key).filter(|it| it.request.len() <= MAX_LONG_REQUEST_BYTES)?;
+    let name = long.request.split('/').next()?;
+    let request = format!("{name}{SHORTENED}{}", sha256_hex(long.request.as_bytes()));
+    Some((
+        ResultKey {
+            request: &request,
+            ..long
+        }
+        .encode(),
+        long.request,
+    ))
+}
+
+pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
+    let sum = digest(&SHA256, bytes);
+    let words = sum.as_ref().as_chunks::<8>().0.iter();
+    words
+        .flat_map(|it| hex(u64::from_be_bytes(*it)))
+        .map(char::from)
+        .collect()
+}
+
+/// The hash under which a node caches this key.
+#[inline]
+pub(crate) fn cached_hash(group: GroupId, key: &[u8]) -> KeyHash {
+    let short = (key.len() > MAX_KEY_BYTES).then(|| shorten(key)).flatten();
+    KeyHash::of(group, short.as_ref().map_or(key, |(short, _)| short))
 }
 
 /// The version key of a dependency with these column values.
@@ -208,6 +314,38 @@ mod tests {
         };
         assert_eq!(hash(0, "a"), hash(u128::MAX, "a"));
         assert_ne!(hash(0, "a"), hash(0, "b"));
+    }
+
+    #[test]
+    fn requests_round_trip_and_long_ones_are_hashed() {
+        let long = "é/".repeat(300);
+        let arguments = [
+            None,
+            Some("~n"),
+            Some("~z"),
+            Some("~h"),
+            Some(""),
+            Some(&*long),
+        ];
+        let request = request_key("s", Some("Asia/Tokyo"), arguments);
+        let parts = RequestParts::parse(&request).unwrap();
+        assert_eq!(
+            (parts.name, parts.zone.as_deref()),
+            ("s", Some("Asia/Tokyo"))
+        );
+        assert!(parts.arguments.iter().map(Option::as_deref).eq(arguments));
+        let short = |request: &str| {
+            let key = ResultKey {
+                format: Format::Table,
+                stamp: None,
+                request,
+            };
+            assert!(!key.is_shortened());
+            shorten(&key.encode()).unwrap().0
+        };
+        let key = short(&request);
+        assert!(key.len() <= MAX_KEY_BYTES && ResultKey::parse(&key).unwrap().is_shortened());
+        assert_ne!(key, short(&format!("{request}a")));
     }
 
     #[test]

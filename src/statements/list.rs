@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use super::derivation::Derivation;
-use super::matching::ShapeIndex;
+use super::long_requests::LongRequests;
+use super::matching::{ShapeIndex, TextRead};
 use crate::sql_lexer::{Kind, tokenize};
 
 /// The command version that introduces statement groups.
@@ -12,6 +13,9 @@ pub(crate) const STATEMENTS_VERSION: u32 = 17;
 
 /// The command version from which statements are admitted and withdrawn one by one.
 pub(crate) const ADMISSION_VERSION: u32 = 19;
+
+/// The command version that introduces long and NULL arguments, time zones, widened dependencies and group tokens.
+pub(crate) const ARGUMENTS_VERSION: u32 = 20;
 
 /// The maximum number of statements in a group.
 pub(crate) const MAX_STATEMENTS: usize = 512;
@@ -25,6 +29,8 @@ pub(crate) struct Statements {
     texts: BTreeMap<String, String>,
     /// Built on first use, because only frontends need it.
     index: OnceLock<ShapeIndex>,
+    /// Local to a node, and not replicated.
+    pub(crate) long_requests: LongRequests,
 }
 
 impl PartialEq for Statements {
@@ -37,8 +43,11 @@ impl Eq for Statements {}
 
 impl Statements {
     pub(crate) fn new(texts: BTreeMap<String, String>) -> Self {
-        let index = OnceLock::new();
-        Self { texts, index }
+        Self {
+            texts,
+            index: OnceLock::new(),
+            long_requests: LongRequests::default(),
+        }
     }
 
     /// The SQL of each statement, without a terminator, by name.
@@ -46,15 +55,18 @@ impl Statements {
         &self.texts
     }
 
-    /// Returns the key, as in a read by name, whose result equals that of `sql` with these bound arguments.
-    pub(crate) fn key_of(
-        &self,
-        derivation: &Derivation,
-        sql: &str,
-        bound: &[&str],
-    ) -> Option<String> {
-        let index = self.index.get_or_init(|| ShapeIndex::new(&self.texts));
-        index.key_of(derivation, sql, bound)
+    /// Returns the key, as in a read by name, whose result equals that of `read`.
+    pub(crate) fn key_of(&self, derivation: &Derivation, read: TextRead<'_>) -> Option<String> {
+        self.index().key_of(derivation, read)
+    }
+
+    /// The name of a statement that `sql` matches with some values.
+    pub(crate) fn name_of(&self, sql: &str) -> Option<&str> {
+        self.index().name_of(sql)
+    }
+
+    fn index(&self) -> &ShapeIndex {
+        self.index.get_or_init(|| ShapeIndex::new(&self.texts))
     }
 }
 

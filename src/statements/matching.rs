@@ -1,15 +1,24 @@
 //! Finds the listed statement and the arguments that a client's SQL amounts to. Pure.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use super::arguments::array_literal;
 use super::derivation::{Derivation, Derived, ParameterType, ValueType};
-use super::keys::MAX_REQUEST_BYTES;
-use super::shape::{Hole, List, Shape, Value};
-use crate::keys::joined;
+use super::keys::{MAX_LONG_REQUEST_BYTES, request_key};
+use super::shape::{Form, Hole, Item, NumberType, Shape, Value, repeats_parameter};
 
 /// An integer of up to this many digits is exact in every numeric type, including `real`.
 const EXACT_DIGITS: usize = 7;
+
+/// A client's SQL, with what else determines its result.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TextRead<'a> {
+    pub(crate) sql: &'a str,
+    /// `None` is NULL.
+    pub(crate) arguments: &'a [Option<&'a str>],
+    /// The session's `TimeZone`, unless it is UTC.
+    pub(crate) zone: Option<&'a str>,
+}
 
 /// The names and holes of a group's statements, by shape.
 #[derive(Debug)]
@@ -26,139 +35,262 @@ impl ShapeIndex {
                     .push((name.clone(), shape.holes));
             }
         }
+        // An integer also matches a `numeric`, but the comparison may then lose its index.
+        for statements in index.values_mut() {
+            statements.sort_by_key(|(_, holes)| {
+                let items = holes.iter().flat_map(|it| &it.items);
+                items
+                    .filter(|it| it.cast == Some(NumberType::Numeric))
+                    .count()
+            });
+        }
         Self(index)
     }
 
-    pub(super) fn key_of(
-        &self,
-        derivation: &Derivation,
-        sql: &str,
-        bound: &[&str],
-    ) -> Option<String> {
-        // Quotes can make an array longer than its canonical form.
-        if bound
-            .iter()
-            .any(|argument| argument.len() > 2 * MAX_REQUEST_BYTES)
-        {
-            return None;
-        }
-        let shape = Shape::of(sql)?;
-        self.0.get(&shape.text)?.iter().find_map(|(name, holes)| {
+    /// The first statement with the shape of `sql`, whatever its values.
+    pub(super) fn name_of(&self, sql: &str) -> Option<&str> {
+        Some(&self.0.get(&Shape::of(sql)?.text)?.first()?.0)
+    }
+
+    pub(super) fn key_of(&self, derivation: &Derivation, read: TextRead<'_>) -> Option<String> {
+        let shape = Shape::of(read.sql)?;
+        let candidates = self.0.get(&shape.text)?;
+        let unify = |(name, holes): &(String, Vec<Hole>), may_convert: bool| {
             let derived = derivation.statements.get(name)?.as_ref().ok()?;
-            let types = &derived.parameters;
+            let pairs = || holes.iter().zip(&shape.holes);
+            let first_uses = pairs().filter(|(_, sent)| !matches!(sent.form, Form::Repeat(_)));
             let mut unifier = Unifier {
-                types,
                 derived,
-                bound,
-                targets: vec![None; bound.len()],
-                arguments: vec![None; types.len()],
+                bound: read.arguments,
+                holes,
+                may_convert: may_convert
+                    && !repeats_parameter(first_uses.flat_map(|(listed, _)| &listed.items)),
+                remaining_bytes: MAX_LONG_REQUEST_BYTES,
+                targets: vec![None; read.arguments.len()],
+                arguments: vec![None; derived.parameters.len()],
             };
-            for (listed, sent) in holes.iter().zip(&shape.holes) {
-                unifier.hole(listed, sent)?;
-            }
-            let arguments = unifier.arguments.iter().map(|it| Some(&*it.as_ref()?.0));
-            let parts: Vec<&str> = [Some(&**name)]
-                .into_iter()
-                .chain(arguments)
-                .collect::<Option<_>>()?;
-            // PostgreSQL rejects an argument that the statement does not use.
-            unifier
-                .targets
+            pairs().try_for_each(|(listed, sent)| unifier.hole(listed, sent))?;
+            let arguments = unifier
+                .arguments
                 .iter()
-                .all(Option::is_some)
-                .then(|| joined(parts))
-        })
+                .map(|it| Some(it.as_ref()?.0.as_deref()));
+            let arguments: Vec<Option<&str>> = arguments.collect::<Option<_>>()?;
+            // PostgreSQL rejects an argument that the statement does not use.
+            let is_complete = unifier.targets.iter().all(Option::is_some);
+            is_complete.then(|| request_key(name, read.zone, arguments))
+        };
+        // A statement with the client's own types goes first.
+        let exact = candidates
+            .iter()
+            .filter(|_| candidates.len() > 1)
+            .find_map(|it| unify(it, false));
+        let key = exact.or_else(|| candidates.iter().find_map(|it| unify(it, true)));
+        key.filter(|it| it.len() <= MAX_LONG_REQUEST_BYTES)
     }
 }
 
 /// Assigns the values of a client's text to the parameters of a listed statement. Methods return `None` on a conflict.
 struct Unifier<'a> {
-    types: &'a [ParameterType],
     derived: &'a Derived,
-    bound: &'a [&'a str],
+    bound: &'a [Option<&'a str>],
+    /// Those of the listed statement.
+    holes: &'a [Hole],
+    /// Whether a number may have another type than its listed parameter.
+    may_convert: bool,
+    /// Limits the work, because a text can use one long argument thousands of times.
+    remaining_bytes: usize,
     /// The listed value that each bound argument stands for.
     targets: Vec<Option<&'a Value>>,
     /// The argument of each listed parameter, and the client's values that it was made from.
-    arguments: Vec<Option<(String, &'a [Value])>>,
+    arguments: Vec<Option<(Option<String>, &'a [Item])>>,
 }
 
 impl<'a> Unifier<'a> {
     fn hole(&mut self, listed: &'a Hole, sent: &'a Hole) -> Option<()> {
-        match (&listed.list, &sent.list, &listed.values[..]) {
-            (None, Some(list), [target @ Value::Parameter(index)]) => {
-                let texts = sent.values.iter().map(|value| self.text(target, value));
-                let elements: BTreeSet<&str> = texts.collect::<Option<_>>()?;
-                self.check_list(*index, list, &elements)?;
+        match (listed.form, sent.form, &listed.items[..]) {
+            (Form::Scalar, Form::List { is_cast, is_column }, [target]) => {
+                let index = target.parameter()?;
+                let texts = sent.items.iter().map(|item| self.text(target, item));
+                let mut elements: Vec<Option<&str>> = texts.collect::<Option<_>>()?;
+                if !is_column {
+                    elements.sort_unstable();
+                    elements.dedup();
+                }
+                self.check_list(index, is_cast || target.cast.is_some(), &elements)?;
                 self.assign(
-                    *index,
-                    array_literal(elements.into_iter().map(Some)),
-                    &sent.values,
+                    index,
+                    Some(array_literal(elements.into_iter())),
+                    &sent.items,
                 )
             }
-            (None, None, targets) | (Some(_), Some(_), targets)
-                if targets.len() == sent.values.len() =>
-            {
-                let mut pairs = targets.iter().zip(&sent.values);
-                pairs.try_for_each(|(target, value)| self.value(target, value))
+            (Form::Scalar, Form::Repeat(first), [target]) => {
+                let is_same = self.holes[first].items[0].parameter() == Some(target.parameter()?);
+                is_same.then_some(())
+            }
+            (form, _, targets) if form == sent.form && targets.len() == sent.items.len() => {
+                let mut pairs = targets.iter().zip(&sent.items);
+                pairs.try_for_each(|(target, item)| self.value(target, item))
             }
             _ => None,
         }
     }
 
-    fn value(&mut self, target: &'a Value, value: &'a Value) -> Option<()> {
-        let text = self.text(target, value)?;
-        match target {
-            Value::Parameter(index) => {
-                self.assign(*index, text.to_owned(), std::slice::from_ref(value))
-            }
-            _ => (target == value).then_some(()),
+    fn value(&mut self, target: &'a Item, item: &'a Item) -> Option<()> {
+        let text = self.text(target, item)?;
+        match target.parameter() {
+            Some(index) => self.assign(index, text.map(str::to_owned), std::slice::from_ref(item)),
+            None => (target == item).then_some(()),
         }
     }
 
     /// Checks that an `IN` list means the same as an array. PostgreSQL converts a list to the common type of both sides,
     /// such as `real` or `char(n)`, but chooses an operator for the array's own type.
-    fn check_list(&self, index: usize, list: &List, elements: &BTreeSet<&str>) -> Option<()> {
-        let ParameterType { element, is_array } = *self.types.get(index)?;
+    fn check_list(&self, index: usize, is_cast: bool, elements: &[Option<&str>]) -> Option<()> {
+        let ParameterType { element, is_array } = *self.derived.parameters.get(index)?;
         let has_same_type = self.derived.integer_lists.contains(&index)
             || (self.derived.bindings.iter()).any(|it| it.parameters.contains(&index));
         let is_same = match element {
             // Only built-in arrays are recognized, so this admits enums.
-            ValueType::Other => !is_array && list.cast.is_none(),
-            _ if list.cast.is_none() || has_same_type => true,
+            ValueType::Other => !is_array && !is_cast,
+            _ if !is_cast || has_same_type => true,
             ValueType::Uuid | ValueType::Date => true,
-            _ => element.is_integer() && elements.iter().all(|it| it.len() <= EXACT_DIGITS),
+            _ => {
+                element.is_integer() && elements.iter().flatten().all(|it| it.len() <= EXACT_DIGITS)
+            }
         };
         is_same.then_some(())
     }
 
     /// The text of a client's value, if it means the same in the place of `target`.
-    fn text(&mut self, target: &'a Value, value: &'a Value) -> Option<&'a str> {
-        match (value, target) {
-            (Value::Parameter(index), _) => {
+    #[expect(clippy::option_option, reason = "the inner None is NULL")]
+    fn text(&mut self, target: &'a Item, item: &'a Item) -> Option<Option<&'a str>> {
+        let text = match &item.value {
+            Value::Parameter(index) => {
                 // A parameter has one type, so all its uses must be one listed parameter.
-                let earlier = self.targets.get_mut(*index)?.replace(target);
-                let is_consistent = earlier.is_none_or(|it| it == target);
-                is_consistent.then_some(self.bound[*index])
+                let earlier = self.targets.get_mut(*index)?.replace(&target.value);
+                earlier
+                    .is_none_or(|it| *it == target.value)
+                    .then_some(self.bound[*index])?
             }
-            (Value::Integer(text), Value::Parameter(index)) => {
-                let element = self.types.get(*index)?.element;
-                (element.is_integer() || element == ValueType::Numeric).then_some(text)
+            Value::Integer(text) | Value::Decimal(text) | Value::Text(text) => Some(&**text),
+        };
+        self.remaining_bytes = self.remaining_bytes.checked_sub(text.map_or(0, str::len))?;
+        let Some(index) = target.parameter() else {
+            return Some(text);
+        };
+        let element = self.derived.parameters.get(index)?.element;
+        let is_numeric = element == ValueType::Numeric;
+        let is_number = element.is_integer() || is_numeric;
+        let fits_target = || match element {
+            ValueType::Smallint => text.is_none_or(|it| fits(it, 16)),
+            ValueType::Integer => text.is_none_or(|it| fits(it, 32)),
+            _ => true,
+        };
+        let is_same = match (&item.value, item.cast) {
+            _ if item.cast != target.cast && !(self.may_convert && fits_target()) => false,
+            (Value::Decimal(_), _) => is_numeric,
+            (Value::Integer(_), None) => is_number,
+            (_, cast) if cast == target.cast => true,
+            (_, Some(NumberType::Integer(bits))) => {
+                is_number && text.is_none_or(|it| fits(it, bits))
             }
-            (Value::Integer(text) | Value::Text(text), _) => Some(text),
-        }
+            (_, Some(NumberType::Numeric)) => is_numeric,
+            // The other side of the comparison determines its type.
+            (_, None) => text.is_none(),
+        };
+        is_same.then_some(text)
     }
 
-    fn assign(&mut self, index: usize, text: String, source: &'a [Value]) -> Option<()> {
-        let element = self.types.get(index)?.element;
+    fn assign(&mut self, index: usize, text: Option<String>, source: &'a [Item]) -> Option<()> {
+        let element = self.derived.parameters.get(index)?.element;
         let Some((earlier, earlier_source)) = &self.arguments[index] else {
             self.arguments[index] = Some((text, source));
             return Some(());
         };
         // Separate values each get their own type, such as `text` and `citext`, whereas the listed parameter has one.
-        let is_one_parameter = matches!(source, [Value::Parameter(_)]) && source == *earlier_source;
-        let is_integer = |values: &[Value]| values.iter().all(|it| matches!(it, Value::Integer(_)));
+        let is_one_parameter = matches!((source, earlier_source), ([one], [other])
+            if one.parameter().is_some() && one.value == other.value);
+        let is_integer =
+            |items: &[Item]| items.iter().all(|it| matches!(it.value, Value::Integer(_)));
         let has_one_meaning =
             element.is_integer() && is_integer(source) && is_integer(earlier_source);
         (*earlier == text && (is_one_parameter || has_one_meaning)).then_some(())
+    }
+}
+
+/// Whether PostgreSQL accepts `text` as an integer of this width, or as an array of them.
+fn fits(text: &str, bits: u32) -> bool {
+    let fits = |text: &str| {
+        let limit = 1_i128 << (bits - 1);
+        text.parse::<i128>()
+            .is_ok_and(|it| (-limit..limit).contains(&it))
+    };
+    match text.strip_prefix('{').and_then(|it| it.strip_suffix('}')) {
+        Some(elements) => elements
+            .split_terminator(',')
+            .all(|it| it == "NULL" || fits(it)),
+        None => fits(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key_of(listed: &[(&str, ValueType)], sql: &str, argument: &str) -> Option<String> {
+        let names = ["a", "b", "c"].map(String::from);
+        let derived = |(sql, element): &(&str, ValueType)| {
+            let parameters = vec![ParameterType {
+                element: *element,
+                is_array: sql.contains("ANY"),
+            }];
+            Ok(Derived {
+                parameters,
+                bindings: Vec::new(),
+                parses_dates: false,
+                integer_lists: Vec::new(),
+            })
+        };
+        let statements = names.clone().into_iter().zip(listed.iter().map(derived));
+        let derivation = Derivation::new(Vec::new(), statements.collect(), Vec::new());
+        let texts = names
+            .into_iter()
+            .zip(listed.iter().map(|(sql, _)| (*sql).to_owned()));
+        let read = TextRead {
+            sql,
+            arguments: &[Some(argument)],
+            zone: None,
+        };
+        ShapeIndex::new(&texts.collect()).key_of(&derivation, read)
+    }
+
+    #[test]
+    fn of_several_widths_the_same_one_goes_first_and_then_one_that_fits() {
+        let listed = [
+            ("id = $1::numeric", ValueType::Numeric),
+            ("id = $1::int2", ValueType::Smallint),
+            ("id = $1::int4", ValueType::Integer),
+        ];
+        for (cast, argument, name) in [
+            ("int4", "7", "c"),
+            ("int8", "7", "b"),
+            ("int8", "40000", "c"),
+            ("int8", "3000000000", "a"),
+        ] {
+            let key = key_of(&listed, &format!("id = $1::{cast}"), argument);
+            assert_eq!(key, Some(format!("{name}/{argument}")));
+        }
+        assert_eq!(
+            key_of(&listed, "id = $1::int2", "40000").as_deref(),
+            Some("b/40000"),
+            "refused as a smallint"
+        );
+    }
+
+    #[test]
+    fn each_use_of_an_argument_counts_toward_the_limit() {
+        let (listed, long) = ([("t = ANY($1)", ValueType::Text)], "a".repeat(40 << 10));
+        assert!(key_of(&listed, "t IN ($1)", &long).is_some());
+        assert_eq!(key_of(&listed, "t IN ($1, $1)", &long), None);
     }
 }

@@ -16,6 +16,7 @@ pub(crate) mod derive;
 pub(crate) mod fuzz;
 pub(crate) mod keys;
 mod list;
+mod long_requests;
 mod matching;
 pub(crate) mod request;
 pub(crate) mod roster;
@@ -30,6 +31,7 @@ pub(crate) use self::derivation::{
     ValueType,
 };
 pub(crate) use self::list::{
-    ADMISSION_VERSION, MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION, Statements,
-    parameter_count,
+    ADMISSION_VERSION, ARGUMENTS_VERSION, MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION,
+    Statements, parameter_count,
 };
+pub(crate) use self::matching::TextRead;

@@ -5,15 +5,31 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::arguments::{Argument, has_relative_date};
-use super::derivation::{Derivation, Derived, ValueType};
-use super::keys::{DependencyId, MAX_REQUEST_BYTES, version_key};
+use super::derivation::{Binding, Derivation, Derived, ValueType};
+use super::keys::{
+    DependencyId, MAX_LONG_REQUEST_BYTES, MAX_REQUEST_BYTES, RequestParts, ResultKey, request_key,
+    version_key,
+};
 use super::list::{Statements, parameter_count};
 use crate::hash::MAX_KEY_BYTES;
-use crate::keys::{joined, parts};
 use crate::sql_lexer::tokenize;
 
-/// A read that needs more versions is not cached, because the lookups would cost more than its query.
+/// Beyond this many versions, dependencies are widened, because the lookups would cost more than the query.
 const MAX_VERSIONS: usize = 256;
+
+/// Longer than any name in the time zone database.
+const MAX_ZONE_BYTES: usize = 64;
+
+/// The versions that a result depends on.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct VersionKeys {
+    /// The request's [ID](Request::id).
+    pub(crate) id: u64,
+    /// Distinct, and in a fixed order.
+    pub(crate) keys: Vec<Bytes>,
+    /// Whether one stands for any change of a narrowed dependency, which older readers do not invalidate.
+    pub(crate) is_widened: bool,
+}
 
 /// Why a key does not lead to a result. The messages contain no argument.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,6 +39,25 @@ pub(crate) enum RequestError {
     Refused(String),
 }
 
+impl RequestError {
+    fn malformed() -> Self {
+        let expected = "a key of this group must be a statement's name and its arguments, separated by /, as \
+            UTF-8 without NUL; within an argument, write ~1 for / and ~0 for ~";
+        Self::BadKey(expected.to_owned())
+    }
+
+    fn too_long(name: &str, limit: usize) -> Self {
+        Self::BadKey(format!(
+            "the name and arguments of statement {name} are longer than {limit} bytes"
+        ))
+    }
+}
+
+fn is_zone(name: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"_/+-:<>.,".contains(&byte);
+    (1..=MAX_ZONE_BYTES).contains(&name.len()) && name.bytes().all(is_valid)
+}
+
 /// A valid read.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
@@ -30,6 +65,8 @@ pub(crate) struct Request<'a> {
     pub(crate) sql: &'a str,
     /// The name and the canonical arguments, as a composite key.
     pub(crate) key: Cow<'a, str>,
+    /// The time zone of its session, unless that is UTC. It needs no escaping in SQL.
+    pub(crate) zone: Option<Cow<'a, str>>,
     arguments: Vec<Argument<'a>>,
     /// The derivation, and the statement in it. `None` until the reader has analyzed the statement.
     derived: Option<(&'a Derivation, &'a Derived)>,
@@ -42,19 +79,19 @@ impl<'a> Request<'a> {
         derivation: Option<&'a Derivation>,
         key: &'a [u8],
     ) -> Result<Self, RequestError> {
-        let malformed = || {
-            let expected = "a key of this group must be a statement's name and its arguments, separated by /, as \
-                UTF-8 without NUL; within an argument, write ~1 for / and ~0 for ~";
-            RequestError::BadKey(expected.to_owned())
-        };
         let key = str::from_utf8(key)
             .ok()
             .filter(|key| !key.contains('\0'))
-            .ok_or_else(malformed)?;
-        let mut texts = parts(key).ok_or_else(malformed)?.into_iter();
-        let listed = texts
-            .next()
-            .and_then(|name| statements.texts().get_key_value(&*name));
+            .ok_or_else(RequestError::malformed)?;
+        let RequestParts {
+            name,
+            zone,
+            arguments: texts,
+        } = RequestParts::parse(key).ok_or_else(RequestError::malformed)?;
+        if !zone.as_deref().is_none_or(is_zone) {
+            return Err(RequestError::BadKey("the time zone is invalid".to_owned()));
+        }
+        let listed = statements.texts().get_key_value(name);
         let (name, sql) = listed.ok_or_else(|| {
             RequestError::BadKey(
                 "the group has no statement of this name; gcache group show lists them".to_owned(),
@@ -74,48 +111,94 @@ impl<'a> Request<'a> {
                 "statement {name} takes {count} argument{plural}, but the key has {found}"
             )));
         }
-        let arguments = texts.enumerate().map(|(index, text)| match derived {
-            Some((_, derived)) => {
-                Argument::parse(text, derived.parameters[index]).map_err(|expected| {
-                    RequestError::BadKey(format!(
-                        "argument {} of statement {name} must be {expected}",
-                        index + 1
-                    ))
-                })
-            }
-            None => Ok(Argument::unchecked(text)),
-        });
+        let arguments = texts
+            .into_iter()
+            .enumerate()
+            .map(|(index, text)| match derived {
+                Some((_, derived)) => {
+                    Argument::parse(text, derived.parameters[index]).map_err(|expected| {
+                        RequestError::BadKey(format!(
+                            "argument {} of statement {name} must be {expected}",
+                            index + 1
+                        ))
+                    })
+                }
+                None => Ok(Argument::unchecked(text)),
+            });
         let arguments: Vec<_> = arguments.collect::<Result<_, _>>()?;
-        let key: Cow<'_, str> = if arguments
-            .iter()
-            .all(|it| matches!(it.text, Cow::Borrowed(_)))
-        {
+        let is_canonical = (arguments.iter()).all(|it| !matches!(it.text, Some(Cow::Owned(_))));
+        let key: Cow<'_, str> = if is_canonical {
             key.into()
         } else {
-            joined(
-                [&**name]
-                    .into_iter()
-                    .chain(arguments.iter().map(|it| &*it.text)),
+            request_key(
+                name,
+                zone.as_deref(),
+                arguments.iter().map(|it| it.text.as_deref()),
             )
             .into()
         };
-        if key.len() > MAX_REQUEST_BYTES {
-            return Err(RequestError::BadKey(format!(
-                "the name and arguments of statement {name} are longer than {MAX_REQUEST_BYTES} bytes"
-            )));
+        if key.len() > MAX_LONG_REQUEST_BYTES {
+            return Err(RequestError::too_long(name, MAX_LONG_REQUEST_BYTES));
         }
         Ok(Self {
             name,
             sql,
             key,
+            zone,
             arguments,
             derived,
         })
     }
 
-    /// The arguments in PostgreSQL's text format.
-    pub(crate) fn arguments(&self) -> impl Iterator<Item = &str> {
-        self.arguments.iter().map(|argument| &*argument.text)
+    /// Parses the request of a result at a node, which may have only its SHA-256.
+    pub(crate) fn of_result(
+        statements: &'a Statements,
+        derivation: Option<&'a Derivation>,
+        key: ResultKey<'a>,
+    ) -> Result<Self, RequestError> {
+        if !key.is_shortened() {
+            return Self::parse(statements, derivation, key.request.as_bytes());
+        }
+        let unknown = || RequestError::BadKey("this node no longer has the arguments".to_owned());
+        let text = statements
+            .long_requests
+            .get(key.request)
+            .ok_or_else(unknown)?;
+        let long = Request::parse(statements, derivation, text.as_bytes())?;
+        let (name, sql) = statements
+            .texts()
+            .get_key_value(long.name)
+            .ok_or_else(unknown)?;
+        Ok(Self {
+            name,
+            sql,
+            key: key.request.into(),
+            zone: long.zone.map(|it| it.into_owned().into()),
+            arguments: long
+                .arguments
+                .into_iter()
+                .map(Argument::into_owned)
+                .collect(),
+            derived: derivation.and_then(|it| Some((it, it.statements.get(name)?.as_ref().ok()?))),
+        })
+    }
+
+    /// Fails unless the request is valid in a read by name, and before [`ARGUMENTS_VERSION`](super::ARGUMENTS_VERSION).
+    pub(crate) fn require_plain(self) -> Result<Self, RequestError> {
+        if self.key.len() > MAX_REQUEST_BYTES {
+            Err(RequestError::too_long(self.name, MAX_REQUEST_BYTES))
+        } else if self.zone.is_some() || self.arguments().any(|it| it.is_none()) {
+            Err(RequestError::malformed())
+        } else {
+            Ok(self)
+        }
+    }
+
+    /// The arguments in PostgreSQL's text format. `None` is NULL.
+    pub(crate) fn arguments(&self) -> impl Iterator<Item = Option<&str>> {
+        self.arguments
+            .iter()
+            .map(|argument| argument.text.as_deref())
     }
 
     pub(crate) fn derived(&self) -> Option<&'a Derived> {
@@ -140,7 +223,7 @@ impl<'a> Request<'a> {
                 .strip_prefix('$')
                 .and_then(|it| it.parse::<usize>().ok()?.checked_sub(1));
             let count = index
-                .and_then(|index| self.arguments().nth(index))
+                .and_then(|index| self.arguments().nth(index)?)
                 .unwrap_or(pair[1].text)
                 .parse();
             pair[0].is("limit") && count == Ok(rows)
@@ -150,19 +233,19 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// The [ID](Self::id) and the distinct version keys, in a fixed order. `None` if the result must not be cached.
-    pub(crate) fn version_keys(&self) -> Option<(u64, Vec<Bytes>)> {
+    /// `None` if the result must not be cached.
+    pub(crate) fn version_keys(&self) -> Option<VersionKeys> {
         let (derivation, derived) = self.derived?;
         let admission = derivation.admission(self.name);
         let id = admission.map(|it| it.id).or_else(|| self.id())?;
         let mut typed = derived.parameters.iter().zip(self.arguments());
         if typed.any(|(parameter, text)| {
             (derived.parses_dates || parameter.element == ValueType::Other)
-                && has_relative_date(text)
+                && text.is_some_and(has_relative_date)
         }) {
             return None;
         }
-        let mut keys = Vec::with_capacity(derived.bindings.len());
+        let (mut keys, mut is_widened) = (Vec::with_capacity(derived.bindings.len()), false);
         for (position, binding) in derived.bindings.iter().enumerate() {
             let dependency = match admission {
                 Some(admission) => DependencyId::Admitted(admission.dependencies[position]),
@@ -171,35 +254,53 @@ impl<'a> Request<'a> {
                     index: binding.dependency,
                 },
             };
-            let arguments = || {
-                binding
-                    .parameters
-                    .iter()
-                    .map(|index| &self.arguments[*index])
-            };
-            let mut add = |element: &str| {
-                let values = arguments().map(|it| {
-                    if it.elements.is_some() {
-                        element
-                    } else {
-                        &*it.text
-                    }
-                });
-                keys.push(Bytes::from(version_key(dependency, values)));
-            };
-            match arguments().find_map(|argument| argument.elements.as_ref()) {
-                Some(elements) => elements.iter().for_each(|element| add(element)),
-                None => add(""),
-            }
-            if keys.len() > MAX_VERSIONS {
-                return None;
+            let before = keys.len();
+            if self.add_keys(dependency, binding, &mut keys).is_none() {
+                admission?;
+                keys.truncate(before);
+                keys.push(version_key(dependency, [].into_iter()).into());
+                is_widened |= !binding.parameters.is_empty();
             }
         }
         keys.sort_unstable();
         keys.dedup();
-        // The reader does not invalidate a longer key.
-        keys.iter()
-            .all(|key| key.len() <= MAX_KEY_BYTES)
-            .then_some((id, keys))
+        Some(VersionKeys {
+            id,
+            keys,
+            is_widened,
+        })
+    }
+
+    /// Adds the version keys of one binding. `None` if they are too many, or too long for the reader to invalidate.
+    fn add_keys(
+        &self,
+        dependency: DependencyId,
+        binding: &Binding,
+        keys: &mut Vec<Bytes>,
+    ) -> Option<()> {
+        let arguments = || {
+            binding
+                .parameters
+                .iter()
+                .map(|index| &self.arguments[*index])
+        };
+        // No row equals NULL.
+        if arguments().any(|it| it.text.is_none()) {
+            return Some(());
+        }
+        let scalar = [String::new()];
+        let elements = arguments()
+            .find_map(|it| it.elements.as_deref())
+            .unwrap_or(&scalar);
+        (keys.len() + elements.len() <= MAX_VERSIONS || elements.len() <= 1).then_some(())?;
+        for element in elements {
+            let values = arguments().filter_map(|it| match it.elements {
+                Some(_) => Some(&**element),
+                None => it.text.as_deref(),
+            });
+            let key = version_key(dependency, values);
+            (key.len() <= MAX_KEY_BYTES).then(|| keys.push(key.into()))?;
+        }
+        Some(())
     }
 }

@@ -3,78 +3,102 @@
 //! Texts with the same shape and values must have the same result. A literal is therefore a value only where a
 //! parameter means the same, and texts whose whitespace matters in unusual ways have no shape.
 
+mod holes;
+mod tokens;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::sql_lexer::{Kind, Token, tokenize};
-
-/// Longer text is not examined. This leaves room for the comments and lists of the longest listed statement.
-const MAX_TEXT_BYTES: usize = 64 << 10;
-
-/// The tokens after which a literal is a value.
-const BEFORE_VALUE: [&str; 11] = [
-    "=", "<", ">", "<=", ">=", "<>", "!=", "like", "ilike", "limit", "offset",
-];
+use self::holes::{Elements, List, list, row_list, scalar};
+pub(super) use self::holes::{Item, NumberType, Value};
+use self::tokens::tokens;
+use crate::sql_lexer::{Kind, Token};
 
 /// A statement without its values.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Shape {
     /// The normalized tokens, each followed by NUL. A hole is an empty token.
     pub(crate) text: String,
     pub(super) holes: Vec<Hole>,
 }
 
-/// The place of a value, or of an `IN` list of values.
+/// The place of a value, or of the array that a list amounts to.
 #[derive(Debug)]
 pub(super) struct Hole {
-    pub(super) values: Vec<Value>,
-    pub(super) list: Option<List>,
-    /// The bytes of the statement that the hole replaces.
-    span: Range<usize>,
+    pub(super) items: Vec<Item>,
+    pub(super) form: Form,
 }
 
-#[derive(Debug)]
-pub(super) struct List {
-    is_negated: bool,
-    /// The type to which every element is cast.
-    pub(super) cast: Option<String>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Scalar,
+    List {
+        /// Whether its elements have a cast that is part of the shape.
+        is_cast: bool,
+        /// Whether it is a column of a row list, so that order and duplicates matter.
+        is_column: bool,
+    },
+    /// The second use of the column in the hole with this index. It has no items.
+    Repeat(usize),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
-    /// Zero-based.
-    Parameter(usize),
-    Integer(String),
-    Text(String),
+/// What one or more tokens of a statement are.
+enum Part<'a> {
+    Token(Token<'a>),
+    Scalar(Item),
+    List(List),
+}
+
+/// How [`generalize`] treats numbers and lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Generality {
+    /// Any integer width, and lists of any length.
+    Widest,
+    /// Keeps the type of each number, which a comparison with a `real` needs.
+    ExactTypes,
+    /// Also keeps the length of each list, which a column of `char(n)` needs.
+    Exact,
+    /// Also keeps numbers, which an expression needs that `GROUP BY` repeats.
+    WithNumbers,
+}
+
+/// Splits `tokens` into parts, each with the tokens that it spans.
+fn parts<'a>(tokens: &[Token<'a>]) -> Vec<(Part<'a>, Range<usize>)> {
+    let (mut parts, mut index) = (Vec::with_capacity(tokens.len()), 0);
+    while index < tokens.len() {
+        let (before, rest) = tokens.split_at(index);
+        let (part, length) =
+            if let Some(list) = row_list(before, rest).or_else(|| list(before, rest)) {
+                let length = list.length;
+                (Part::List(list), length)
+            } else if let Some((item, length)) = scalar(before, rest) {
+                (Part::Scalar(item), length)
+            } else {
+                (Part::Token(rest[0]), 1)
+            };
+        parts.push((part, index..index + length));
+        index += length;
+    }
+    parts
 }
 
 impl Shape {
     /// Takes time linear in the length of `sql`. `None` if the text is too long or has no shape.
     pub(crate) fn of(sql: &str) -> Option<Self> {
-        let tokens = tokens(sql)?;
-        let mut shape = Self {
-            text: String::with_capacity(2 * sql.len()),
-            holes: Vec::new(),
-        };
-        let mut index = 0;
-        while index < tokens.len() {
-            let (before, rest) = tokens.split_at(index);
-            let Some((values, list, length)) = list(before, rest).or_else(|| scalar(before, rest))
-            else {
-                shape.push_token(&rest[0]);
-                index += 1;
-                continue;
-            };
-            match &list {
-                Some(list) => {
-                    for token in tokenize(&list.as_array("$1")) {
-                        shape.push_token(&token);
-                    }
+        let mut shape = Self::default();
+        shape.text.reserve(2 * sql.len());
+        for (part, _) in parts(&tokens(sql)?) {
+            match part {
+                Part::Token(token) => shape.push_token(&token),
+                Part::Scalar(item) => {
+                    shape.text.push('\0');
+                    shape.holes.push(Hole {
+                        items: vec![item],
+                        form: Form::Scalar,
+                    });
                 }
-                None => shape.text.push('\0'),
+                Part::List(list) => shape.push_list(list)?,
             }
-            let span = rest[0].start..rest[length - 1].end();
-            shape.holes.push(Hole { values, list, span });
-            index += length;
         }
         Some(shape)
     }
@@ -91,242 +115,185 @@ impl Shape {
         }
         self.text.push('\0');
     }
+
+    fn push_list(&mut self, list: List) -> Option<()> {
+        for token in tokens(&list.as_arrays(1, None))? {
+            self.push_token(&token);
+        }
+        let (first, is_column) = (self.holes.len(), !list.names.is_empty());
+        for Elements { items, cast } in list.columns {
+            let form = Form::List {
+                is_cast: cast.is_some(),
+                is_column,
+            };
+            self.holes.push(Hole { items, form });
+        }
+        for index in first..first + list.names.len() {
+            self.holes.push(Hole {
+                items: Vec::new(),
+                form: Form::Repeat(index),
+            });
+        }
+        Some(())
+    }
 }
 
 impl List {
-    /// The equivalent comparison with an array.
-    fn as_array(&self, parameter: &str) -> String {
-        let operator = if self.is_negated { "<> ALL" } else { "= ANY" };
-        match &self.cast {
-            Some(cast) => format!("{operator}({parameter}::{cast}[])"),
-            None => format!("{operator}({parameter})"),
+    /// The equivalent comparison with arrays, whose parameters start at `$first`. Integers that have a cast get `integer`.
+    fn as_arrays(&self, first: usize, integer: Option<&str>) -> String {
+        let array = |index: usize| {
+            let Elements { items, cast } = &self.columns[index];
+            match cast
+                .as_deref()
+                .or(integer.filter(|_| items[0].cast.is_some()))
+            {
+                Some(cast) => format!("${}::{cast}[]", first + index),
+                None => format!("${}", first + index),
+            }
+        };
+        if self.names.is_empty() {
+            let operator = if self.is_negated { "<> ALL" } else { "= ANY" };
+            return format!("{operator}({})", array(0));
         }
+        // The first conditions are redundant, but give the arrays their types and narrow the dependency.
+        let names = self.names.iter().enumerate();
+        let conditions: Vec<_> = names
+            .map(|(index, name)| format!("{name} = ANY({})", array(index)))
+            .collect();
+        let columns = (first..first + self.names.len()).map(|it| format!("unnest(${it})"));
+        let test = format!(
+            "({} AND ({}) IN (SELECT {}))",
+            conditions.join(" AND "),
+            self.names.join(", "),
+            columns.collect::<Vec<_>>().join(", ")
+        );
+        if self.is_negated {
+            format!("(NOT {test})")
+        } else {
+            test
+        }
+    }
+}
+
+/// Whether a parameter occurs twice. Its type at one place then determines the type at the other.
+pub(super) fn repeats_parameter<'a>(items: impl Iterator<Item = &'a Item>) -> bool {
+    let mut seen = BTreeSet::new();
+    items
+        .filter_map(Item::parameter)
+        .any(|index| !seen.insert(index))
+}
+
+impl Item {
+    pub(super) fn parameter(&self) -> Option<usize> {
+        match self.value {
+            Value::Parameter(index) => Some(index),
+            _ => None,
+        }
+    }
+}
+
+/// Numbers the parameters of a generalized statement.
+struct Parameters {
+    count: usize,
+    /// The new number of each original parameter.
+    numbers: BTreeMap<usize, usize>,
+    generality: Generality,
+    widens: bool,
+}
+
+impl Parameters {
+    /// The SQL of a single value. An original parameter keeps its cast, which is `cast_sql`, unless that is widened.
+    fn scalar(&mut self, item: &Item, cast_sql: &str) -> String {
+        let next = self.count + 1;
+        let number = match &item.value {
+            Value::Integer(text) | Value::Decimal(text)
+                if self.generality == Generality::WithNumbers =>
+            {
+                return format!("{text}{cast_sql}");
+            }
+            Value::Parameter(original) => *self.numbers.entry(*original).or_insert(next),
+            _ => next,
+        };
+        self.count = self.count.max(number);
+        let cast = match (&item.value, item.cast) {
+            (_, Some(NumberType::Integer(_))) if self.widens && cast_sql.ends_with(']') => {
+                "::int8[]"
+            }
+            (_, Some(NumberType::Integer(_))) if self.widens => "::int8",
+            (Value::Integer(_), None) if self.generality != Generality::Widest => "::int8",
+            (Value::Decimal(_), None) => "::numeric",
+            _ => cast_sql,
+        };
+        format!("${number}{cast}")
+    }
+
+    fn list(&mut self, list: &List) -> String {
+        if self.generality >= Generality::Exact && list.names.is_empty() {
+            let Elements { items, cast } = &list.columns[0];
+            let elements = items.iter().map(|item| {
+                let cast = match (item.cast, cast) {
+                    (Some(NumberType::Integer(bits)), _) => format!("::int{}", bits / 8),
+                    (_, cast) => cast
+                        .as_ref()
+                        .map(|it| format!("::{it}"))
+                        .unwrap_or_default(),
+                };
+                self.scalar(item, &cast)
+            });
+            let not = if list.is_negated { "NOT " } else { "" };
+            return format!("{not}IN ({})", elements.collect::<Vec<_>>().join(", "));
+        }
+        let first = self.count + 1;
+        self.count += list.columns.len();
+        let casts = list
+            .columns
+            .iter()
+            .flat_map(|it| &it.items)
+            .filter_map(|it| match it.cast {
+                Some(NumberType::Integer(bits)) => Some(bits),
+                _ => None,
+            });
+        let bits = casts.max().filter(|_| !self.widens).unwrap_or(64);
+        list.as_arrays(first, Some(&format!("int{}", bits / 8)))
     }
 }
 
 /// Rewrites `sql` as the statement that matches it with any values. Comments are dropped, since they can hold values.
-pub(crate) fn generalize(sql: &str) -> Option<String> {
+pub(crate) fn generalize(sql: &str, generality: Generality) -> Option<String> {
     let shape = Shape::of(sql)?;
-    let mut holes = shape.holes.iter().peekable();
-    // For each new parameter, the one of `sql` that it stands for, if any.
-    let mut parameters: Vec<Option<usize>> = Vec::new();
-    let (mut text, mut end) = (String::new(), 0);
-    for token in tokens(sql)? {
-        if token.start < end {
-            continue;
-        }
-        let hole = holes.next_if(|hole| hole.span.start == token.start);
-        let would_merge =
-            hole.is_some_and(|hole| hole.list.is_some() || text.ends_with(char::is_alphanumeric));
-        if !text.is_empty() && (token.start > end || would_merge) {
+    let is_repeated = repeats_parameter(shape.holes.iter().flat_map(|it| &it.items));
+    let mut parameters = Parameters {
+        count: 0,
+        numbers: BTreeMap::new(),
+        generality,
+        widens: generality == Generality::Widest && !is_repeated,
+    };
+    let (tokens, mut text, mut end) = (tokens(sql)?, String::new(), 0);
+    for (part, span) in parts(&tokens) {
+        let spanned = &tokens[span];
+        let (replacement, would_merge) = match &part {
+            Part::Token(_) => (None, false),
+            Part::Scalar(item) => {
+                let cast = spanned.iter().skip_while(|it| !it.is("::"));
+                let cast: String = cast.map(|it| it.text).collect();
+                (
+                    Some(parameters.scalar(item, &cast)),
+                    text.ends_with(char::is_alphanumeric),
+                )
+            }
+            Part::List(list) => (Some(parameters.list(list)), true),
+        };
+        if !text.is_empty() && (spanned[0].start > end || would_merge) {
             text.push(' ');
         }
-        end = hole.map_or(token.end(), |hole| hole.span.end);
-        let Some(hole) = hole else {
-            text.push_str(token.text);
-            continue;
-        };
-        let original = match (&hole.list, &hole.values[0]) {
-            (None, Value::Parameter(index)) => Some(*index),
-            _ => None,
-        };
-        let index = parameters
-            .iter()
-            .position(|known| known.is_some() && *known == original);
-        let index = index.unwrap_or_else(|| {
-            parameters.push(original);
-            parameters.len() - 1
-        });
-        let parameter = format!("${}", index + 1);
-        text.push_str(
-            &hole
-                .list
-                .as_ref()
-                .map_or(parameter.clone(), |list| list.as_array(&parameter)),
-        );
-        if sql[end..]
-            .starts_with(|next: char| next.is_alphanumeric() || next == '_' || !next.is_ascii())
-        {
+        text.push_str(replacement.as_deref().unwrap_or(spanned[0].text));
+        end = spanned[spanned.len() - 1].end();
+        let is_name = |next: char| next.is_alphanumeric() || next == '_' || !next.is_ascii();
+        if replacement.is_some() && sql[end..].starts_with(is_name) {
             text.push(' ');
         }
     }
     Some(text)
-}
-
-/// The tokens as PostgreSQL delimits them, without trailing semicolons.
-fn tokens(sql: &str) -> Option<Vec<Token<'_>>> {
-    if sql.len() > MAX_TEXT_BYTES || sql.contains('\0') {
-        return None;
-    }
-    let lexed = tokenize(sql);
-    // An unterminated quote or comment would swallow a further token.
-    let tail = format!("{}\n;", &sql[lexed.last()?.start..]);
-    if tokenize(&tail).len() != 2 {
-        return None;
-    }
-    let mut tokens: Vec<Token<'_>> = Vec::with_capacity(lexed.len());
-    for token in lexed {
-        if token.kind == Kind::Parameter && parameter_index(&token).is_none() {
-            return None;
-        }
-        if let Some(last) = tokens.last_mut() {
-            let is_adjacent = last.end() == token.start;
-            // A string continues after a line break, and `U&` starts a quote with its own escapes.
-            if (last.kind, token.kind) == (Kind::Literal, Kind::Literal)
-                || is_adjacent
-                    && (last.is("u") && token.is("&")
-                        || (last.kind, token.kind) == (Kind::Parameter, Kind::Word))
-            {
-                return None;
-            }
-            if is_adjacent && continues(last, &token) {
-                last.text = &sql[last.start..token.end()];
-                last.kind = if token.kind == Kind::Literal {
-                    Kind::Literal
-                } else {
-                    Kind::Word
-                };
-                continue;
-            }
-        }
-        match token
-            .text
-            .strip_suffix('-')
-            .filter(|operator| BEFORE_VALUE[..6].contains(operator))
-        {
-            Some(text) => tokens.extend([
-                Token { text, ..token },
-                Token {
-                    text: "-",
-                    start: token.end() - 1,
-                    ..token
-                },
-            ]),
-            None => tokens.push(token),
-        }
-    }
-    while tokens.pop_if(|last| last.is(";")).is_some() {}
-    Some(tokens)
-}
-
-/// Whether two adjacent tokens of the lexer are one for PostgreSQL, as in `1.5e-3`, `x'ff'` and `:=`.
-fn continues(last: &Token<'_>, next: &Token<'_>) -> bool {
-    if is_number(last) {
-        next.kind == Kind::Word
-            || next.is(".")
-            || last.text.ends_with(['e', 'E']) && next.is_any(&["+", "-"])
-    } else {
-        last.is(".") && is_number(next)
-            || last.is(":") && next.text.starts_with('=')
-            || last.is_any(&["b", "n", "x"]) && next.text.starts_with('\'')
-    }
-}
-
-fn is_number(token: &Token<'_>) -> bool {
-    token.kind == Kind::Word
-        && token
-            .text
-            .starts_with(|first: char| first.is_ascii_digit() || first == '.')
-}
-
-fn is_literal(token: &Token<'_>) -> bool {
-    token.kind == Kind::Literal || is_number(token)
-}
-
-fn parameter_index(token: &Token<'_>) -> Option<usize> {
-    usize::from(token.text[1..].parse::<u16>().ok()?).checked_sub(1)
-}
-
-/// The parameter, integer or plain string at the start of `tokens`, and its length in tokens.
-fn value(tokens: &[Token<'_>]) -> Option<(Value, usize)> {
-    let is_integer = |token: &Token<'_>| token.text.bytes().all(|byte| byte.is_ascii_digit());
-    Some(match tokens {
-        [token, ..] if token.kind == Kind::Parameter => {
-            (Value::Parameter(parameter_index(token)?), 1)
-        }
-        [token, ..] if is_integer(token) => (Value::Integer(token.text.to_owned()), 1),
-        [sign, digits, ..] if sign.is("-") && is_integer(digits) => {
-            (Value::Integer(format!("-{}", digits.text)), 2)
-        }
-        _ => {
-            let text = tokens
-                .first()?
-                .text
-                .strip_prefix('\'')?
-                .strip_suffix('\'')?;
-            (Value::Text(text.replace("''", "'")), 1)
-        }
-    })
-}
-
-/// The values of a hole, its list syntax, and its length in tokens.
-type Found = (Vec<Value>, Option<List>, usize);
-
-fn scalar(before: &[Token<'_>], rest: &[Token<'_>]) -> Option<Found> {
-    let (value, length) = value(rest)?;
-    let is_text = matches!(value, Value::Text(_));
-    let is_compared = match before {
-        [.., quantifier, open] if open.is("(") => is_text && quantifier.is_any(&["any", "all"]),
-        [.., left, operator] => {
-            operator.is_any(&BEFORE_VALUE)
-                && (!is_literal(left) || operator.is_any(&["limit", "offset"]))
-        }
-        _ => false,
-    };
-    // As an operand, a literal can have another type than a parameter. An interval's fields affect only a literal.
-    let is_whole = match &rest[length..] {
-        [cast, name, ..] if cast.is("::") => {
-            is_text && name.kind == Kind::Word && !name.is_any(&["interval", "pg_catalog"])
-        }
-        [next, ..] => next.kind == Kind::Word && !is_number(next) || next.is_any(&[")", ","]),
-        [] => true,
-    };
-    (matches!(value, Value::Parameter(_)) || is_compared && is_whole)
-        .then(|| (vec![value], None, length))
-}
-
-fn list(before: &[Token<'_>], rest: &[Token<'_>]) -> Option<Found> {
-    let is_negated = rest[0].is("not");
-    let mut index = usize::from(is_negated) + 2;
-    let [.., keyword, open] = rest.get(..index)? else {
-        return None;
-    };
-    let left = before.last()?;
-    if !keyword.is("in") || !open.is("(") || is_literal(left) || left.is_any(&["not", "."]) {
-        return None;
-    }
-    let (mut values, mut common_cast) = (Vec::new(), None);
-    loop {
-        let (value, length) = value(&rest[index..])?;
-        index += length;
-        let cast = match &rest[index..] {
-            [cast, name, ..] if cast.is("::") && name.kind == Kind::Word && length == 1 => {
-                Some(name.identifier()?)
-            }
-            _ => None,
-        };
-        index += 2 * usize::from(cast.is_some()) + 1;
-        if values.is_empty() {
-            common_cast = cast;
-        } else if common_cast != cast {
-            return None;
-        }
-        values.push(value);
-        match rest.get(index - 1)?.text {
-            "," => {}
-            ")" => {
-                return Some((
-                    values,
-                    Some(List {
-                        is_negated,
-                        cast: common_cast,
-                    }),
-                    index,
-                ));
-            }
-            _ => return None,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -354,15 +321,36 @@ mod tests {
                 "a = $1::uuid AND b = ANY($2)",
             ),
         ] {
-            assert_eq!(generalize(sql).unwrap(), expected);
+            assert_eq!(generalize(sql, Generality::Widest).unwrap(), expected);
             assert_eq!(text(sql), text(expected));
         }
     }
 
     #[test]
+    fn numbers_bounds_and_rows_become_parameters() {
+        for (sql, expected) in [
+            ("a < -1.50 LIMIT $1::int2", "a < $1::numeric LIMIT $2::int8"),
+            ("a BETWEEN 1 AND 'x' AND 3", "a BETWEEN $1 AND $2 AND 3"),
+            ("(a) IN (($1::int2), ($2::int4))", "(a) = ANY($1::int8[])"),
+            (
+                "a = ANY($1::int2[]) OR f($2::int2)",
+                "a = ANY($1::int8[]) OR f($2::int2)",
+            ),
+            (
+                "WHERE (t.a, b) NOT IN ((1, 'x'), (2, 'y'))",
+                "WHERE (NOT (t.a = ANY($1) AND b = ANY($2) AND (t.a, b) IN (SELECT unnest($1), unnest($2))))",
+            ),
+        ] {
+            assert_eq!(generalize(sql, Generality::Widest).unwrap(), expected);
+            assert_eq!(text(sql), text(expected));
+        }
+        let exact = generalize("r > 4 AND c IN ('a', 'b')", Generality::Exact);
+        assert_eq!(exact.unwrap(), "r > $1::int8 AND c IN ($2, $3)");
+    }
+
+    #[test]
     fn other_literals_belong_to_the_shape() {
         for sql in [
-            "a = 1.5",
             "a = 1e-3",
             "a = 0x1f",
             "a = 7 / 2",
@@ -373,11 +361,15 @@ mod tests {
             "a = '1'::interval hour",
             "a IN (1, NULL)",
             "a IN (1::int2, 2)",
+            "a IN ((1, 2))",
+            "(a, f(b)) IN ((1, 2))",
+            "a BETWEEN b AND 2",
+            "a AND 2",
             "f(a => 1)",
             "f(a := 1)",
             "1 NOT IN (1)",
         ] {
-            assert_eq!(generalize(sql).unwrap(), sql);
+            assert_eq!(generalize(sql, Generality::Widest).unwrap(), sql);
         }
     }
 

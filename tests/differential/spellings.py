@@ -3,6 +3,7 @@
 All texts use one cache, so a text that shared the entry of another would get its result.
 """
 
+import itertools
 import json
 from collections import Counter
 
@@ -69,6 +70,8 @@ TYPES = {
 # For other types, IN and = ANY can differ.
 LIST_TYPES = {"int2", "int4", "int8", "positive", "numeric", "text", "varchar", "uuid", "date"}
 LISTED = ["= $1", "<> $1", "= ANY($1)", "<> ALL($1)", "= $1::{cast}", "= ANY($1::{cast}[])"]
+NUMBER_CASTS = ["int2", "int4", "int8", "numeric"]
+ZONES = ["Asia/Kolkata", "<-03>+03"]
 ARRAYS = ["{%s}", '{"%s"}', "{ %s , NULL }", "{%s,}", "{{%s}}", "[0:0]={%s}", '{"%s" x}', "{\\%s}", "{%s} x"]
 
 WHERE = "SELECT id FROM mixed WHERE "
@@ -76,8 +79,8 @@ MIXED = """CREATE TABLE mixed (
     id int PRIMARY KEY, t text, "T" text, ci citext, r real, p pair, list text[], j json, c char(2) DEFAULT 'a');
     INSERT INTO mixed VALUES (1, 'a', 'b', 'A', 16777216, '(1,"x y")', '{a,NULL,""}', '{"a" : 1}'),
     (2, 'ab', 'a', 'a', 1, '(,)', '{}', 'null'), (-1, 'today', '1', 'b', 0.1, NULL, NULL, NULL)"""
-# Listed statements, each with a text that must be served and then doubtful ones. Arguments follow ` @`.
-# A text without SELECT continues WHERE.
+# Listed statements, each with a text that must be served and then doubtful ones. Arguments follow ` @`,
+# and NUL stands for NULL. A text without SELECT continues WHERE.
 STATEMENTS = {
     "id = $1": [
         "/* a /* nested */ comment */ select ID\nFrom\tMIXED where id=-1 -- 2\n;",
@@ -112,6 +115,28 @@ STATEMENTS = {
     "r = ANY($1::numeric[])": ["r = ANY($1::numeric[]) @{0.1}", "r IN ($1::numeric, $2::numeric) @0.1 @1"],
     "ci = ANY($1::varchar[])": ["ci = ANY($1::varchar[]) @{a}", "ci IN ('a'::varchar, 'b'::varchar)"],
     "c = ANY($1::text[])": ["c = ANY($1::text[]) @{a}", "c IN ('a '::text, 'b'::text)"],
+    "id > $1::int8": ["id > $1::int2 @1", "id > 1", "id > $1::int2 @32768", "id > $1 @3000000000", "id > 1.5"],
+    "r < $1::int8": ["r < 16777217", "r < $1::int4 @1", "r < '16777217'", "r < $1 @16777217"],
+    "r > $1::numeric": ["r > 0.1", "r > 1", "r > -0.10", "r > $1::int2 @1", "r > $1 @0.1", "r > '0.1'", "r > 1."],
+    "id BETWEEN $1 AND $2": [
+        "id BETWEEN -1 AND '1'",
+        *["id BETWEEN 1 AND 2 AND true", "id BETWEEN 1 AND 1.5", "id BETWEEN $1::int8 AND 2 @-3000000000"],
+    ],
+    "id = ANY($1::int8[])": [
+        "id IN (($1::int2), ($2::int8)) @1 @3000000000",
+        *["id IN ((1), 2)", "id IN ($1::int2) @32768", "id = ANY($1::int2[]) @{1,40000}", "id IN ((1, 2))"],
+    ],
+    "(id = ANY($1) AND t = ANY($2) AND (id, t) IN (SELECT unnest($1), unnest($2)))": [
+        "(id, t) IN ((2, 'a'), (1, 'ab'), (2, 'ab'), (2, 'ab'))",
+        *["(id, t) IN ((2, 'a'), (1, 'ab'))", "(id, t) IN ((1, $1), (2, 'ab')) @\0", "(id, t) IN ((1, 1))"],
+        *["(id, t) IN (($1, $1)) @1", "(id, t) IN ((1, 'a'), (2))", "(id, t) IN (1, 'a')"],
+    ],
+    "(NOT (id = ANY($1::int8[]) AND ci = ANY($2) AND (id, ci) IN (SELECT unnest($1), unnest($2))))": [
+        "(id, ci) NOT IN (($1::int2, 'a'), ($2::int4, 'x')) @1 @2",
+        *["(id, ci) NOT IN ((1, $1), (2, 'x')) @\0", "(id, ci) NOT IN (($1::int4, 'B')) @\0"],
+    ],
+    "$1 > $2::int8": ["$1 > $2::int8 @100000 @1", "$1 > $2::int2 @100000 @1"],
+    "SELECT id = $1::int8, $1 FROM mixed": [f"SELECT id = $1::int{it}, $1 FROM mixed @1" for it in "84"],
     "list = $1": ["list = '{a,NULL,\"\"}'", 'list = \'{a,"NULL",""}\'', "list = '{\"\",a,NULL}'", "list = '{ }'"],
     "true LIMIT $1 OFFSET $2": [f"true LIMIT {it} OFFSET 1" for it in ["1", "0", "-1", "'1'", "1.5", "NULL", "ALL"]],
     "SELECT *, id, m, NULL, 'x' FROM mixed m": [f"SELECT *, id, m, NULL, {it} FROM mixed m" for it in ["'x'", "'X'"]],
@@ -138,7 +163,12 @@ def typed_cases(cast, stored, others):
             yield from [(None, it) for it in (f"={text}", f"!= {text}", f"IN ({text})", f"NOT IN ({text}, {text})")]
         yield from [(None, "<> ALL($1)", it % value) for it in ARRAYS]
         yield None, f"= ANY({literal(ARRAYS[0] % value)})"
-    if cast in ("int2", "int4", "int8", "numeric"):
+    yield from [("served", "= $1", "\0"), (None, "NOT IN ($1, $2)", stored[0], "\0")]
+    # A box has no <> operator.
+    yield None if cast == "box" else "served", "<> ALL($1)", "\0"
+    for number, other in itertools.product(["1", "32768", "2147483648", "0.1", "\0"], NUMBER_CASTS):
+        yield from [(None, it.format(other), number) for it in ("= $1::{}", "IN ($1::{})")]
+    if cast in NUMBER_CASTS:
         yield from [("served", it) for it in ("= 1", "= -1", "IN (10, -1, 1)", "= ANY('{1,10}')", "= ANY('{}')")]
     for value in RELATIVE_DATES if cast.startswith(("date", "time")) else []:
         value = f'["{value}",)' if cast == "daterange" else value
@@ -168,7 +198,7 @@ def prepare(database):
 
 def query(database, sql, arguments):
     """Returns PostgreSQL's result in the format of GCACHE.QUERY, or its error message."""
-    result = database.pgconn.exec_params(sql.encode(), [it.encode() for it in arguments])
+    result = database.pgconn.exec_params(sql.encode(), [None if it == "\0" else it.encode() for it in arguments])
     if result.status != ExecStatus.TUPLES_OK:
         return result.error_message.decode().splitlines()[0]
     fields = range(result.nfields)
@@ -183,13 +213,22 @@ def check(site):
     site.database.execute("RESET plan_cache_mode")
     listed, cases = prepare(site.database)
     site.serve("spellings", {f"s{index}": it for index, it in enumerate(listed)})
+    compare(site, "UTC", cases)
+    for zone in ZONES:
+        compare(site, zone, [it for it in cases if " of_time" in it[1] or " of_date" in it[1]])
+
+
+def compare(site, zone, cases):
+    site.database.execute(f"SET TimeZone = '{zone}'")
     token, replies, counts, failures = site.token(), [], Counter(), []
     with redis.Redis(HOST, site.gcache.resp_port, socket_timeout=TIMEOUT_SECONDS) as client:
         until("the frontend serves", lambda: client.execute_command("GCACHE.QUERY", "spellings", f"{WHERE}id = 1"))
         for start in range(0, len(cases), 100):
             pipeline = client.pipeline(transaction=False)
             for _, sql, *arguments in cases[start : start + 100]:
-                pipeline.execute_command("GCACHE.QUERY", "spellings", sql, "AFTER", token, "ARGS", *arguments)
+                nulls = ",".join(str(index) for index, it in enumerate(arguments, 1) if it == "\0")
+                options = ["AFTER", token, "ZONE", zone, *(["NULLS", nulls] if nulls else [])]
+                pipeline.execute_command("GCACHE.QUERY", "spellings", sql, *options, "ARGS", *arguments)
             replies += pipeline.execute(raise_on_error=False)
     for (need, sql, *arguments), reply in zip(cases, replies, strict=True):
         outcome = "served" if isinstance(reply, bytes) else "declined"
@@ -199,4 +238,4 @@ def check(site):
         elif outcome == "served" and json.loads(reply) != (expected := query(site.database, sql, arguments)):
             failures.append(f"{sql!r} {arguments}\n  gcache: {reply.decode()}\n  PostgreSQL: {expected}")
     assert not failures, "\n".join([f"{len(failures)} of {len(cases)} spellings failed:", *failures[:50]])
-    print(f"spellings: {counts['served']} served as by PostgreSQL, {counts['declined']} declined")
+    print(f"spellings in {zone}: {counts['served']} served as by PostgreSQL, {counts['declined']} declined")

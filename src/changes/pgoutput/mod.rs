@@ -49,6 +49,8 @@ pub(crate) struct Extractor {
     plan: Option<Arc<Plan>>,
     /// What the current transaction, or streamed block of one, has already reset.
     reset: HashSet<ResetScope>,
+    /// The narrowed dependencies whose table-wide version it has already invalidated.
+    widened: HashSet<ResetScope>,
     /// The highest position of a commit or keepalive.
     position: Lsn,
     is_started: bool,
@@ -70,6 +72,7 @@ impl Extractor {
     pub(crate) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
         self.relations.set_group(group, rules);
         self.reset.retain(|scope| scope.group != group);
+        self.widened.retain(|scope| scope.group != group);
     }
 
     /// Ignores a group's tables from the next row that starts.
@@ -120,6 +123,7 @@ impl Extractor {
                 self.expect_no_transaction()?;
                 self.xid = Some(xid);
                 self.reset.clear();
+                self.widened.clear();
             }
             Message::Commit { end } => {
                 let xid = self.xid.take().ok_or(NO_TRANSACTION)?;
@@ -197,7 +201,14 @@ impl Extractor {
                         xid,
                         work: work(group, mapping, key),
                     };
-                    events.extend(keys.into_iter().flatten().map(change));
+                    // A read with too many values depends on this key instead.
+                    let is_narrowed = matches!(target, Target::Columns(it) if !it.parts.is_empty());
+                    let wide = scope
+                        .dependency
+                        .filter(|_| is_narrowed && self.widened.insert(scope));
+                    let wide = wide
+                        .map(|id| version_key(DependencyId::Admitted(id), [].into_iter()).into());
+                    events.extend(keys.into_iter().chain([wide]).flatten().map(change));
                 }
                 Err(reason) => events.extend(self.reset_once(xid, scope, reason)),
             }

@@ -182,9 +182,7 @@ fn visit_query<'a>(
         .map(|token| core.parse_after(&group, token))
         .transpose()?;
     if is_executed
-        && let Some(key) = core
-            .router
-            .match_statement(&group, query.sql, query.arguments.iter())
+        && let Some(key) = query.with_read(|read| core.router.match_statement(&group, read))
     {
         on_key(&group, key);
     }

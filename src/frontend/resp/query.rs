@@ -11,8 +11,9 @@ use crate::frontend::payoff::{Advice, Skip};
 use crate::frontend::request::Core;
 use crate::ids::as_millis;
 use crate::origin::OUTPUT_SETTINGS;
-use crate::statements::SESSION_SETTINGS;
 use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
+use crate::statements::keys::MAX_LONG_REQUEST_BYTES;
+use crate::statements::{SESSION_SETTINGS, TextRead};
 use crate::topology::model::group::CacheGroup;
 
 /// The longest `WAIT`. A larger one counts as this.
@@ -21,12 +22,15 @@ const MAX_WAIT_MS: u16 = 60_000;
 /// The arguments of `GCACHE.QUERY`.
 pub(super) struct Query<'a> {
     pub(super) group: &'a [u8],
-    pub(super) sql: &'a [u8],
+    sql: &'a [u8],
     pub(super) after: Option<&'a [u8]>,
     pub(super) has_status: bool,
     pub(super) is_cached_only: bool,
     pub(super) wait_ms: Option<NonZeroU16>,
-    pub(super) arguments: Args<'a>,
+    zone: Option<&'a [u8]>,
+    /// The zero-based positions of the arguments that are NULL, in ascending order.
+    nulls: Vec<usize>,
+    arguments: Args<'a>,
 }
 
 impl<'a> Query<'a> {
@@ -45,10 +49,16 @@ impl<'a> Query<'a> {
             .then(|| parse_wait(args.at(next + 1)))
             .transpose()?;
         next += 2 * usize::from(has_wait);
+        let mut option = |word| {
+            let value = (is_at(next, word) && next + 1 < args.len()).then(|| args.at(next + 1));
+            next += 2 * usize::from(value.is_some());
+            value
+        };
+        let (zone, nulls) = (option("zone"), option("nulls"));
         if is_at(next, "args") {
             next += 1;
         } else if next != args.len() {
-            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [ARGS value ...]";
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [ZONE name] [NULLS n,...] [ARGS value ...]";
             return Err(ErrorReply::generic(usage));
         }
         Ok(Self {
@@ -58,9 +68,47 @@ impl<'a> Query<'a> {
             has_status,
             is_cached_only,
             wait_ms,
+            zone,
+            nulls: nulls.map_or(Ok(Vec::new()), |it| parse_nulls(it, args.len() - next))?,
             arguments: args.slice(next..args.len()),
         })
     }
+
+    /// Passes the read to `use_read`, or `None` if it is not UTF-8.
+    pub(super) fn with_read<T>(&self, use_read: impl FnOnce(Option<TextRead<'_>>) -> T) -> T {
+        let arguments = self.arguments.iter().enumerate().map(|(index, text)| {
+            let is_null = self.nulls.binary_search(&index).is_ok();
+            (!is_null).then(|| str::from_utf8(text)).transpose()
+        });
+        let arguments: Result<Vec<_>, _> = arguments.collect();
+        let (sql, zone) = (
+            str::from_utf8(self.sql),
+            self.zone.map(str::from_utf8).transpose(),
+        );
+        use_read(match (sql, &arguments, zone) {
+            (Ok(sql), Ok(arguments), Ok(zone)) => Some(TextRead {
+                sql,
+                arguments,
+                zone: zone.filter(|it| *it != "UTC"),
+            }),
+            _ => None,
+        })
+    }
+}
+
+fn parse_nulls(text: &[u8], count: usize) -> Result<Vec<usize>, ErrorReply> {
+    let position = |text| {
+        str::from_utf8(text)
+            .ok()?
+            .parse::<usize>()
+            .ok()?
+            .checked_sub(1)
+    };
+    let positions: Option<Vec<usize>> = text.split(|it| *it == b',').map(position).collect();
+    let is_valid =
+        |it: &Vec<usize>| it.is_sorted_by(|a, b| a < b) && it.last().is_some_and(|it| *it < count);
+    let error = || ErrorReply::generic("NULLS must be ascending positions in ARGS, such as 1,3");
+    positions.filter(is_valid).ok_or_else(error)
 }
 
 fn parse_wait(text: &[u8]) -> Result<NonZeroU16, ErrorReply> {
@@ -105,7 +153,7 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
                 .zip(configured.map(String::as_str)),
         );
     // JavaScript cannot parse 64-bit numbers.
-    let session = json!({
+    let mut session = json!({
         "system_id": (database.system_id != 0).then(|| database.system_id.to_string()),
         "database_oid": database.oid,
         "server_started_us": database.server.map(|server| server.started_at_unix_us.to_string()),
@@ -115,6 +163,10 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
         "settings": settings.collect::<Value>(),
         "comparison": derivation.comparison.as_deref().map(describe_comparison),
     });
+    if routing.view.allows_any_arguments() {
+        session["max_argument_bytes"] = MAX_LONG_REQUEST_BYTES.into();
+        session["features"] = json!(["nulls", "zone"]);
+    }
     Some(session.to_string())
 }
 

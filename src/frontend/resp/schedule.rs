@@ -30,10 +30,13 @@ use super::stats::KeyCounts;
 use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
 use crate::frontend::request::{Core, Credential, Outcome, Problem, RouteError};
 use crate::frontend::route::LocalReads;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, MAX_KEY_BYTES};
 
 /// The capacity that the queues of an idle connection keep.
 const RETAINED_MAX: usize = 128;
+
+/// The limit of unfinished queries with long arguments, which together take up to 1 MiB.
+const MAX_LONG_QUERIES: usize = 16;
 
 /// A command whose reply is not encoded into the output yet.
 enum Entry<'a> {
@@ -57,6 +60,7 @@ pub(super) struct Schedule<'a> {
     slots: VecDeque<Slot>,
     first_tag: u64,
     key_buffer: KeyBuffer,
+    long_queries: usize,
     /// The number of slots that have been admitted to the window.
     admitted: usize,
     order: Order,
@@ -86,6 +90,7 @@ impl<'a> Schedule<'a> {
             slots: VecDeque::new(),
             first_tag: 0,
             key_buffer: KeyBuffer::default(),
+            long_queries: 0,
             admitted: 0,
             order: Order::default(),
             window: Window::default(),
@@ -111,7 +116,7 @@ impl<'a> Schedule<'a> {
         } else {
             !self.window.is_full() && self.queue.keys.len() < IN_FLIGHT_MAX
         };
-        has_capacity && self.backlog.has_capacity(0)
+        has_capacity && self.long_queries < MAX_LONG_QUERIES && self.backlog.has_capacity(0)
     }
 
     /// Whether the connection's unfinished commands have exactly one key.
@@ -206,6 +211,7 @@ impl<'a> Schedule<'a> {
         );
         let buffer = &mut self.key_buffer;
         let resolved = keys::resolve(self.core, credential, command, buffer, |group, key| {
+            self.long_queries += usize::from(key.len() > MAX_KEY_BYTES);
             let slot = Slot::new(number, Arc::clone(group), key);
             self.slots.push_back(slot);
         });
@@ -420,6 +426,11 @@ impl<'a> Schedule<'a> {
         self.first_tag += progress.keys as u64;
         self.admitted -= progress.keys;
         let first = self.slots.drain(..progress.keys).next();
+        self.long_queries -= usize::from(
+            first
+                .as_ref()
+                .is_some_and(|it| it.key.len() > MAX_KEY_BYTES),
+        );
         // The reads of an abandoned connection may have been skipped.
         if let Some(first) = first
             && (!self.is_abandoned || progress.verb.is_invalidation())

@@ -10,12 +10,13 @@ use tokio::time::Instant;
 use super::{FillMode, RequestContext, Routed, Router, near_cache_key};
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{ReadMode, RouteError};
-use crate::hash::KeyHash;
+use crate::hash::MAX_KEY_BYTES;
 use crate::metrics::{ByGroup, Registry};
 use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::proto::{Answer, Role, Status, Via};
 use crate::rpc::wire::Reply;
-use crate::statements::keys::{Format, ResultKey, Stamp};
+use crate::statements::TextRead;
+use crate::statements::keys::{Format, ResultKey, Stamp, cached_hash};
 use crate::statements::request::{Request, RequestError};
 use crate::statements::versions::{RESULT_HEADER_BYTES, Version, Versions};
 use crate::topology::model::group::CacheGroup;
@@ -84,12 +85,12 @@ struct StatementRead<'a> {
 }
 
 impl Router {
-    /// The key, as in a read by name, of the listed statement that `sql` with these arguments matches. Counts a mismatch.
-    pub(in crate::frontend) fn match_statement<'a>(
+    /// The key, as in a read by name, of the listed statement that `read` matches. Counts a mismatch, which
+    /// includes a read that is `None` because it is not UTF-8.
+    pub(in crate::frontend) fn match_statement(
         &self,
         group: &CacheGroup,
-        sql: &[u8],
-        arguments: impl Iterator<Item = &'a [u8]>,
+        read: Option<TextRead<'_>>,
     ) -> Option<Bytes> {
         let (Some(statements), Some(derivation)) =
             (group.definition.statements(), &group.derivation)
@@ -97,9 +98,7 @@ impl Router {
             self.metrics.statements.add(group, ResultLabel::Uncached, 1);
             return None;
         };
-        let arguments: Option<Vec<&str>> = arguments.map(|it| str::from_utf8(it).ok()).collect();
-        let texts = str::from_utf8(sql).ok().zip(arguments);
-        let key = texts.and_then(|(sql, arguments)| statements.key_of(derivation, sql, &arguments));
+        let key = read.and_then(|read| statements.key_of(derivation, read));
         if key.is_none() {
             self.metrics
                 .statements
@@ -167,7 +166,11 @@ impl StatementRead<'_> {
             .definition
             .statements()
             .expect("the group has statements");
-        let request = match Request::parse(statements, group.derivation.as_deref(), key) {
+        let mut request = Request::parse(statements, group.derivation.as_deref(), key);
+        if self.format == Format::Objects || !self.allows_any_arguments() {
+            request = request.and_then(Request::require_plain);
+        }
+        let request = match request {
             Ok(request) => request,
             Err(RequestError::BadKey(message)) => {
                 return Ok((ResultLabel::Failed, local(Status::BadKey, message)));
@@ -213,8 +216,7 @@ impl StatementRead<'_> {
 
     /// Returns the result or an error response, or `None` if no stored versions vouch for a result.
     async fn cached(&self, request: &Request<'_>) -> Result<Option<Routed>, RouteError> {
-        let Some((derivation, keys)) = request.version_keys().filter(|_| self.mode.allows_cached())
-        else {
+        let Some((derivation, keys)) = self.version_keys(request) else {
             // With an ID, the cause lies in the arguments and will last.
             let is_refused = self.format == Format::Table && request.id().is_some();
             return Ok(is_refused.then(|| local(Status::BadKey, String::new())));
@@ -286,6 +288,17 @@ impl StatementRead<'_> {
         Ok(Some(result))
     }
 
+    /// The derivation and version keys of a request, if this read and the cluster can use them.
+    fn version_keys(&self, request: &Request<'_>) -> Option<(u64, Vec<Bytes>)> {
+        let versions = request.version_keys()?;
+        let is_supported = !versions.is_widened || self.allows_any_arguments();
+        (is_supported && self.mode.allows_cached()).then_some((versions.id, versions.keys))
+    }
+
+    fn allows_any_arguments(&self) -> bool {
+        self.router.routing.borrow().view.allows_any_arguments()
+    }
+
     fn result_key(&self, request: &Request<'_>, stamp: Option<Stamp>) -> Bytes {
         ResultKey {
             format: self.format,
@@ -312,11 +325,11 @@ impl StatementRead<'_> {
     ) -> Result<Routed, RouteError> {
         let (router, group) = (self.router, self.group);
         let (hash, now, mut fill_mode) = (
-            KeyHash::of(group.id, key),
+            cached_hash(group.id, key),
             router.clock.now(),
             FillMode::None,
         );
-        if router.caches_entries(mode, group) {
+        if router.caches_entries(mode, group) && key.len() <= MAX_KEY_BYTES {
             match router.read_locally(&near_cache_key(group, key, hash), now) {
                 Ok(routed) => return Ok(routed),
                 Err(on_miss) => fill_mode = on_miss,

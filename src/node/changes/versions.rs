@@ -58,7 +58,7 @@ impl VersionLookup {
     }
 
     /// Sorts results of `group`. With `awaits_barrier`, all earlier commits are applied first. It omits the results of a
-    /// withdrawn statement, which may return with them. Cancel-safe.
+    /// withdrawn statement, which may return with them, and those whose long arguments are forgotten. Cancel-safe.
     ///
     /// # Errors
     /// Why an owner did not respond.
@@ -71,10 +71,11 @@ impl VersionLookup {
         let view = self.view();
         let group = view.cache_group(group.id).map_or(group, |it| &**it);
         results.retain(|it| is_covered(&view, group.id, it.key()) || !is_waiting(group, it));
+        results.retain(|it| !lacks_arguments(group, it));
         let needs = results.iter().map(|entry| {
             let (key, request) = parse_result(group, entry)?;
-            let (stamp, (id, keys)) = (key.stamp?, request.version_keys()?);
-            (stamp.derivation == id).then_some((stamp.digest, keys))
+            let (stamp, versions) = (key.stamp?, request.version_keys()?);
+            (stamp.derivation == versions.id).then_some((stamp.digest, versions.keys))
         });
         let needs: Vec<_> = needs.collect();
         let keys = needs.iter().flatten().flat_map(|(_, keys)| keys.clone());
@@ -200,6 +201,12 @@ fn is_covered(view: &View, group: GroupId, key: &[u8]) -> bool {
         .is_some_and(|(it, id)| it.covers(id))
 }
 
+fn lacks_arguments(group: &CacheGroup, result: &Entry) -> bool {
+    let shortened = ResultKey::parse(result.key()).filter(ResultKey::is_shortened);
+    let found = shortened.zip(group.definition.statements());
+    found.is_some_and(|(key, statements)| statements.long_requests.get(key.request).is_none())
+}
+
 fn is_waiting(group: &CacheGroup, result: &Entry) -> bool {
     parse_result(group, result).is_some_and(|(_, request)| request.id().is_none())
 }
@@ -214,6 +221,6 @@ pub(super) fn parse_result<'a>(
         ResultKey::parse(entry.key())?,
     );
     let derivation = group.derivation.as_deref();
-    let request = Request::parse(statements, derivation, key.request.as_bytes());
+    let request = Request::of_result(statements, derivation, key);
     Some((key, request.ok()?))
 }

@@ -36,6 +36,7 @@ use super::near_cache::trackers::Trackers;
 use super::responses::{self, Provenance, refusal};
 use crate::cache::{Cache, Entry, LoadPermit, Request, Waiter};
 use crate::clock::Clock;
+use crate::hash::MAX_KEY_BYTES;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
@@ -270,6 +271,9 @@ impl ReadPath {
         span: &Span,
     ) -> Dispatch {
         let context = self.context();
+        let short = (key.len() > MAX_KEY_BYTES)
+            .then(|| statements::shorten_key(view.cache_group(GroupId(call.group))?, key));
+        let key = short.as_ref().and_then(Option::as_ref).unwrap_or(key);
         let validated = match context.validate(call, key, view) {
             Ok(validated) => validated,
             Err(refusal) => return Dispatch::Now(refusal),

@@ -49,6 +49,7 @@ pub struct View {
     groups: Box<[Arc<CacheGroup>]>,
     groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
+    allows_any_arguments: bool,
     /// The database that the cluster has adopted.
     pub(crate) database: Option<DatabaseIdentity>,
     changes: ChangesState,
@@ -178,6 +179,7 @@ impl View {
             groups_by_name: groups.iter().map(|g| (g.name.clone(), g.clone())).collect(),
             groups,
             normalizes_uuids: false,
+            allows_any_arguments: false,
             database: None,
             changes: ChangesState::default(),
             following: Box::default(),
@@ -188,6 +190,7 @@ impl View {
     /// Returns the view of a cluster that is finalized at this command version.
     pub(super) fn at_version(mut self, version: u32) -> Self {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
+        self.allows_any_arguments = version >= crate::statements::ARGUMENTS_VERSION;
         self
     }
 
@@ -236,6 +239,11 @@ impl View {
     /// Whether the [UUIDs in a client's key are lowercased](lowercase_uuids) before routing.
     pub(crate) fn normalizes_uuids(&self) -> bool {
         self.normalizes_uuids
+    }
+
+    /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::statements::ARGUMENTS_VERSION).
+    pub(crate) fn allows_any_arguments(&self) -> bool {
+        self.allows_any_arguments
     }
 
     /// Returns the normalized form of a client's `key`, or `None` if normalization does not change it.

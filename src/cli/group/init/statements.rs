@@ -15,7 +15,7 @@ use crate::origin::catalog::{Catalog, Table};
 use crate::origin::follow::SetupOptions;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::{TableName, spelling};
-use crate::statements::shape::generalize;
+use crate::statements::shape::{Generality, generalize};
 use crate::statements::{Derivation, Derived, MAX_STATEMENTS, Statements};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::rules::is_group_name;
@@ -150,7 +150,7 @@ impl Candidates {
             };
             line += text[counted..first.start].matches('\n').count();
             counted = first.start;
-            let Some(sql) = generalize(&text[first.start..last.end()]) else {
+            let Some(sql) = generalize(&text[first.start..last.end()], Generality::Widest) else {
                 candidates.skip(
                     line,
                     "it is too long, or has an unterminated or unsupported quote",

@@ -10,9 +10,8 @@ use super::{StatementRead, local};
 use crate::frontend::payoff::{Advice, Outcome, Read, Skip};
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::frontend::route::Routed;
-use crate::hash::KeyHash;
 use crate::rpc::proto::{Status, Via};
-use crate::statements::keys::{Format, Stamp};
+use crate::statements::keys::{Format, Stamp, cached_hash};
 use crate::statements::request::Request;
 use crate::task::spawn;
 use crate::trace::Span;
@@ -34,7 +33,7 @@ impl StatementRead<'_> {
         let seed = stamp.derivation ^ u64::from(self.group.id.0);
         let read = Read {
             statement: xxh3_64_with_seed(request.name.as_bytes(), seed),
-            request: KeyHash::of(self.group.id, &key).0,
+            request: cached_hash(self.group.id, &key).0,
             digest: stamp.digest as u64,
             wait: deadline.saturating_duration_since(started_at),
             takes_advice: self.wait_until.is_some(),

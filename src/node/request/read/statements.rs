@@ -1,9 +1,21 @@
 //! The keys that a node serves for a statement group. Pure.
 
+use bytes::Bytes;
+
 use crate::cache::Role;
 use crate::rpc::proto::Status;
-use crate::statements::keys::{ResultKey, id_of, is_version};
+use crate::statements::keys::{ResultKey, id_of, is_version, shorten};
 use crate::topology::model::group::CacheGroup;
+
+/// Replaces the request in a result key that is too long by its SHA-256, and remembers it for the load.
+#[cold]
+pub(super) fn shorten_key(group: &CacheGroup, key: &[u8]) -> Option<Bytes> {
+    let (statements, (short, request)) = (group.definition.statements()?, shorten(key)?);
+    statements
+        .long_requests
+        .insert(ResultKey::parse(&short)?.request, request);
+    Some(short)
+}
 
 /// Refuses any key whose entry the reader would not invalidate.
 #[inline(never)]

@@ -52,6 +52,8 @@ pub(super) fn has_distinct_names(columns: &[Column]) -> bool {
 pub(super) struct Listed<'a> {
     pub(super) group: &'a CacheGroup,
     pub(super) sql: &'a str,
+    /// A time zone other than UTC, which needs no escaping.
+    pub(super) zone: Option<&'a str>,
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
     pub(super) columns: Option<Arc<[Column]>>,
@@ -92,7 +94,8 @@ impl Listed<'_> {
         // A transaction may first wait for one of a pooler's sessions.
         let running = OnceLock::new();
         let on_start = || drop(running.set(self.shared.scheduler.track(self.hash)));
-        let output = if let Some(begin) = &connection.begin {
+        let begin = connection.begin.as_deref();
+        let output = if let Some(begin) = begin.or(self.zone.map(|_| "BEGIN")) {
             boxed(self.query_in_transaction(connection, begin, &on_start)).await?
         } else {
             on_start();
@@ -121,6 +124,10 @@ impl Listed<'_> {
             Some(style) => format!("{begin}; SET LOCAL DateStyle = '{style}'"),
             None => begin.to_owned(),
         };
+        let begin = match self.zone {
+            Some(zone) => format!("{begin}; SET LOCAL TimeZone = '{zone}'"),
+            None => begin,
+        };
         let begin = async {
             Ok(connection
                 .client()
@@ -140,13 +147,27 @@ impl Listed<'_> {
         };
         // A later comparison may reach another of the pooler's sessions, and the result would be lost.
         let compare = async {
-            if let Some(settings) = self.settings.as_ref().filter(|_| !self.is_fast) {
+            if let Some(settings) = self
+                .settings
+                .as_ref()
+                .filter(|_| !self.is_fast && connection.begin.is_some())
+            {
                 let _repeated_by_verify = settings.compare_in_transaction(connection).await;
             }
             Ok(())
         };
         let commit = async { Ok(connection.client().batch_execute("COMMIT").await) };
         match try_join4(begin, query, compare, commit).await {
+            Ok((Err(error), ..))
+                if error.code() == Some(&SqlState::INVALID_PARAMETER_VALUE)
+                    && self.zone.is_some() =>
+            {
+                let message = "PostgreSQL rejected the time zone";
+                Err(Failure::for_row(PgError::new(
+                    LoadErrorKind::BadKey,
+                    message,
+                )))
+            }
             Ok((Err(error), ..)) => Err(classify(connection, &error)),
             Ok((Ok(()), result, ..)) | Err(result) => result,
         }
@@ -259,7 +280,9 @@ fn classify(connection: &Connection, error: &tokio_postgres::Error) -> Failure {
         ];
         // The context names the parameter in every language.
         let is_argument = error.where_().is_some_and(|context| context.contains('$'))
-            || row_counts.contains(error.code());
+            || row_counts.contains(error.code())
+            // Text search reports an invalid query as a syntax error.
+            || error.file().is_some_and(|it| it.starts_with("ts")) && *error.code() == SqlState::SYNTAX_ERROR;
         if is_argument
             && matches!(
                 failure.error.kind,

@@ -1,6 +1,6 @@
 //! What earlier loads have shown about a group's statements. No I/O.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,10 @@ use crate::statements::rows::Column;
 /// Beyond this many profiles, which include those of replaced statements, all are discarded.
 const MAX_PROFILES: usize = 4 * MAX_STATEMENTS;
 
-/// The same for the sizes of oversize results.
+/// The limit of time zones per group. PostgreSQL keeps each in a session's memory.
+const MAX_ZONES: usize = 512;
+
+/// Beyond this many sizes of oversize results, all are discarded.
 const MAX_OVERSIZE: usize = 1_024;
 
 /// A result that is behind can shrink without getting a new key, so its size expires.
@@ -77,6 +80,7 @@ pub(super) struct StatementCache {
     profiles: HashMap<(String, Option<u64>), Arc<Mutex<Profile>>>,
     /// By the hash of a result key: a lower bound of the result's size, and when it was measured.
     oversize: HashMap<u128, (u64, Instant)>,
+    zones: HashSet<String>,
     pub(super) settings: Option<Arc<SettingsCheck>>,
 }
 
@@ -90,6 +94,16 @@ impl StatementCache {
             };
         }
         self
+    }
+
+    /// Whether a read may use this time zone.
+    pub(super) fn admits_zone(&self, zone: &str) -> bool {
+        self.zones.len() < MAX_ZONES || self.zones.contains(zone)
+    }
+
+    /// Counts a time zone that PostgreSQL has accepted.
+    pub(super) fn record_zone(&mut self, zone: &str) {
+        self.zones.insert(zone.to_owned());
     }
 
     pub(super) fn profile(&mut self, read: &Request<'_>) -> Arc<Mutex<Profile>> {

@@ -115,11 +115,7 @@ impl<'a> ResultLoad<'a> {
         let hash = KeyHash::of(group.id, key);
         let parsed = ResultKey::parse(key).zip(group.definition.statements());
         let (key, statements) = parsed.ok_or_else(|| bad_key("not the key of a result"))?;
-        let read = Request::parse(
-            statements,
-            group.derivation.as_deref(),
-            key.request.as_bytes(),
-        );
+        let read = Request::of_result(statements, group.derivation.as_deref(), key);
         let read = read.map_err(|error| match error {
             RequestError::BadKey(message) => bad_key(&message),
             RequestError::Refused(message) => bad_statement(message),
@@ -167,6 +163,13 @@ impl<'a> ResultLoad<'a> {
         if self.with_cache(|cache| cache.exceeds(key, limit, Instant::now())) {
             return Err(too_large(limit));
         }
+        let zone = self.read.zone.as_deref();
+        if zone.is_some_and(|zone| !self.with_cache(|cache| cache.admits_zone(zone))) {
+            return Err(failed(
+                LoadErrorKind::BadKey,
+                "the group is read in too many time zones".into(),
+            ));
+        }
         let output = self
             .execute_unlocked()
             .await
@@ -176,6 +179,9 @@ impl<'a> ResultLoad<'a> {
                 }
                 failed(error.kind, error.message)
             })?;
+        if let Some(zone) = zone {
+            self.with_cache(|cache| cache.record_zone(zone));
+        }
         if output.size() > limit && self.key.stamp.is_some() {
             self.with_cache(|cache| cache.record_oversize(key, output.size(), Instant::now()));
         }
@@ -307,13 +313,16 @@ impl<'a> ResultLoad<'a> {
             Format::Objects => None,
             Format::Table => Some(self.columns(connection).await?),
         };
-        let is_prepared = connection.begin.is_none() && self.is_prepared(connection).await;
+        // A prepared statement keeps the constants that were parsed in its first time zone.
+        let may_prepare = connection.begin.is_none() && self.read.zone.is_none();
+        let is_prepared = may_prepare && self.is_prepared(connection).await;
         let arguments = self.read.arguments();
         Ok(Listed {
             group: self.group,
             sql: self.read.sql,
+            zone: self.read.zone.as_deref(),
             arguments: arguments
-                .map(|text| Untyped(Some(text.to_owned())))
+                .map(|text| Untyped(text.map(str::to_owned)))
                 .collect(),
             columns,
             prepared_id: self.read.id().filter(|_| is_prepared),

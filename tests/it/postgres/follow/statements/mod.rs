@@ -1,5 +1,6 @@
 //! Statement groups. tests/differential has the random statements and spellings.
 
+mod arguments;
 mod declines;
 mod degraded;
 mod init;

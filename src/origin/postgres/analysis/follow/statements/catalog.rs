@@ -17,12 +17,14 @@ use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::derive::{self, Analysis, Refusal, STACK_BYTES, Symbols};
 use crate::statements::{ParameterType, ValueType};
 
-/// Built-in functions and operators that are stable only because of settings, which are fixed for loads, or of text search
-/// configurations, which are watched.
+/// Built-in functions and operators that are stable only because of settings, which clients must share with loads, or
+/// of text search configurations, which are watched.
 const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws date date_part date_trunc extract format \
     generate_series json_agg json_build_array json_build_object json_object_agg jsonb_agg jsonb_build_array \
     jsonb_build_object jsonb_object_agg length overlaps row_to_json timezone to_char to_json to_jsonb \
-    = <> < <= > >= + - || @@";
+    date_add date_subtract make_timestamptz quote_literal quote_nullable to_date to_number to_timestamp \
+    json_to_tsvector jsonb_to_tsvector phraseto_tsquery plainto_tsquery to_tsquery to_tsvector ts_headline \
+    websearch_to_tsquery = <> < <= > >= + - || @@";
 
 /// The third column is whether a user has defined `=` for domains or built-in types. It might replace the built-in one.
 const DETAILS: &str = "SELECT c.oid, pg_catalog.pg_table_is_visible(c.oid), \
