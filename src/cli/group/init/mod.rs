@@ -6,6 +6,7 @@ mod fields;
 mod follow;
 mod foreign_key;
 mod group_names;
+mod inputs;
 mod privileges;
 mod propose;
 mod secrets;

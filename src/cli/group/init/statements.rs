@@ -1,36 +1,28 @@
 //! Generates a statement group from a file of SQL, with one statement per shape and none of its values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::follow::{self, Decision, FollowMode, shell_word};
-use super::group_names::words;
+use super::inputs::{Selection, name_from, select};
 use super::propose::FOLLOWED_TTL;
 use super::secrets::{is_credential_table, is_secret_in};
 use super::{Options, check_ttl, toml_text};
 use crate::cli::failure::Failure;
-use crate::config::{RuntimeConfig, SourceFile, parse_groups, statement_text};
+use crate::config::{RuntimeConfig, SourceFile, parse_groups};
 use crate::origin::PgError;
 use crate::origin::catalog::{Catalog, Table};
 use crate::origin::follow::SetupOptions;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::{TableName, spelling};
-use crate::statements::shape::{Generality, generalize};
-use crate::statements::{Derivation, Derived, MAX_STATEMENTS, Statements};
+use crate::statements::{Derivation, Derived, MAX_STATEMENTS};
 use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::rules::is_group_name;
 use crate::{escape, file};
 
 const MAX_FILE_BYTES: u64 = 32 << 20;
 
 /// The limit on the SQL of the group, which leaves room for other groups in the replicated state.
 const MAX_SQL_BYTES: usize = 1792 << 10;
-
-/// The limit of distinct statements that are checked against the database.
-const MAX_CANDIDATES: usize = 4 * MAX_STATEMENTS;
-
-/// The length limit of a name that is taken from a file or a table. A statement's name is part of each of its keys.
-const MAX_NAME_BYTES: usize = 40;
 
 /// The number of line numbers that are listed for one reason.
 const MAX_LINES: usize = 8;
@@ -56,10 +48,10 @@ pub(in crate::cli) struct Generated {
 /// The statements of a file.
 #[derive(Default)]
 struct Candidates {
-    /// The name, first line and text of each distinct statement.
-    listed: Vec<(String, usize, String)>,
     /// The lines of the skipped statements, by reason.
     skipped: BTreeMap<String, Vec<usize>>,
+    /// The same for listed statements that may not match the application's SQL.
+    warnings: BTreeMap<String, Vec<usize>>,
     /// The names of the listed statements that still have a string.
     with_strings: Vec<String>,
 }
@@ -77,9 +69,13 @@ pub(in crate::cli) async fn generate(
         .map_err(|error| Failure::Usage(format!("cannot read {shown}: {error}")))?;
     let failed =
         |error: PgError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
-    let mut candidates = Candidates::parse(&text);
-    let entries = candidates.check(catalog, options).await.map_err(failed)?;
-    let mut summary = candidates.skipped_lines();
+    let mut candidates = Candidates::default();
+    let entries = candidates
+        .check(&text, catalog, options)
+        .await
+        .map_err(failed)?;
+    let mut summary = describe_lines("skipped", &candidates.skipped);
+    summary.extend(describe_lines("check", &candidates.warnings));
     if candidates
         .skipped
         .keys()
@@ -141,43 +137,6 @@ pub(in crate::cli) async fn generate(
 }
 
 impl Candidates {
-    fn parse(text: &str) -> Self {
-        let (mut candidates, mut seen) = (Self::default(), BTreeSet::new());
-        let (mut line, mut counted) = (1, 0);
-        for tokens in tokenize(text).split(|token| token.is(";")) {
-            let (Some(first), Some(last)) = (tokens.first(), tokens.last()) else {
-                continue;
-            };
-            line += text[counted..first.start].matches('\n').count();
-            counted = first.start;
-            let Some(sql) = generalize(&text[first.start..last.end()], Generality::Widest) else {
-                candidates.skip(
-                    line,
-                    "it is too long, or has an unterminated or unsupported quote",
-                );
-                continue;
-            };
-            let spelled: Vec<String> = tokenize(&sql).iter().map(normalized).collect();
-            let hash = xxhash_rust::xxh3::xxh3_64(spelled.join(" ").as_bytes());
-            if !seen.insert(hash) {
-                continue;
-            }
-            match statement_text(&sql) {
-                Err(reason) => candidates.skip(line, reason),
-                Ok(_) if candidates.listed.len() == MAX_CANDIDATES => {
-                    candidates.skip(line, "the file has too many distinct statements")
-                }
-                // The name stays the same when statements are added or reordered.
-                Ok(_) => candidates.listed.push((
-                    format!("{}_{:08x}", name_from(&first_table(tokens)), hash as u32),
-                    line,
-                    sql,
-                )),
-            }
-        }
-        candidates
-    }
-
     fn skip(&mut self, line: usize, reason: &str) {
         self.skipped
             .entry(reason.to_owned())
@@ -188,14 +147,17 @@ impl Candidates {
     /// Returns the TOML of the statements that can be cached, sorted by name, and skips the others.
     async fn check(
         &mut self,
+        text: &str,
         catalog: &Catalog,
         options: &Options,
     ) -> Result<Vec<String>, PgError> {
-        let mut listed = std::mem::take(&mut self.listed);
-        let texts = listed
-            .iter()
-            .map(|(name, _, sql)| (name.clone(), sql.clone()));
-        let derivation = catalog.derive(&Statements::new(texts.collect())).await?;
+        let Selection {
+            mut listed,
+            derivation,
+            skipped,
+            warnings,
+        } = select(text, catalog).await?;
+        (self.skipped, self.warnings) = (skipped, warnings);
         let (tables, mut entries, mut bytes) = (catalog.tables().await?, BTreeMap::new(), 0);
         // Only an accepted statement may be planned, which can run its functions.
         let mut accepted = Vec::new();
@@ -246,57 +208,22 @@ impl Candidates {
         }
         Ok(entries.into_values().collect())
     }
-
-    fn skipped_lines(&self) -> Vec<String> {
-        let describe = |(reason, lines): (&String, &Vec<usize>)| {
-            let mut numbers: Vec<String> =
-                lines.iter().take(MAX_LINES).map(usize::to_string).collect();
-            numbers.extend(
-                (lines.len() > MAX_LINES).then(|| format!("and {} more", lines.len() - MAX_LINES)),
-            );
-            let plural = if lines.len() == 1 { "" } else { "s" };
-            format!(
-                "skipped line{plural} {}: {}",
-                numbers.join(", "),
-                escape::line(reason)
-            )
-        };
-        self.skipped.iter().map(describe).collect()
-    }
 }
 
-fn normalized(token: &Token<'_>) -> String {
-    if token.kind == Kind::Word {
-        token.text.to_ascii_lowercase()
-    } else {
-        token.text.to_owned()
-    }
-}
-
-/// The first name after a `FROM`, without its schema.
-fn first_table(tokens: &[Token<'_>]) -> String {
-    let names = tokens
-        .split(|token| token.is("from"))
-        .skip(1)
-        .filter_map(|rest| match rest {
-            [_, dot, name, ..] if dot.is(".") => name.identifier(),
-            _ => rest.first()?.identifier(),
-        });
-    names.take(1).collect()
-}
-
-/// A valid name of a group or statement that resembles `text`.
-fn name_from(text: &str) -> String {
-    let mut name = if is_group_name(text) {
-        text.to_owned()
-    } else {
-        words(text).join("_")
+fn describe_lines(verb: &str, by_reason: &BTreeMap<String, Vec<usize>>) -> Vec<String> {
+    let describe = |(reason, lines): (&String, &Vec<usize>)| {
+        let mut numbers: Vec<String> = lines.iter().take(MAX_LINES).map(usize::to_string).collect();
+        numbers.extend(
+            (lines.len() > MAX_LINES).then(|| format!("and {} more", lines.len() - MAX_LINES)),
+        );
+        let plural = if lines.len() == 1 { "" } else { "s" };
+        format!(
+            "{verb} line{plural} {}: {}",
+            numbers.join(", "),
+            escape::line(reason)
+        )
     };
-    if !name.starts_with(|first: char| first.is_ascii_lowercase()) {
-        name.insert_str(0, "sql");
-    }
-    name.truncate(MAX_NAME_BYTES);
-    name
+    by_reason.iter().map(describe).collect()
 }
 
 fn read_tables<'a>(
