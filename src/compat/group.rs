@@ -266,6 +266,7 @@ impl From<&GroupSpec> for GroupDefinition {
                 .then(|| Follow::unpack(follow).unwrap_or_else(Follow::invalid)),
             near_cache: spec.has_flag(NEAR_CACHE),
             memory_share: 1.0,
+            tokens: Vec::new(),
             uuid_columns: (spec.max_value_bytes >> UUID_COLUMNS_SHIFT).to_le_bytes()[0],
             has_extended_syntax: spec.has_flag(EXTENDED_SYNTAX),
         }

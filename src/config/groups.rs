@@ -341,6 +341,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         follow.as_ref().and_then(Option::as_ref),
         errors,
     );
+    let tokens = statements::read_tokens(&mut fields, errors);
     fields.finish(errors);
     let source = source?;
     Some(GroupDefinition {
@@ -363,6 +364,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         memory_share: memory_share?,
         follow: follow?,
         near_cache: near_cache?,
+        tokens: tokens?,
         uuid_columns: uuid_columns?,
     })
 }
@@ -528,6 +530,7 @@ mod tests {
             follow: None,
             near_cache: false,
             memory_share: 1.0,
+            tokens: Vec::new(),
             uuid_columns: 0,
             has_extended_syntax: false,
         };

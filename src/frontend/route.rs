@@ -55,7 +55,7 @@ use crate::rpc::pipeline::etag::{self, Validator};
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::topology::model::group::CacheGroup;
-use crate::topology::view::MemberIndex;
+use crate::topology::view::{MemberIndex, View};
 use crate::trace::Span;
 
 /// How long a request waits for a newer view after a node has reported a higher epoch.
@@ -172,6 +172,12 @@ impl Router {
     /// Returns the current view and pipelines.
     pub(super) fn routing(&self) -> Arc<Routing> {
         Arc::clone(&self.routing.borrow())
+    }
+
+    /// Passes the current view to `read`, which runs under a lock.
+    #[inline]
+    pub(super) fn with_view<T>(&self, read: impl FnOnce(&View) -> T) -> T {
+        read(&self.routing.borrow().view)
     }
 
     /// Passes the group of this name to `read`, if there is one. `read` runs under a lock.

@@ -203,6 +203,17 @@ pub(crate) fn shorten(key: &[u8]) -> Option<(Bytes, &str)> {
     ))
 }
 
+/// A version or result key with `*` in place of its values or arguments.
+pub(crate) fn redacted(key: &[u8]) -> Vec<u8> {
+    let kept = match ResultKey::parse(key) {
+        Some(ResultKey { request, .. }) => {
+            key.len() - request.len() + request.find('/').unwrap_or(request.len())
+        }
+        None => dependency_prefix(key).map_or(0, <[u8]>::len),
+    };
+    [&key[..kept], if kept < key.len() { b"/*" } else { b"" }].concat()
+}
+
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     let sum = digest(&SHA256, bytes);
     let words = sum.as_ref().as_chunks::<8>().0.iter();

@@ -110,6 +110,7 @@ pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupDefinition {
         follow: None,
         near_cache: false,
         memory_share: 1.0,
+        tokens: Vec::new(),
         uuid_columns: 0,
         has_extended_syntax: false,
     }

@@ -46,6 +46,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "admission": group.definition.admission.name(),
         "memory_share": group.definition.memory_share,
         "near_cache": group.definition.near_cache,
+        "tokens": group.definition.tokens.len(),
         "follow": follow.map_or(Value::Bool(false), followed_tables),
         "max_staleness": follow.map(|follow| show_duration(follow.max_staleness)),
         "on_behind": follow.map(|follow| follow.on_behind.name()),

@@ -101,6 +101,7 @@ impl GroupArgs {
             let generated = boxed_local(init::statements::generate(
                 &catalog,
                 path,
+                None,
                 &self.options,
                 config,
             ))

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use super::GROUP_NAME;
 use crate::config::loader::document::Fields;
 use crate::config::loader::report::{ErrorList, quote};
+use crate::config::sections::tokens::digest;
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 use crate::sql_lexer::tokenize;
 use crate::statements::{MAX_PARAMETERS, MAX_STATEMENTS, Statements, parameter_count};
 use crate::topology::model::follow::{Follow, OnChange};
-use crate::topology::model::group::{GroupSource, OnPrimaryDown};
+use crate::topology::model::group::{GroupSource, MAX_GROUP_TOKENS, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_group_name};
 
 /// The rule for one statement.
@@ -106,6 +107,51 @@ pub(super) fn read_statements(
         }
     }
     (texts.len() == count).then(|| GroupSource::Statements(Arc::new(Statements::new(texts))))
+}
+
+/// The rule for `token_sha256`.
+struct TokenDigests;
+
+impl Rule for TokenDigests {
+    type Out = Vec<[u8; 32]>;
+
+    fn read(&self, raw: &RawValue) -> Option<Self::Out> {
+        let texts = match raw {
+            RawValue::Text(text) => std::slice::from_ref(text),
+            RawValue::Texts(texts) if (1..=MAX_GROUP_TOKENS).contains(&texts.len()) => texts,
+            _ => return None,
+        };
+        texts.iter().map(|it| digest(it)).collect()
+    }
+
+    fn expects(&self) -> String {
+        format!(
+            "the SHA-256 of a token as 64 hex digits, or a list of 1 to {MAX_GROUP_TOKENS} of them"
+        )
+    }
+
+    fn show(&self, _: &Self::Out) -> String {
+        "\"***\"".to_owned()
+    }
+}
+
+/// Reads `token_sha256`, which only a statement group can have.
+pub(super) fn read_tokens(
+    group: &mut Fields<'_, '_>,
+    errors: &mut ErrorList,
+) -> Option<Vec<[u8; 32]>> {
+    let tokens = group.optional("token_sha256", &TokenDigests, Vec::new(), errors)?;
+    if !tokens.is_empty() && !group.has("statements") {
+        let remedy = "restrict such a group with frontend.tokens instead";
+        group.reject(
+            "token_sha256",
+            "is set in a group without statements",
+            remedy,
+            errors,
+        );
+        return None;
+    }
+    Some(tokens)
 }
 
 /// Reports the options that a statement group cannot have. An option is `None` if it is invalid anyway.

@@ -123,7 +123,7 @@ const MAX_TOKENS: usize = 64;
 /// The separator of list items within a field.
 const COMMA: char = ',';
 
-fn digest(hex: &str) -> Option<[u8; 32]> {
+pub(in crate::config) fn digest(hex: &str) -> Option<[u8; 32]> {
     let digits: Option<Vec<u8>> = hex
         .chars()
         .map(|digit| digit.to_digit(16).map(|digit| digit as u8))

@@ -8,7 +8,7 @@ use hyper::body::Body;
 
 use super::caching::AFTER;
 use super::path::{self, Path};
-use crate::frontend::request::{AccessLog, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
+use crate::frontend::request::{AccessLog, Core, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
 use crate::http::{Client, Reply};
 use crate::topology::model::rules::is_group_name;
 
@@ -44,7 +44,10 @@ pub(super) fn request_id(log: &AccessLog, headers: &HeaderMap) -> Option<HeaderV
 
 /// Logs a request for which [`AccessLog::wants`] was true.
 #[cold]
-pub(super) fn write(log: &AccessLog, head: &Parts, reply: &Reply, fields: &Fields<'_>) {
+pub(super) fn write(core: &Core, head: &Parts, reply: &Reply, fields: &Fields<'_>) {
+    // The arguments of a group with a token may be secrets, even if the key is invalid.
+    let group = head.uri.path().split('/').nth(2).unwrap_or_default();
+    let is_secret = core.has_token(group) || group.contains('%') && core.has_group_tokens();
     let text = |headers: &HeaderMap, name: HeaderName| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value
@@ -60,7 +63,7 @@ pub(super) fn write(log: &AccessLog, head: &Parts, reply: &Reply, fields: &Field
     tracing::info!(
         target: "gcache::access",
         method = %head.method,
-        path = logged_path(head.uri.path(), log.has_keys()),
+        path = logged_path(head.uri.path(), core.log.has_keys() && !is_secret),
         status = reply.status().as_u16(),
         bytes = reply.body().size_hint().lower(),
         ms = fields.elapsed.as_secs_f64() * 1000.0,

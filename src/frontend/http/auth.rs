@@ -10,7 +10,7 @@ use super::caching;
 use super::service::{Service, labels};
 use crate::config::Scope;
 use crate::frontend::request::{
-    Admitted, ConnectionPermit, Credential, Guard, Op, Outcome, Problem, Refusal,
+    Admitted, ConnectionPermit, Core, Credential, Op, Outcome, Problem, Refusal,
 };
 use crate::http::Reply;
 use crate::topology::model::group::CacheGroup;
@@ -23,7 +23,7 @@ impl Service {
         scope: Scope,
         group: &str,
     ) -> Result<Admitted, Box<Reply>> {
-        let credential = credential(&self.core.guard, headers, scope);
+        let credential = credential(&self.core, headers, scope);
         self.core
             .admit(&credential, scope, group)
             .map_err(|problem| {
@@ -31,7 +31,7 @@ impl Service {
                     return Box::new(challenge(refusal));
                 }
                 let mut reply = problem.reply();
-                self.restrict_caching(&mut reply, scope);
+                self.restrict_caching(&mut reply, scope, None);
                 Box::new(reply)
             })
     }
@@ -58,8 +58,14 @@ impl Service {
     }
 
     /// Marks the response as private if the read required a token.
-    pub(super) fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
-        if scope == Scope::Read && self.core.guard.needs(scope) {
+    pub(super) fn restrict_caching(
+        &self,
+        reply: &mut Reply,
+        scope: Scope,
+        group: Option<&CacheGroup>,
+    ) {
+        let has_token = group.is_some_and(|it| it.definition.has_token());
+        if scope == Scope::Read && (has_token || self.core.guard.needs(scope)) {
             caching::make_private(reply.headers_mut());
         }
     }
@@ -67,7 +73,7 @@ impl Service {
     pub(super) fn may_delete(&self, head: &Parts, group: &CacheGroup) -> bool {
         let guard = &self.core.guard;
         guard.may_delete(
-            &credential(guard, &head.headers, Scope::Delete),
+            &credential(&self.core, &head.headers, Scope::Delete),
             &group.name,
         )
     }
@@ -75,8 +81,8 @@ impl Service {
 
 /// The credential of a request. If `scope` needs none, the header is ignored, which saves hashing it.
 #[inline]
-fn credential(guard: &Guard, headers: &HeaderMap, scope: Scope) -> Credential {
-    if !guard.needs(scope) {
+fn credential(core: &Core, headers: &HeaderMap, scope: Scope) -> Credential {
+    if !core.guard.needs(scope) && !core.has_group_tokens() {
         return Credential::Missing;
     }
     let Some(value) = headers.get(header::AUTHORIZATION) else {

@@ -154,7 +154,7 @@ impl Service {
                 .unwrap_or_else(|problem| {
                     (problem.reply(), Outcome::from_status(problem.status()))
                 });
-        self.restrict_caching(&mut reply, Scope::Read);
+        self.restrict_caching(&mut reply, Scope::Read, Some(&get.group));
         let labels = RequestLabels {
             op: Op::Get,
             outcome,

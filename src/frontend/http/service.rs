@@ -155,7 +155,7 @@ impl Service {
                 elapsed,
                 token,
             };
-            access_log::write(&core.log, &head, &reply, &fields);
+            access_log::write(core, &head, &reply, &fields);
         }
         if span.is_traced() {
             trace(&mut span, &labels, reply.status());
@@ -248,7 +248,7 @@ impl Service {
         };
         let (mut reply, outcome) = result
             .unwrap_or_else(|problem| (problem.reply(), Outcome::from_status(problem.status())));
-        self.restrict_caching(&mut reply, scope);
+        self.restrict_caching(&mut reply, scope, Some(&group));
         if scope == Scope::Read && group.definition.is_followed() {
             echo_after(head, &group, &mut reply);
         }

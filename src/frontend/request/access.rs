@@ -33,7 +33,7 @@ impl Credential {
         Self::Token(sha256(token))
     }
 
-    fn digest(&self) -> Result<&Digest, Refusal> {
+    pub(super) fn digest(&self) -> Result<&Digest, Refusal> {
         match self {
             Self::Missing => Err(Refusal::Missing),
             Self::WrongScheme => Err(Refusal::Scheme),
@@ -330,19 +330,6 @@ impl Guard {
         self.access.check(credential, Scope::Delete, group).is_ok()
     }
 
-    /// Authorizes and counts a request.
-    #[inline]
-    pub(super) fn admit(
-        &self,
-        credential: &Credential,
-        scope: Scope,
-        group: &str,
-    ) -> Result<Grant, Refusal> {
-        let grant = self.check(credential, scope, group)?;
-        self.count(grant);
-        Ok(grant)
-    }
-
     /// Authorizes reads of `group` without recording metrics.
     pub(in crate::frontend) fn grant_read(
         &self,
@@ -361,7 +348,7 @@ impl Guard {
         self.name(grant)
     }
 
-    /// As [`admit`](Self::admit), but counts only a refusal.
+    /// Authorizes a request, and counts a refusal.
     #[inline]
     pub(super) fn check(
         &self,
@@ -380,7 +367,7 @@ impl Guard {
         Some(&self.access.entries[grant.entry?].config.name)
     }
 
-    fn count_refusal(&self, refusal: Refusal) {
+    pub(super) fn count_refusal(&self, refusal: Refusal) {
         // The discriminants are the indexes in ALL, which a test checks.
         self.counters.refused[refusal as usize].increment(1);
     }

@@ -5,6 +5,8 @@
 mod access;
 mod access_log;
 mod cache_status;
+// Imports `Core`, which it extends.
+mod group_token;
 mod key;
 mod metrics;
 mod route_error;
@@ -90,12 +92,7 @@ impl Core {
         scope: Scope,
         group: &str,
     ) -> Result<Admitted, Problem> {
-        let grant = self
-            .guard
-            .admit(credential, scope, group)
-            .map_err(Problem::no_access)?;
-        let group = self.group(group)?;
-        Ok(Admitted { group, grant })
+        self.authorize(credential, scope, group, true)
     }
 
     /// As [`admit`](Self::admit), but counts only a refusal: for a request that is counted separately.
@@ -105,22 +102,34 @@ impl Core {
         scope: Scope,
         group: &str,
     ) -> Result<Admitted, Problem> {
-        let grant = self
-            .guard
-            .check(credential, scope, group)
-            .map_err(Problem::no_access)?;
-        let group = self.group(group)?;
+        self.authorize(credential, scope, group, false)
+    }
+
+    #[inline]
+    fn authorize(
+        &self,
+        credential: &Credential,
+        scope: Scope,
+        name: &str,
+        counts: bool,
+    ) -> Result<Admitted, Problem> {
+        let group = self.router.with_group(name, Arc::clone);
+        let grant = match &group {
+            Some(group) if scope == Scope::Read && group.definition.has_token() => {
+                self.check_group_token(group, credential)
+            }
+            _ => self.guard.check(credential, scope, name),
+        };
+        let grant = grant.map_err(Problem::no_access)?;
+        if counts {
+            self.guard.count(grant);
+        }
+        let group = group.ok_or_else(|| self.missing_group(name))?;
         Ok(Admitted { group, grant })
     }
 
-    /// Looks up a group. Only a topology with groups proves that a group does not exist: a new cluster has none yet,
-    /// and may be a temporary replacement for a cluster that is being recovered.
-    #[inline]
-    fn group(&self, name: &str) -> Result<Arc<CacheGroup>, Problem> {
-        let group = self.router.with_group(name, Arc::clone);
-        group.ok_or_else(|| self.missing_group(name))
-    }
-
+    /// Only a topology with groups proves that a group does not exist: a new cluster has none yet, and may be a
+    /// temporary replacement for a cluster that is being recovered.
     #[cold]
     fn missing_group(&self, name: &str) -> Problem {
         let routing = self.router.routing();

@@ -90,7 +90,7 @@ fn visit<'a>(
     // Without a valid token, report only the authentication failure, so that other errors leak no information.
     let invalid = |error: ErrorReply| {
         if core.guard.needs(scope)
-            && let Err(refusal) = core.guard.authenticate(credential, None)
+            && let Err(refusal) = core.authenticate(credential, None)
         {
             return Problem::no_access(refusal).into();
         }

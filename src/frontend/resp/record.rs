@@ -53,7 +53,8 @@ impl<'a> Recorder<'a> {
         let method = command.map_or(OTHER, |command| command.verb.name());
         let mut line = self.line(method, error.status, error.as_bytes().len());
         if let Some((group, key)) = command.and_then(|command| split_key(command.keys.at(0))) {
-            (line.group, line.key) = (str::from_utf8(group).ok(), Some(key));
+            line.group = str::from_utf8(group).ok();
+            line.key = Some(key).filter(|_| !line.group.is_some_and(|it| self.core.has_token(it)));
         }
         let op = command.map_or(Op::Other, |command| op(command.verb, command.keys.len()));
         self.immediate(op, error.outcome(), &line);
@@ -94,8 +95,8 @@ impl<'a> Recorder<'a> {
             };
             self.core.log.write_resp(&LogLine {
                 group: Some(&first.group.name),
-                // A query's arguments are never logged.
-                key: if progress.verb.is_query() {
+                // Arguments may be secrets.
+                key: if progress.verb.is_query() || first.group.definition.has_token() {
                     first.key.split(|byte| *byte == b'/').next()
                 } else {
                     is_single.then_some(&first.key[..])

@@ -148,7 +148,7 @@ impl<'a> Session<'a> {
         if !self.core.guard.needs(Scope::Read) {
             return Ok(());
         }
-        let result = self.core.guard.authenticate(&self.credential, None);
+        let result = self.core.authenticate(&self.credential, None);
         result.map_err(|refusal| Problem::no_access(refusal).into())
     }
 
@@ -215,14 +215,15 @@ impl<'a> Session<'a> {
         let guard = &self.core.guard;
         // redis-cli sends an empty name for a URL that has only a password.
         let user = login.user.filter(|user| !matches!(*user, b"default" | b""));
-        if !guard.has_tokens() && !guard.needs(Scope::Read) && user.is_none() {
+        let has_tokens = guard.has_tokens() || self.core.has_group_tokens();
+        if !has_tokens && !guard.needs(Scope::Read) && user.is_none() {
             // redis-py recognizes this exact text.
             let message = "AUTH <password> called without any password configured for the default user. \
                            Are you sure your configuration is correct?";
             return login.user.map(drop).ok_or(ErrorReply::generic(message));
         }
         let credential = Credential::token(login.password);
-        let result = guard.authenticate(&credential, user);
+        let result = self.core.authenticate(&credential, user);
         result.map_err(|refusal| match user {
             Some(_) => Problem::no_access(refusal).with_detail(WRONG_USER_OR_TOKEN),
             None => Problem::no_access(refusal),

@@ -15,7 +15,7 @@ const MAX_KEYS: usize = 1_000;
 impl Explainer {
     /// Returns the workload estimates. Briefly blocks sampled lookups.
     pub(in crate::node) fn demand(&self, request: &DemandRequest) -> DemandReply {
-        let now = self.clock.now();
+        let (now, view) = (self.clock.now(), self.view.borrow().clone());
         let group_filter = request.group.map(GroupId);
         let groups = self.cache.estimates(now).into_iter();
         let groups =
@@ -28,10 +28,13 @@ impl Explainer {
         DemandReply {
             groups: groups.map(|(id, estimate)| group(id, &estimate)).collect(),
             keys: keys
-                .map(|hot| HotKey {
-                    group: hot.group.0,
-                    key: hot.key.into_vec().into(),
-                    calls_per_second: hot.calls_per_second,
+                .filter_map(|hot| {
+                    let group = view.cache_group(hot.group)?;
+                    Some(HotKey {
+                        group: hot.group.0,
+                        key: group.displayed_key(&hot.key).into_owned().into(),
+                        calls_per_second: hot.calls_per_second,
+                    })
                 })
                 .collect(),
         }

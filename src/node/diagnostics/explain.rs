@@ -25,7 +25,7 @@ pub(in crate::node) struct Explainer {
     me: LocalId,
     pub(in crate::node) cache: Cache,
     near_cache: NearCacheState,
-    view: watch::Receiver<Arc<View>>,
+    pub(super) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) clock: Clock,
 }
 

@@ -1,5 +1,6 @@
 //! A cache group: a named cache with its origin statement and its freshness rules. Pure.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,15 @@ impl CacheGroup {
     /// Whether `key` is a version key of a statement group.
     pub(crate) fn is_version(&self, key: &[u8]) -> bool {
         self.definition.statements().is_some() && crate::statements::keys::is_version(key)
+    }
+
+    /// A cached key as an operator may see it: without arguments if the group has a token.
+    pub(crate) fn displayed_key<'a>(&self, key: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.definition.has_token() {
+            crate::statements::keys::redacted(key).into()
+        } else {
+            key.into()
+        }
     }
 }
 
@@ -78,6 +88,8 @@ pub(crate) struct GroupDefinition {
     pub(crate) follow: Option<Follow>,
     /// Whether the group opts in to the near cache. The setting `hot.max_age` also enables it for other groups.
     pub(crate) near_cache: bool,
+    /// For a statement group: the SHA-256 digests of the tokens that may read it. If empty, `frontend.access` applies.
+    pub(crate) tokens: Vec<[u8; 32]>,
     /// For a composite key: bit `i` is set if key column `i` is a UUID.
     pub(crate) uuid_columns: u8,
     /// Whether the source is validated by the rules of command version 11, which allow a column list, any name, and
@@ -92,6 +104,9 @@ pub(crate) const NEAR_CACHE_VERSION: u32 = 13;
 
 /// The command version that introduces `memory_share`.
 pub(crate) const MEMORY_SHARE_VERSION: u32 = 16;
+
+/// The limit of a group's tokens. More than one allow a rotation.
+pub(crate) const MAX_GROUP_TOKENS: usize = 8;
 
 /// The lowest `memory_share`.
 pub(crate) const MIN_MEMORY_SHARE: f64 = 0.001;
@@ -108,6 +123,12 @@ impl GroupDefinition {
         self.follow
             .as_ref()
             .is_none_or(|follow| follow.consistency != Consistency::Strict)
+    }
+
+    /// Whether the group requires its own token. Its arguments may then be secrets.
+    #[inline]
+    pub(crate) fn has_token(&self) -> bool {
+        !self.tokens.is_empty()
     }
 
     /// Whether the group has `follow`.

@@ -245,6 +245,13 @@ pub(crate) fn invalid_field(definition: &GroupDefinition) -> Option<&'static str
         ("max_age", definition.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
         (
+            "token_sha256",
+            definition.tokens.len()
+                <= definition
+                    .statements()
+                    .map_or(0, |_| super::group::MAX_GROUP_TOKENS),
+        ),
+        (
             "on_primary_down",
             definition.statements().is_none() || definition.on_primary_down == OnPrimaryDown::Fail,
         ),

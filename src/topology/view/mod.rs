@@ -50,6 +50,7 @@ pub struct View {
     groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
     allows_any_arguments: bool,
+    has_group_tokens: bool,
     /// The database that the cluster has adopted.
     pub(crate) database: Option<DatabaseIdentity>,
     changes: ChangesState,
@@ -177,6 +178,7 @@ impl View {
             moving,
             members: members.into_boxed_slice(),
             groups_by_name: groups.iter().map(|g| (g.name.clone(), g.clone())).collect(),
+            has_group_tokens: groups.iter().any(|it| it.definition.has_token()),
             groups,
             normalizes_uuids: false,
             allows_any_arguments: false,
@@ -244,6 +246,12 @@ impl View {
     /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::statements::ARGUMENTS_VERSION).
     pub(crate) fn allows_any_arguments(&self) -> bool {
         self.allows_any_arguments
+    }
+
+    /// Whether any group requires its own token.
+    #[inline]
+    pub(crate) fn has_group_tokens(&self) -> bool {
+        self.has_group_tokens
     }
 
     /// Returns the normalized form of a client's `key`, or `None` if normalization does not change it.

@@ -19,8 +19,9 @@ const MAX_NAME_BYTES: usize = 40;
 
 const NO_SHAPE: &str = "it is too long, or has an unterminated or unsupported quote";
 const NO_MATCH: &str = "it does not match the statement that was listed for it; number its parameters without gaps, and pass its values as parameters";
-const FIXED_LENGTH: &str =
-    "its IN lists match only at this length, because an array of their type compares differently";
+const FIXED_LENGTH: &str = "its IN lists match only at this length, because of their column's type; list each length that the application sends";
+const FIXED_NUMBERS: &str =
+    "it keeps its numbers, and matches only with the same ones; check them for private data";
 
 /// The statements that stand for those of a file.
 pub(super) struct Selection {
@@ -94,10 +95,11 @@ pub(super) async fn select(text: &str, catalog: &Catalog) -> Result<Selection, P
         warnings: BTreeMap::new(),
     };
     let mut pending = split(text);
-    for generality in [
-        Generality::Widest,
-        Generality::ExactTypes,
-        Generality::Exact,
+    for (generality, warning) in [
+        (Generality::Widest, None),
+        (Generality::ExactTypes, None),
+        (Generality::Exact, Some(FIXED_LENGTH)),
+        (Generality::WithNumbers, Some(FIXED_NUMBERS)),
     ] {
         selection.derive(&pending, generality, catalog).await?;
         pending.retain(|input| {
@@ -106,8 +108,8 @@ pub(super) async fn select(text: &str, catalog: &Catalog) -> Result<Selection, P
             else {
                 return true;
             };
-            if generality == Generality::Exact {
-                note(&mut selection.warnings, FIXED_LENGTH, input);
+            if let Some(warning) = warning {
+                note(&mut selection.warnings, warning, input);
             }
             selection.list(input, candidate);
             false

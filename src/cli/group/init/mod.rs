@@ -12,6 +12,7 @@ mod propose;
 mod secrets;
 mod select;
 pub(in crate::cli) mod statements;
+mod token;
 mod toml_text;
 
 use std::path::PathBuf;
@@ -55,6 +56,9 @@ pub(in crate::cli) struct Init {
     /// File of semicolon-separated SELECT statements to cache, instead of tables
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tables", "more_tables"], conflicts_with_all = TABLE_OPTIONS)]
     statements: Option<PathBuf>,
+    /// File with the token that the statement group requires; created if it does not exist
+    #[arg(long, value_name = "FILE", requires = "statements")]
+    token_file: Option<PathBuf>,
     /// PostgreSQL URL, preferably with the role that the nodes use
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
@@ -110,8 +114,15 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
     };
     let catalog = open_catalog(&config)?;
     if let Some(path) = &args.statements {
-        let generated =
-            boxed_local(statements::generate(&catalog, path, &args.options, &config)).await?;
+        let token_file = args.token_file.as_deref();
+        let generated = boxed_local(statements::generate(
+            &catalog,
+            path,
+            token_file,
+            &args.options,
+            &config,
+        ))
+        .await?;
         write(generated.file.as_bytes(), false)?;
         print_summary(&generated.summary);
         return Ok(());

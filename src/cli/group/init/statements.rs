@@ -7,7 +7,7 @@ use super::follow::{self, Decision, FollowMode, shell_word};
 use super::inputs::{Selection, name_from, select};
 use super::propose::FOLLOWED_TTL;
 use super::secrets::{is_credential_table, is_secret_in};
-use super::{Options, check_ttl, toml_text};
+use super::{Options, check_ttl, token, toml_text};
 use crate::cli::failure::Failure;
 use crate::config::{RuntimeConfig, SourceFile, parse_groups};
 use crate::origin::PgError;
@@ -60,6 +60,7 @@ struct Candidates {
 pub(in crate::cli) async fn generate(
     catalog: &Catalog,
     path: &Path,
+    token_file: Option<&Path>,
     options: &Options,
     config: &RuntimeConfig,
 ) -> Result<Generated, Failure> {
@@ -74,27 +75,19 @@ pub(in crate::cli) async fn generate(
         .check(&text, catalog, options)
         .await
         .map_err(failed)?;
-    let mut summary = describe_lines("skipped", &candidates.skipped);
-    summary.extend(describe_lines("check", &candidates.warnings));
-    if candidates
-        .skipped
-        .keys()
-        .any(|reason| reason.contains("(42501)"))
-    {
-        summary.push("to list the denied statements, run GRANT SELECT ON TABLE name TO role for the role in --origin, and repeat this command".to_owned());
-    }
+    let mut summary = candidates.summary(token_file.is_some(), options);
     if entries.is_empty() {
         summary.insert(0, format!("found no statement to cache in {shown}"));
         return Err(Failure::Failed(summary.join("\n")));
     }
-    if !candidates.with_strings.is_empty() {
-        let names = candidates.with_strings.join(", ");
-        summary.push(format!("these statements keep strings, and match only with the same ones; check them for private data: {names}"));
-    }
     let name = name_from(&path.file_stem().unwrap_or_default().to_string_lossy());
     let ttl = toml_text::field("ttl", options.ttl.as_deref().unwrap_or(FOLLOWED_TTL));
+    let token = token_file
+        .map(token::field)
+        .transpose()?
+        .unwrap_or_default();
     let file = format!(
-        "[groups.{name}]\n{ttl}follow = true\n\n[groups.{name}.statements]\n{}",
+        "[groups.{name}]\n{ttl}follow = true\n{token}\n[groups.{name}.statements]\n{}",
         entries.concat()
     );
     let groups = parse_groups(SourceFile {
@@ -112,15 +105,7 @@ pub(in crate::cli) async fn generate(
             &SetupOptions::new(&config.changes.publication),
         )
         .await;
-    let secrets = if options.include_secrets {
-        " --include-secrets"
-    } else {
-        ""
-    };
-    let command = format!(
-        "gcache group init --origin URL --statements={}{secrets}",
-        shell_word(&shown)
-    );
+    let command = repeat_command(&shown, token_file, options);
     let outcome = follow::decide(&setup.map_err(failed)?, FollowMode::WhenReady, &command);
     if let [Decision::Unsupported(reason)] = &outcome.decisions[..] {
         summary.push(format!(
@@ -136,7 +121,37 @@ pub(in crate::cli) async fn generate(
     })
 }
 
+/// The command that generates the same group again.
+fn repeat_command(file: &str, token_file: Option<&Path>, options: &Options) -> String {
+    let token =
+        token_file.map(|it| format!(" --token-file={}", shell_word(&it.display().to_string())));
+    let secrets = options.include_secrets.then_some(" --include-secrets");
+    format!(
+        "gcache group init --origin URL --statements={}{}{}",
+        shell_word(file),
+        token.unwrap_or_default(),
+        secrets.unwrap_or_default()
+    )
+}
+
 impl Candidates {
+    fn summary(&self, has_token: bool, options: &Options) -> Vec<String> {
+        let mut summary = describe_lines("skipped", &self.skipped);
+        summary.extend(describe_lines("check", &self.warnings));
+        let has_reason = |words| self.skipped.keys().any(|reason| reason.contains(words));
+        if has_reason("(42501)") {
+            summary.push("to list the denied statements, run GRANT SELECT ON TABLE name TO role for the role in --origin, and repeat this command".to_owned());
+        }
+        if !has_token && (options.include_secrets || has_reason("may hold secrets")) {
+            summary.push("every client of gcache can read the listed statements; `gcache group init --token-file FILE` restricts them to a token".to_owned());
+        }
+        if !self.with_strings.is_empty() {
+            let names = self.with_strings.join(", ");
+            summary.push(format!("these statements keep strings, and match only with the same ones; check them for private data: {names}"));
+        }
+        summary
+    }
+
     fn skip(&mut self, line: usize, reason: &str) {
         self.skipped
             .entry(reason.to_owned())

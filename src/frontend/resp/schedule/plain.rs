@@ -185,9 +185,9 @@ impl<'a> Schedule<'a> {
         }
         let (core, name) = (self.core, str::from_utf8(name).ok()?);
         let grant = core.guard.grant_read(credential, name)?;
-        let index = core
-            .router
-            .with_group(name, |group| self.queue.add_group(group))??;
+        let index = core.router.with_group(name, |group| {
+            (!group.definition.has_token()).then(|| self.queue.add_group(group))
+        })???;
         let group = self.queue.group(index);
         round.groups.rotate_right(1);
         round.groups[0] = Some(AuthorizedGroup {

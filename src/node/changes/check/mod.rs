@@ -265,7 +265,10 @@ impl ConsistencyChecker {
         );
         self.suspect_stream(group.id, &mismatched);
         let keys: Vec<Bytes> = mismatched.iter().map(copy_key).collect();
-        results.mismatched.extend(keys.iter().cloned());
+        let displayed = keys
+            .iter()
+            .map(|it| group.displayed_key(it).into_owned().into());
+        results.mismatched.extend(displayed);
         let group = group.id;
         let keys = keys.into_iter().map(|key| ChangedKey { group, key });
         // `invalidate` removes the local entries before it returns. The wait is for standby copies and near caches.

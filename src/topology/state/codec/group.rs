@@ -40,6 +40,7 @@ pub(super) fn spec_to_wire(name: &str, definition: &GroupDefinition) -> pb::Grou
         uuid_columns: definition.uuid_columns.into(),
         follow: definition.follow.clone().map(changes::follow_to_wire),
         near_cache: definition.near_cache,
+        token_digests: definition.tokens.iter().map(|it| it.to_vec()).collect(),
         memory_share_bits: if definition.has_memory_share() {
             definition.memory_share.to_bits()
         } else {
@@ -73,6 +74,9 @@ pub(super) fn definition(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupDefiniti
         on_primary_down,
         follow: wire.follow.map(changes::follow).transpose()?,
         near_cache: wire.near_cache,
+        tokens: (wire.token_digests.iter().map(|it| it[..].try_into()))
+            .collect::<Result<_, _>>()
+            .map_err(|_| bad_field("token_sha256"))?,
         memory_share: match wire.memory_share_bits {
             0 => 1.0,
             bits => f64::from_bits(bits),

@@ -293,6 +293,9 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
             if definition.statements().is_some() && state.version < STATEMENTS_VERSION {
                 return Err(bad_field("statements"));
             }
+            if definition.has_token() && state.version < crate::statements::ARGUMENTS_VERSION {
+                return Err(bad_field("token_sha256"));
+            }
             if definition.has_memory_share() && state.version < MEMORY_SHARE_VERSION {
                 return Err(bad_field("memory_share"));
             }

@@ -110,6 +110,10 @@ async fn an_invalid_statement_group_is_refused_with_its_cause() {
             with("on_primary_down = 'replica'", "s", "SELECT 1"),
             "only on the primary",
         ),
+        (
+            with("token_sha256 = 'abc'", "s", "SELECT 1"),
+            "64 hex digits",
+        ),
         (with("table = 't'", "s", "SELECT 1"), "no table or query"),
         (with("", "'a/b'", "SELECT 1"), "has the name \"a/b\""),
         (with("", "s", "SELECT 1; SELECT 2"), "not a single SELECT"),
@@ -127,4 +131,44 @@ async fn an_invalid_statement_group_is_refused_with_its_cause() {
             "{expected}: {ended:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn inputs_match_their_statements_and_a_token_file_is_created_once() {
+    let sql = "create table items (id int primary key, rating real, code char(2), password text)";
+    let (folder, postgres) = server(sql, &["wal_level=logical"], None);
+    let recorded = "SELECT password FROM items WHERE id = $1::int2;
+        SELECT id FROM items WHERE rating > 4;
+        SELECT id FROM items WHERE code IN ('a', 'b');
+        SELECT rating > 1.5 FROM items GROUP BY rating > 1.5";
+    std::fs::write(folder.path().join("shop.sql"), recorded).unwrap();
+    let init = async || {
+        let flags =
+            "group init --statements shop.sql --include-secrets --token-file shop.token --origin";
+        let args: Vec<_> = flags.split(' ').chain([postgres.url()]).collect();
+        Start::new("cli", folder.path()).gcache(&args).ended().await
+    };
+    let ended = init().await;
+    for words in [
+        "id = $1::int8\"",
+        "rating > $1::int8\"",
+        "code IN ($1, $2)\"",
+        "GROUP BY rating > 1.5\"",
+        "token_sha256 = [\"",
+    ] {
+        assert!(ended.stdout.contains(words), "{words}: {ended:?}");
+    }
+    assert!(
+        ended.stderr.contains("has 4 statements")
+            && ended.stderr.contains("check line 3: its IN lists"),
+        "{ended:?}"
+    );
+    let file = folder.path().join("shop.token");
+    let token = std::fs::read_to_string(&file).unwrap();
+    assert_eq!(
+        std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777,
+        0o600
+    );
+    assert!(!format!("{ended:?}").contains(token.trim()));
+    assert_eq!(init().await.stdout, ended.stdout);
 }

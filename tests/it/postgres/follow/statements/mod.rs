@@ -10,6 +10,7 @@ mod loads;
 mod plan;
 mod reads;
 mod settings;
+mod tokens;
 mod upgrade;
 mod wal_cost;
 

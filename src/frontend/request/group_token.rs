@@ -1,0 +1,67 @@
+//! The tokens of statement groups. Such a group accepts no other token, and its token reads no other group.
+
+use subtle::ConstantTimeEq;
+
+use super::{Core, Credential, Grant, Refusal};
+use crate::topology::model::group::CacheGroup;
+
+/// Checks a read of a group that has tokens.
+fn check(group: &CacheGroup, credential: &Credential) -> Result<(), Refusal> {
+    let digest = credential.digest()?;
+    let tokens = group.definition.tokens.iter();
+    let is_known = tokens.fold(false, |found, it| {
+        found | bool::from(it[..].ct_eq(&digest[..]))
+    });
+    is_known.then_some(()).ok_or(Refusal::Group)
+}
+
+impl Core {
+    /// Authorizes a read of a group that has tokens, and counts a refusal.
+    pub(super) fn check_group_token(
+        &self,
+        group: &CacheGroup,
+        credential: &Credential,
+    ) -> Result<Grant, Refusal> {
+        let Err(refusal) = check(group, credential) else {
+            return Ok(Grant::default());
+        };
+        // An unknown token must not learn that the group exists.
+        if refusal == Refusal::Group {
+            self.authenticate(credential, None)?;
+        }
+        self.guard.count_refusal(refusal);
+        Err(refusal)
+    }
+
+    /// Whether any group requires its own token.
+    #[inline]
+    pub(in crate::frontend) fn has_group_tokens(&self) -> bool {
+        self.router
+            .with_view(crate::topology::view::View::has_group_tokens)
+    }
+
+    /// Whether the group of this name does.
+    pub(in crate::frontend) fn has_token(&self, group: &str) -> bool {
+        self.router
+            .with_group(group, |it| it.definition.has_token())
+            == Some(true)
+    }
+
+    /// Checks a login with the token of a group, or else as [`Guard::authenticate`](super::Guard::authenticate).
+    pub(in crate::frontend) fn authenticate(
+        &self,
+        credential: &Credential,
+        user: Option<&[u8]>,
+    ) -> Result<(), Refusal> {
+        let is_known =
+            |group: &CacheGroup| group.definition.has_token() && check(group, credential).is_ok();
+        if user.is_none()
+            && self
+                .router
+                .with_view(|view| view.cache_groups().any(|it| is_known(it)))
+        {
+            return Ok(());
+        }
+        self.guard.authenticate(credential, user)
+    }
+}

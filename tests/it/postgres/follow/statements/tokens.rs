@@ -1,0 +1,157 @@
+//! Groups that require their own token.
+
+use super::super::requests::get_with;
+use super::{GOOD, SHOP, STATEMENTS, group};
+use crate::harness::followed::{Followed, Options};
+use crate::testkit::resp::{self, Client, Reply};
+use crate::testkit::wait::until;
+
+const TOKEN: &str = "0123456789abcdef-shop";
+const OTHER_TOKEN: &str = "0123456789abcdef-other";
+const FRONTEND_TOKEN: &str = "0123456789abcdef-frontend";
+const SECRET: &str = "4711471";
+
+fn sha256(token: &str) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect::<Vec<_>>()
+        .concat()
+}
+
+fn groups(token: &str) -> String {
+    let protected = |name, token| {
+        group(
+            name,
+            &format!("token_sha256 = '{}'", sha256(token)),
+            &STATEMENTS,
+        )
+    };
+    protected("shop", token) + &protected("other", OTHER_TOKEN) + &group("open", "", &STATEMENTS)
+}
+
+async fn start(settings: &[&str]) -> Followed {
+    let logged = [
+        resp::ENABLE,
+        "resp.deadline=1m",
+        "frontend.access_log=all",
+        "frontend.access_log_keys=true",
+    ];
+    let options = Options {
+        sql: SHOP,
+        groups: &groups(TOKEN),
+        set: &[&logged, settings].concat(),
+        ..Options::default()
+    };
+    Followed::start(options).await
+}
+
+async fn log_in(f: &Followed, token: &str) -> Client {
+    let mut client = Client::connect(f.cluster.resp(0)).await;
+    assert_eq!(client.call(&format!("AUTH {token}")).await.text(), "OK");
+    client
+}
+
+async fn status(f: &Followed, path: &str, token: &str) -> u16 {
+    get_with(f, path, &[("authorization", &format!("Bearer {token}"))])
+        .await
+        .status
+}
+
+#[tokio::test]
+async fn only_its_own_token_reads_a_group_under_any_access_mode() {
+    let entry = format!("frontend.tokens=name=all;sha256={}", sha256(FRONTEND_TOKEN));
+    for (settings, open_status) in [
+        (&["frontend.access=open"][..], 200),
+        (&["frontend.access=all", &entry], 401),
+    ] {
+        let f = start(settings).await;
+        assert_eq!(get_with(&f, "shop/titles/7", &[]).await.status, 401);
+        assert_eq!(
+            status(&f, "shop/titles/7", "0123456789abcdef-unknown").await,
+            401
+        );
+        assert_eq!(status(&f, "shop/titles/7", OTHER_TOKEN).await, 403);
+        assert_eq!(
+            status(&f, "shop/titles/7", FRONTEND_TOKEN).await,
+            if open_status == 200 { 401 } else { 403 }
+        );
+        assert_eq!(status(&f, "open/titles/7", TOKEN).await, open_status);
+        let answer = get_with(
+            &f,
+            "shop/titles/7",
+            &[("authorization", &format!("Bearer {TOKEN}"))],
+        )
+        .await;
+        answer.assert_value(GOOD);
+        assert!(
+            answer
+                .header("cache-control")
+                .is_some_and(|it| it.contains("private")),
+            "{answer:?}"
+        );
+
+        let mut owner = log_in(&f, TOKEN).await;
+        assert_eq!(owner.call("GET shop:titles/7").await, Reply::bulk(GOOD));
+        let strangers = [
+            Client::connect(f.cluster.resp(0)).await,
+            log_in(&f, OTHER_TOKEN).await,
+        ];
+        for (mut client, prefix) in strangers.into_iter().zip(["NOAUTH", "NOPERM"]) {
+            for command in [
+                "GET shop:titles/7",
+                "EXISTS shop:titles/7",
+                "GCACHE.SESSION shop",
+                "GCACHE.QUERY shop x",
+                "GCACHE.REPORT shop []",
+            ] {
+                client.call(command).await.assert_error(prefix, "");
+            }
+        }
+        f.apply(&groups("0123456789abcdef-rotated")).await;
+        until(
+            "the open connection has lost its access",
+            async || match owner.call("GET shop:titles/7").await {
+                Reply::Error(_) => Ok(()),
+                other => Err(other),
+            },
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn its_arguments_are_in_no_log_and_no_hot_key() {
+    let f = start(&[]).await;
+    let mut client = log_in(&f, TOKEN).await;
+    for key in [
+        SECRET.to_owned(),
+        format!("0{SECRET}"),
+        format!("{SECRET}%ff~"),
+    ] {
+        status(&f, &format!("shop/titles/{key}"), TOKEN).await;
+        status(&f, &format!("sho%70/titles/{key}"), OTHER_TOKEN).await;
+        client.call(&format!("GET shop:titles/{key}")).await;
+        client.call(&format!("GET other:titles/{key}")).await;
+    }
+    let hot = until("the result is a hot key", async || {
+        for _ in 0..200 {
+            client.call(&format!("GET shop:titles/{SECRET}")).await;
+        }
+        let hot = f.cluster.json(&["hotkeys"]).await.to_string();
+        if hot.contains("titles/*") {
+            Ok(hot)
+        } else {
+            Err(hot)
+        }
+    })
+    .await;
+    let log = f.cluster.frontends[0].stderr();
+    assert!(log.contains("/v1/shop/{key}"), "{log}");
+    assert!(
+        !hot.contains(SECRET) && !log.contains(SECRET),
+        "{hot}\n{log}"
+    );
+}
