@@ -132,13 +132,12 @@ pub(crate) fn with_checks(
 /// The check by which `gcache doctor` knows that a node without mTLS has no open port.
 pub(crate) const PEER_AUTHENTICATION_CHECK: &str = "peer-authentication";
 
-/// Adds [`PEER_AUTHENTICATION_CHECK`] to `probe` if `is_enabled`.
-pub(crate) fn with_peer_authentication(probe: Probe, is_enabled: bool) -> Probe {
-    if !is_enabled {
-        return probe;
-    }
-    with_checks(probe, |readiness| {
-        readiness.check(PEER_AUTHENTICATION_CHECK, Ok(None))
+/// Adds [`PEER_AUTHENTICATION_CHECK`] to `probe` while users are checked.
+pub(crate) fn with_peer_authentication(probe: Probe, security: crate::security::Security) -> Probe {
+    with_checks(probe, move |readiness| {
+        if security.authenticates_peers() {
+            readiness.check(PEER_AUTHENTICATION_CHECK, Ok(None));
+        }
     })
 }
 

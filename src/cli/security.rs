@@ -66,8 +66,10 @@ pub(super) struct Credentials {
 pub(super) fn for_process(config: &RuntimeConfig, role: Role) -> Result<Security, Failure> {
     let identity = Identity::new(&config.cluster.name, role, &name(config));
     let address = config.process.address();
-    let security = Security::from_config(&config.tls, identity, address)?
-        .with_peer_authentication(role == Role::Node && config.authenticates_peers(address));
+    let mut security = Security::from_config(&config.tls, identity, address)?;
+    if role == Role::Node {
+        security = security.with_peer_authentication(config.peer_authentication(address));
+    }
     match security.mode() {
         mode if security.authenticates_peers() => {
             tracing::info!(

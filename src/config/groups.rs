@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use toml::de::DeValue;
 
-use self::follow::read_follow;
+use self::follow::{read_follow, read_near_cache};
 use self::query::Query;
 use self::statements::read_statements;
 pub(crate) use self::statements::statement_text;
@@ -26,11 +26,10 @@ use super::ConfigError;
 use super::loader::document::{Document, Fields, MAX_GROUPS_BYTES, describe};
 use super::loader::location::SourceFile;
 use super::loader::report::{ErrorList, quote};
-use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
+use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Text};
 use super::syntax::value::{ByteSize, RawValue};
 use crate::keys::{KeyType, MAX_KEY_COLUMNS};
 use crate::sql_names::{TableName, parse_column, spelling};
-use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     Admission, DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource, GroupValue, MAX_COPIES,
     MIN_MEMORY_SHARE, OnIsolated, OnOversize, OnPrimaryDown,
@@ -367,21 +366,6 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         tokens: tokens?,
         uuid_columns: uuid_columns?,
     })
-}
-
-/// Reads `near_cache`, which a strict group cannot set.
-fn read_near_cache(
-    fields: &mut Fields<'_, '_>,
-    follow: Option<&Follow>,
-    errors: &mut ErrorList,
-) -> Option<bool> {
-    let is_enabled = fields.optional("near_cache", &Switch, false, errors)?;
-    if is_enabled && follow.is_some_and(|follow| follow.consistency == Consistency::Strict) {
-        let remedy = "strict reads cannot use the near cache: remove near_cache, or set consistency = \"bounded\"";
-        fields.reject("near_cache", "is true in a strict group", remedy, errors);
-        return None;
-    }
-    Some(is_enabled)
 }
 
 /// Reads a group's source: a table with key and value columns, a query, or statements.

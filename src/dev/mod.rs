@@ -174,7 +174,7 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
         cores: &params.cores,
         internal_address,
         security: Security::default()
-            .with_peer_authentication(config.authenticates_peers(internal_address)),
+            .with_peer_authentication(config.peer_authentication(internal_address)),
         data_dir: &params.data_dir,
         origin: Arc::clone(&params.origin),
         registry: Registry::new(),
@@ -416,7 +416,7 @@ impl ProcessContext<'_> {
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
         let endpoints = AdminContext {
             who: "dev".into(),
-            ready: admin::with_peer_authentication(ready, self.security.authenticates_peers()),
+            ready: admin::with_peer_authentication(ready, self.security.clone()),
             targets,
         };
         let shutdown = self.shutdown.clone();

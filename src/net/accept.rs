@@ -17,6 +17,7 @@ use tonic::transport::server::Connected;
 use super::affinity::Affinity;
 use super::cores::{ConnectionGuard, Core, Handoff};
 use super::delegate::delegate_writes;
+use crate::security::DeferredCheck;
 use crate::security::{Peer, Stream as SecureStream};
 
 /// Size of the HTTP/2 client preface and the first frame header.
@@ -59,7 +60,7 @@ pub fn incoming(
 /// An accepted connection, which holds a permit of the connection limit.
 pub struct Accepted {
     stream: SecureStream,
-    _permit: ConnectionPermit,
+    permit: ConnectionPermit,
     /// Runs until the preface arrives. HTTP/2 keepalive cannot detect a dead client before that.
     preface_timeout: Option<Pin<Box<Sleep>>>,
     received: usize,
@@ -79,6 +80,8 @@ struct ConnectionPermit {
     open: Gauge,
     /// Counts the connection in its core's load, once it has been handed to one.
     _load_guard: Option<ConnectionGuard>,
+    /// Set while the connection's user may still have to be checked.
+    check: Option<DeferredCheck>,
 }
 
 /// A connection being handed over to the core that will serve it.
@@ -94,6 +97,7 @@ impl Accepted {
             _slot: slot,
             open,
             _load_guard: None,
+            check: None,
         };
         Self::with_permit(permit, SecureStream::plain(stream))
     }
@@ -101,11 +105,16 @@ impl Accepted {
     fn with_permit(permit: ConnectionPermit, stream: SecureStream) -> Self {
         Self {
             stream,
-            _permit: permit,
+            permit,
             preface_timeout: Some(Box::pin(sleep(FIRST_BYTES_TIMEOUT))),
             received: 0,
             affinity: None,
         }
+    }
+
+    pub(super) fn with_deferred_check(mut self, check: Option<DeferredCheck>) -> Self {
+        self.permit.check = check;
+        self
     }
 
     /// Binds the connection to `affinity`. From now on only tasks of that affinity may use it.
@@ -119,11 +128,7 @@ impl Accepted {
     /// # Errors
     /// The connection is already encrypted, or cannot be deregistered from its runtime.
     pub fn pass(self, core: &Core) -> std::io::Result<AcceptedHandoff> {
-        let Self {
-            stream,
-            _permit: permit,
-            ..
-        } = self;
+        let Self { stream, permit, .. } = self;
         let stream = stream.into_plain();
         let stream = stream.map_err(|_| std::io::ErrorKind::InvalidInput)?;
         Ok(AcceptedHandoff {
@@ -142,11 +147,7 @@ impl Accepted {
         self,
         handshake: impl AsyncFnOnce(TcpStream) -> Result<SecureStream, E>,
     ) -> Result<Self, E> {
-        let Self {
-            stream,
-            _permit: permit,
-            ..
-        } = self;
+        let Self { stream, permit, .. } = self;
         let stream = match stream.into_plain() {
             Ok(stream) => handshake(stream).await?,
             Err(stream) => stream,
@@ -196,6 +197,11 @@ impl AsyncRead for Accepted {
         let this = &mut *self;
         if let Some(affinity) = &this.affinity {
             affinity.migrate_if_needed(&mut this.stream);
+        }
+        if let Some(check) = this.permit.check.take_if(|it| it.is_due())
+            && !this.plain().is_some_and(|stream| check.admits(stream))
+        {
+            return Poll::Ready(Err(std::io::ErrorKind::PermissionDenied.into()));
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);

@@ -80,11 +80,11 @@ async fn secure(
     let accepted = match accepted {
         Ok(accepted) if security.is_on() => accepted,
         // Checked at once, so that another user cannot hold connections open.
-        Ok(accepted) if security.authenticates_peers() => {
-            let is_allowed = security.admits_user(accepted.plain()?, port).await;
-            return is_allowed.then_some(Ok(accepted));
+        Ok(accepted) => {
+            let check = security.check_user(accepted.plain()?, port).await.ok()?;
+            return Some(Ok(accepted.with_deferred_check(check)));
         }
-        plain => return Some(plain),
+        failed => return Some(failed),
     };
     let plain = accepted.plain()?;
     let _guard = unauthenticated.try_acquire(plain.peer_addr().ok()?.ip())?;
@@ -93,9 +93,9 @@ async fn secure(
         return None;
     }
     if first != [HANDSHAKE] {
-        let is_allowed =
-            security.admits_user(plain, port).await && security.admits_plain(plain, port);
-        return is_allowed.then_some(Ok(accepted));
+        let check = security.check_user(plain, port).await.ok()?;
+        let is_allowed = security.admits_plain(plain, port);
+        return is_allowed.then(|| Ok(accepted.with_deferred_check(check)));
     }
     let accepted = accepted.upgrade(async |stream| security.accept(stream, port).await);
     accepted.await.ok().map(Ok)

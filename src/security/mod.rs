@@ -51,13 +51,14 @@ pub(crate) use self::frontend_tls::FrontendTls;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 use self::peer_authentication::PeerAuthentication;
-pub(crate) use self::peer_authentication::belongs_to_other_user;
+pub(crate) use self::peer_authentication::{DeferredCheck, belongs_to_other_user};
 use self::source::Source;
 pub(crate) use self::source::{pem_error, pem_text, read_variable};
 pub use self::stream::{Peer, Stream};
 pub(crate) use self::token_file::read_token_file;
 pub use self::trust::Refusal;
 use crate::clock::calendar;
+use crate::config::PeerAuthentication as PeerMode;
 use crate::config::{TlsConfig, TlsMode};
 
 // Released names.
@@ -226,24 +227,41 @@ impl Security {
         })
     }
 
-    /// Accepts plaintext connections only from root and the user of this process, if `is_enabled`. The ports must be
-    /// on loopback.
-    pub(crate) fn with_peer_authentication(mut self, is_enabled: bool) -> Self {
+    /// Accepts plaintext connections only from root and the user of this process: always, never, or from the call of
+    /// [`Self::protect_group_tokens`]. The ports must be on loopback.
+    pub(crate) fn with_peer_authentication(mut self, mode: PeerMode) -> Self {
         let accepts_plaintext = !self.is_on() || self.is_migrating();
-        self.peers = (is_enabled && accepts_plaintext).then(|| Arc::new(PeerAuthentication::new()));
+        let peers = || Arc::new(PeerAuthentication::new(mode == PeerMode::Always));
+        self.peers = (mode != PeerMode::Never && accepts_plaintext).then(peers);
         self
+    }
+
+    /// Starts checking users, also of open connections, unless that is disabled.
+    pub(crate) fn protect_group_tokens(&self) {
+        if let Some(peers) = &self.peers {
+            peers.enforce();
+        }
     }
 
     /// Whether the user of a plaintext connection is checked.
     pub(crate) fn authenticates_peers(&self) -> bool {
-        self.peers.is_some()
+        self.peers.as_ref().is_some_and(|it| it.is_enforced())
     }
 
-    /// Whether the user of a plaintext connection to `port` is allowed.
-    pub(crate) async fn admits_user(&self, stream: &TcpStream, port: Port) -> bool {
+    /// Checks the user of a plaintext connection to `port`, now or later.
+    ///
+    /// # Errors
+    /// The user is not allowed.
+    pub(crate) async fn check_user(
+        &self,
+        stream: &TcpStream,
+        port: Port,
+    ) -> Result<Option<DeferredCheck>, ()> {
         match &self.peers {
-            Some(peers) => peers.admits(stream, port).await,
-            None => true,
+            Some(peers) if peers.is_enforced() => {
+                peers.admits(stream, port).await.then_some(None).ok_or(())
+            }
+            peers => Ok(peers.clone().map(|it| DeferredCheck(it, port))),
         }
     }
 

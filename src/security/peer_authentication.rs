@@ -6,6 +6,8 @@
 
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::libc::{AF_INET, AF_INET6, AF_NETLINK, IPPROTO_TCP, NETLINK_SOCK_DIAG, NLM_F_REQUEST};
@@ -41,36 +43,89 @@ const TCP_LISTEN: u8 = 10;
 /// Decides which local users may connect to the gRPC and Raft ports without mTLS.
 pub(super) struct PeerAuthentication {
     own_user: u32,
-    /// Some kernels lack `sock_diag`. The alternative, `/proc/net/tcp`, lists every connection of the machine.
-    has_sock_diag: bool,
+    is_enforced: AtomicBool,
     last_logged: Mutex<Option<Instant>>,
 }
 
-impl PeerAuthentication {
-    pub(super) fn new() -> Self {
-        let probe = || {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            query_sock_diag(listener.local_addr()?, (Ipv4Addr::UNSPECIFIED, 0).into())
+/// Some kernels lack `sock_diag`. The alternative, `/proc/net/tcp`, lists every connection of the machine.
+static HAS_SOCK_DIAG: LazyLock<bool> = LazyLock::new(|| {
+    let probe = || {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        query_sock_diag(listener.local_addr()?, (Ipv4Addr::UNSPECIFIED, 0).into())
+    };
+    probe().is_ok()
+});
+
+/// The check of a connection that was accepted before users were checked.
+pub(crate) struct DeferredCheck(
+    pub(super) std::sync::Arc<PeerAuthentication>,
+    pub(super) Port,
+);
+
+impl DeferredCheck {
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        self.0.is_enforced()
+    }
+
+    /// As [`PeerAuthentication::admits`]. Without `sock_diag`, it blocks once for each such connection.
+    #[cold]
+    pub(crate) fn admits(self, stream: &TcpStream) -> bool {
+        let find = if *HAS_SOCK_DIAG {
+            owner_by_sock_diag
+        } else {
+            owner_by_proc
         };
+        addresses(stream)
+            .is_some_and(|(client, server)| self.0.decide(find(client, server), self.1))
+    }
+}
+
+/// The client's and the server's.
+fn addresses(stream: &TcpStream) -> Option<(SocketAddr, SocketAddr)> {
+    Some((
+        canonical(stream.peer_addr().ok()?),
+        canonical(stream.local_addr().ok()?),
+    ))
+}
+
+impl PeerAuthentication {
+    pub(super) fn new(is_enforced: bool) -> Self {
         Self {
             own_user: geteuid().as_raw(),
-            has_sock_diag: probe().is_ok(),
+            is_enforced: is_enforced.into(),
             last_logged: Mutex::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_enforced(&self) -> bool {
+        self.is_enforced.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn enforce(&self) {
+        if !self.is_enforced.swap(true, Ordering::Relaxed) {
+            tracing::info!(
+                "a group has a token, so the gRPC and Raft ports accept plaintext only from root and this user"
+            );
         }
     }
 
     /// Whether the client of `stream` is root or the user of this process. Logs a rejection, at a limited rate.
     pub(super) async fn admits(&self, stream: &TcpStream, port: Port) -> bool {
-        let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else {
+        let Some((client, server)) = addresses(stream) else {
             return false;
         };
-        let (client, server) = (canonical(client), canonical(server));
-        let owner = if self.has_sock_diag {
+        let owner = if *HAS_SOCK_DIAG {
             owner_by_sock_diag(client, server)
         } else {
             let search = spawn_blocking(move || owner_by_proc(client, server)).await;
             search.unwrap_or_else(|error| Err(io::Error::other(error)))
         };
+        self.decide(owner, port)
+    }
+
+    fn decide(&self, owner: io::Result<Option<u32>>, port: Port) -> bool {
         let reason = match owner {
             Ok(Some(user)) if user == ROOT || user == self.own_user => return true,
             Ok(Some(user)) => format!("user {user} is neither root nor the user of this process"),
@@ -202,9 +257,8 @@ mod tests {
             let stream = std::net::TcpStream::connect((connected, server.port())).unwrap();
             let (_accepted, client) = listener.accept().unwrap();
             let owners = |client, server| {
-                let by_sock_diag = PeerAuthentication::new()
-                    .has_sock_diag
-                    .then(|| owner_by_sock_diag(client, server).unwrap());
+                let by_sock_diag =
+                    HAS_SOCK_DIAG.then(|| owner_by_sock_diag(client, server).unwrap());
                 let by_proc = owner_by_proc(client, server).unwrap();
                 assert_eq!(by_sock_diag.unwrap_or(by_proc), by_proc);
                 by_proc

@@ -74,7 +74,7 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
             format!("{frontends} of {min_frontends} frontends are running"),
         ));
     }
-    problems.extend(open_ports(&findings.processes));
+    problems.extend(open_ports(&findings.processes, state));
     let warnings = findings.wal_warnings.iter();
     problems.extend(warnings.map(|cause| Problem::of_cluster("wal", cause)));
     problems
@@ -321,11 +321,17 @@ fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {
     })
 }
 
-/// The nodes whose ports let a caller bypass the tokens of a frontend.
-fn open_ports(processes: &[AdminResponses]) -> impl Iterator<Item = Problem> {
-    let has_tokens = processes
-        .iter()
-        .any(|it| it.gauge("gcache_frontend_token_requests_total").is_some());
+/// The nodes whose ports let a caller bypass the tokens of a frontend or group.
+fn open_ports<'a>(
+    processes: &'a [AdminResponses],
+    state: Option<&State>,
+) -> impl Iterator<Item = Problem> + use<'a> {
+    let has_group_token =
+        state.is_some_and(|it| it.cache_groups().any(|it| it.definition.has_token()));
+    let has_tokens = has_group_token
+        || processes
+            .iter()
+            .any(|it| it.gauge("gcache_frontend_token_requests_total").is_some());
     let is_open = move |responses: &&AdminResponses| {
         let accepts_plaintext =
             |info: &Sample| info.label("role") == "node" && info.label("tls") != "required";

@@ -49,6 +49,8 @@ pub(in crate::cli) struct GroupFile {
 
 /// The difference between a groups file and the cluster's groups.
 pub(super) struct Difference {
+    /// Whether an existing group gets other tokens.
+    changes_tokens: bool,
     pub(super) upserts: Vec<(Arc<str>, GroupDefinition)>,
     pub(super) removed: Vec<Arc<str>>,
     /// The `upserts` with a new statement or new followed tables, which need validation against the origin.
@@ -70,6 +72,7 @@ pub(super) fn difference(
         unvalidated: Vec::new(),
         enlarged: Vec::new(),
         rows: Vec::new(),
+        changes_tokens: false,
         findings: Findings::default(),
     };
     let names: BTreeSet<String> = desired.iter().map(|(name, _)| name.clone()).collect();
@@ -79,9 +82,17 @@ pub(super) fn difference(
             Some(group) if group.definition == definition => "same",
             Some(group) if !group.definition.has_same_source(&definition) => "statement",
             Some(group) if !group.definition.follows_same_tables(&definition) => "follow",
+            Some(group) if group.definition.tokens != definition.tokens => "token",
             Some(_) => "freshness",
             None => "new",
         };
+        let tokens = existing.map_or(&[][..], |group| &group.definition.tokens);
+        difference.changes_tokens |= existing.is_some() && *tokens != definition.tokens;
+        if !tokens.is_empty() && !definition.has_token() {
+            complain(&format!(
+                "gcache: group {name} loses its token, so that frontend.access decides who reads it"
+            ));
+        }
         difference
             .rows
             .push(json!({ "group": name, "change": change }));
@@ -253,7 +264,14 @@ async fn commit_difference(
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     // The change is committed and will propagate even if these waits fail.
     cluster.settle(epoch).await?;
-    warn_if_behind(cluster.wait_for_frontends(state, epoch).await);
+    let (reached, behind) = cluster.wait_for_frontends(state, epoch).await;
+    if behind > 0 && difference.changes_tokens {
+        return Err(Failure::Failed(format!(
+            "the change is applied, but {behind} frontends have not received it, and still accept the previous \
+             tokens or none; stop those that `gcache doctor` reports"
+        )));
+    }
+    warn_if_behind((reached, behind));
     boxed_local(warn_if_temporary(state, source)).await;
     let version = (state.revision() + 1, epoch.0);
     report(&difference, version, APPLIED, operator)

@@ -83,8 +83,7 @@ impl Process {
             signals,
             ..
         } = self;
-        let ready =
-            admin::with_peer_authentication(endpoints.ready, security.authenticates_peers());
+        let ready = admin::with_peer_authentication(endpoints.ready, security.clone());
         endpoints.ready = with_checks(ready, move |readiness| {
             match security.health() {
                 Some(Ok(description)) => readiness.check("tls", Ok(Some(description))),

@@ -196,6 +196,21 @@ fn read_action(
     None
 }
 
+/// Reads `near_cache`, which a strict group cannot set.
+pub(super) fn read_near_cache(
+    fields: &mut Fields<'_, '_>,
+    follow: Option<&Follow>,
+    errors: &mut ErrorList,
+) -> Option<bool> {
+    let is_enabled = fields.optional("near_cache", &Switch, false, errors)?;
+    if is_enabled && follow.is_some_and(|follow| follow.consistency == Consistency::Strict) {
+        let remedy = "strict reads cannot use the near cache: remove near_cache, or set consistency = \"bounded\"";
+        fields.reject("near_cache", "is true in a strict group", remedy, errors);
+        return None;
+    }
+    Some(is_enabled)
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

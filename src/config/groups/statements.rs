@@ -109,19 +109,20 @@ pub(super) fn read_statements(
     (texts.len() == count).then(|| GroupSource::Statements(Arc::new(Statements::new(texts))))
 }
 
-/// The rule for `token_sha256`.
+/// The rule for `token_sha256`. It yields `None` for an invalid value, which may be the token and must not be quoted.
 struct TokenDigests;
 
 impl Rule for TokenDigests {
-    type Out = Vec<[u8; 32]>;
+    type Out = Option<Vec<[u8; 32]>>;
 
     fn read(&self, raw: &RawValue) -> Option<Self::Out> {
-        let texts = match raw {
-            RawValue::Text(text) => std::slice::from_ref(text),
-            RawValue::Texts(texts) if (1..=MAX_GROUP_TOKENS).contains(&texts.len()) => texts,
-            _ => return None,
-        };
-        texts.iter().map(|it| digest(it)).collect()
+        Some(match raw {
+            RawValue::Text(text) => digest(text).map(|it| vec![it]),
+            RawValue::Texts(texts) if (1..=MAX_GROUP_TOKENS).contains(&texts.len()) => {
+                texts.iter().map(|it| digest(it)).collect()
+            }
+            _ => None,
+        })
     }
 
     fn expects(&self) -> String {
@@ -140,18 +141,17 @@ pub(super) fn read_tokens(
     group: &mut Fields<'_, '_>,
     errors: &mut ErrorList,
 ) -> Option<Vec<[u8; 32]>> {
-    let tokens = group.optional("token_sha256", &TokenDigests, Vec::new(), errors)?;
-    if !tokens.is_empty() && !group.has("statements") {
-        let remedy = "restrict such a group with frontend.tokens instead";
-        group.reject(
-            "token_sha256",
-            "is set in a group without statements",
-            remedy,
-            errors,
-        );
-        return None;
-    }
-    Some(tokens)
+    let (problem, remedy) =
+        match group.optional("token_sha256", &TokenDigests, Some(Vec::new()), errors)? {
+            Some(tokens) if tokens.is_empty() || group.has("statements") => return Some(tokens),
+            Some(_) => (
+                "is set in a group without statements",
+                "restrict such a group with frontend.tokens instead".to_owned(),
+            ),
+            None => ("is invalid", format!("expected {}", TokenDigests.expects())),
+        };
+    group.reject("token_sha256", problem, &remedy, errors);
+    None
 }
 
 /// Reports the options that a statement group cannot have. An option is `None` if it is invalid anyway.

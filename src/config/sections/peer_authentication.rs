@@ -8,7 +8,7 @@ use crate::config::syntax::rule::Text;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerAuthentication {
-    /// If `frontend.tokens` has an entry.
+    /// If `frontend.tokens` has an entry, or once a group has a token.
     Auto,
     Always,
     Never,
@@ -38,21 +38,24 @@ pub(in crate::config) const PEER_AUTHENTICATION: Text<PeerAuthentication> = Text
 };
 
 impl RuntimeConfig {
-    /// Whether a node that listens on `address` checks the user of each plaintext connection.
+    /// Whether a node that listens on `address` checks the user of each plaintext connection. `Auto` remains only if
+    /// that depends on the groups.
     ///
     /// Only a local client has a known user. A node that advertises another host may be reached through a proxy, so
     /// it checks only if told to.
-    pub(crate) fn authenticates_peers(&self, address: IpAddr) -> bool {
+    pub(crate) fn peer_authentication(&self, address: IpAddr) -> PeerAuthentication {
         let is_proxied = match &self.process.advertise_host {
             AdvertisedHost::Unset => false,
             host => !is_loopback_host(&host.to_string()),
         };
-        let is_wanted = match self.node.peer_authentication {
-            PeerAuthentication::Auto => !self.frontend.tokens.0.is_empty() && !is_proxied,
-            PeerAuthentication::Always => true,
-            PeerAuthentication::Never => false,
-        };
-        is_wanted && address.is_loopback()
+        match self.node.peer_authentication {
+            _ if !address.is_loopback() => PeerAuthentication::Never,
+            PeerAuthentication::Auto if is_proxied => PeerAuthentication::Never,
+            PeerAuthentication::Auto if !self.frontend.tokens.0.is_empty() => {
+                PeerAuthentication::Always
+            }
+            configured => configured,
+        }
     }
 }
 
@@ -72,7 +75,7 @@ mod tests {
             ..Layers::default()
         };
         let config = load_layers(&layers).unwrap().config;
-        config.authenticates_peers(Ipv4Addr::LOCALHOST.into())
+        config.peer_authentication(Ipv4Addr::LOCALHOST.into()) == super::PeerAuthentication::Always
     }
 
     #[test]

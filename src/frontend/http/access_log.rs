@@ -47,7 +47,7 @@ pub(super) fn request_id(log: &AccessLog, headers: &HeaderMap) -> Option<HeaderV
 pub(super) fn write(core: &Core, head: &Parts, reply: &Reply, fields: &Fields<'_>) {
     // The arguments of a group with a token may be secrets, even if the key is invalid.
     let group = head.uri.path().split('/').nth(2).unwrap_or_default();
-    let is_secret = core.has_token(group) || group.contains('%') && core.has_group_tokens();
+    let is_secret = core.may_be_secret(group);
     let text = |headers: &HeaderMap, name: HeaderName| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value

@@ -40,11 +40,15 @@ impl Core {
             .with_view(crate::topology::view::View::has_group_tokens)
     }
 
-    /// Whether the group of this name does.
-    pub(in crate::frontend) fn has_token(&self, group: &str) -> bool {
-        self.router
-            .with_group(group, |it| it.definition.has_token())
-            == Some(true)
+    /// Whether a key of the group with this name may have secret arguments. An unknown name may be a misspelling.
+    pub(in crate::frontend) fn may_be_secret(&self, group: &str) -> bool {
+        let known = self
+            .router
+            .with_group(group, |it| it.definition.has_token());
+        known.unwrap_or_else(|| {
+            self.router
+                .with_view(|it| it.has_group_tokens() || it.cache_groups().len() == 0)
+        })
     }
 
     /// Checks a login with the token of a group, or else as [`Guard::authenticate`](super::Guard::authenticate).

@@ -215,14 +215,19 @@ impl<'a> Session<'a> {
         let guard = &self.core.guard;
         // redis-cli sends an empty name for a URL that has only a password.
         let user = login.user.filter(|user| !matches!(*user, b"default" | b""));
-        let has_tokens = guard.has_tokens() || self.core.has_group_tokens();
-        if !has_tokens && !guard.needs(Scope::Read) && user.is_none() {
-            // redis-py recognizes this exact text.
-            let message = "AUTH <password> called without any password configured for the default user. \
-                           Are you sure your configuration is correct?";
-            return login.user.map(drop).ok_or(ErrorReply::generic(message));
-        }
         let credential = Credential::token(login.password);
+        if !guard.has_tokens() && !guard.needs(Scope::Read) && user.is_none() {
+            if login.user.is_some() {
+                // Any password is accepted, and it may be or become a group's token.
+                self.credential = credential;
+                return Ok(());
+            } else if !self.core.has_group_tokens() {
+                // redis-py recognizes this exact text.
+                let message = "AUTH <password> called without any password configured for the default user. \
+                               Are you sure your configuration is correct?";
+                return Err(ErrorReply::generic(message));
+            }
+        }
         let result = self.core.authenticate(&credential, user);
         result.map_err(|refusal| match user {
             Some(_) => Problem::no_access(refusal).with_detail(WRONG_USER_OR_TOKEN),

@@ -198,3 +198,69 @@ async fn doctor_warns_of_open_ports_only_if_there_are_tokens() {
         assert!(speaks_http2(OTHER, cluster.grpc(0)).await);
     }
 }
+
+#[tokio::test]
+async fn a_group_token_also_closes_the_connections_of_other_users() {
+    let mut cluster = prepare();
+    let (_folder, postgres) = crate::harness::fronted::server(
+        "create table t (id int primary key)",
+        &["wal_level=logical"],
+        None,
+    );
+    cluster.origin = postgres.url().to_owned();
+    let statements = |token| {
+        format!(
+            "[groups.g]\nttl = '1h'\nfollow = true\n{token}\nstatements = {{ s = 'SELECT id FROM t' }}\n"
+        )
+    };
+    cluster.write(
+        "groups.toml",
+        "[groups.t]\ntable = 't'\nkey_column = 'id'\nvalue_column = 'id'\nttl = '1h'\n",
+    );
+    cluster.write(
+        "token.toml",
+        &statements(format!("token_sha256 = '{}'", "a".repeat(64))),
+    );
+    let _process = server(&cluster, "serve --groups groups.toml");
+    let seeds = format!("--seeds {}", cluster.hosts[0]);
+    until_healthy(&cluster, &format!("--wait {seeds}")).await;
+    let socket = TcpSocket::new_v4().unwrap();
+    fchown(&socket, Some(OTHER), None).unwrap();
+    let mut stream = socket.connect(cluster.grpc(0)).await.unwrap();
+    stream.write_all(HTTP2).await.unwrap();
+    assert_ne!(stream.read(&mut [0; 9]).await.unwrap(), 0);
+
+    let apply = run_as(
+        &cluster,
+        ROOT,
+        &format!("group apply token.toml --unchecked {seeds}"),
+    )
+    .ended()
+    .await;
+    assert_eq!(apply.code, Some(0), "{apply:?}");
+    assert!(
+        !speaks_http2(OTHER, cluster.grpc(0)).await && speaks_http2(SERVICE, cluster.grpc(0)).await
+    );
+    let ping = [&b"\0\0\x08\x06\0\0\0\0\0"[..], b"unheard!"].concat();
+    let (_reset, mut rest) = (stream.write_all(&ping).await, Vec::new());
+    let _reset = in_time("the server closes", stream.read_to_end(&mut rest)).await;
+    assert!(!String::from_utf8_lossy(&rest).contains("unheard!"));
+}
+
+#[tokio::test]
+async fn plaintext_is_checked_during_a_migration_to_mtls() {
+    let cluster = prepare();
+    assert_eq!(
+        run_as(&cluster, ROOT, "certs new certs").ended().await.code,
+        Some(0)
+    );
+    let tls = "--set tls.mode=migrate --set tls.bundle=certs/node.pem";
+    let _process = server(
+        &cluster,
+        &format!("serve --groups groups.toml --config tokens.toml {tls}"),
+    );
+    until_healthy(&cluster, &format!("--wait --seeds {}", cluster.hosts[0])).await;
+    assert!(
+        speaks_http2(SERVICE, cluster.grpc(0)).await && !speaks_http2(OTHER, cluster.grpc(0)).await
+    );
+}

@@ -8,6 +8,7 @@ use std::path::Path;
 use ring::rand::{SystemRandom, generate};
 
 use crate::cli::failure::Failure;
+use crate::config::redact_path;
 use crate::security::read_token_file;
 use crate::statements::keys::sha256_hex;
 use crate::topology::model::group::MAX_GROUP_TOKENS;
@@ -15,7 +16,7 @@ use crate::topology::model::group::MAX_GROUP_TOKENS;
 /// Returns the `token_sha256` line for the tokens in `path`. Creates the file with a random token if it is missing.
 pub(super) fn field(path: &Path) -> Result<String, Failure> {
     let failure =
-        |cause: String| Failure::Usage(format!("--token-file {}: {cause}", path.display()));
+        |cause: String| Failure::Usage(format!("--token-file {}: {cause}", redact_path(path)));
     let list = match read_token_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             create(path).and_then(|()| read_token_file(path))
@@ -47,6 +48,7 @@ fn create(path: &Path) -> io::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    writeln!(file, "{}", sha256_hex(&random.expose()))?;
+    // Without a prefix, it could be mistaken for its own digest.
+    writeln!(file, "gct_{}", sha256_hex(&random.expose()))?;
     file.sync_all()
 }

@@ -168,7 +168,7 @@ impl Listed<'_> {
                     message,
                 )))
             }
-            Ok((Err(error), ..)) => Err(classify(connection, &error)),
+            Ok((Err(error), ..)) => Err(classify(connection, self.group, &error)),
             Ok((Ok(()), result, ..)) | Err(result) => result,
         }
     }
@@ -181,7 +181,7 @@ impl Listed<'_> {
             let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
             connection.client().query_typed_raw(&text, parameters).await
         };
-        let failure = |error| classify(connection, &error);
+        let failure = |error| classify(connection, self.group, &error);
         let mut rows = pin!(rows.map_err(failure)?);
         let limit = self.max_value_bytes;
         let mut writer = ResultWriter::new(self.group.generation, self.columns.as_deref(), limit);
@@ -270,7 +270,7 @@ impl Listed<'_> {
 }
 
 /// PostgreSQL's message for an invalid argument quotes it, so only the SQLSTATE is kept.
-fn classify(connection: &Connection, error: &tokio_postgres::Error) -> Failure {
+fn classify(connection: &Connection, group: &CacheGroup, error: &tokio_postgres::Error) -> Failure {
     let mut failure = Failure::from_driver(error, &[]);
     if let Some(error) = error.as_db_error() {
         connection.record_activity();
@@ -291,6 +291,10 @@ fn classify(connection: &Connection, error: &tokio_postgres::Error) -> Failure {
         {
             let message = format!("PostgreSQL rejected an argument ({})", error.code().code());
             failure.error = PgError::new(LoadErrorKind::BadKey, message);
+        } else if group.definition.has_token() && failure.error.message.contains(error.message()) {
+            // Any message may quote a secret.
+            failure.error.message =
+                format!("PostgreSQL reported an error ({})", error.code().code());
         }
     }
     failure

@@ -111,8 +111,8 @@ async fn an_invalid_statement_group_is_refused_with_its_cause() {
             "only on the primary",
         ),
         (
-            with("token_sha256 = 'abc'", "s", "SELECT 1"),
-            "64 hex digits",
+            with("token_sha256 = 'a-pasted-token'", "s", "SELECT 1"),
+            "token_sha256 is invalid",
         ),
         (with("table = 't'", "s", "SELECT 1"), "no table or query"),
         (with("", "'a/b'", "SELECT 1"), "has the name \"a/b\""),

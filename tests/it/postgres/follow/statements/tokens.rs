@@ -50,7 +50,10 @@ async fn start(settings: &[&str]) -> Followed {
 
 async fn log_in(f: &Followed, token: &str) -> Client {
     let mut client = Client::connect(f.cluster.resp(0)).await;
-    assert_eq!(client.call(&format!("AUTH {token}")).await.text(), "OK");
+    assert_eq!(
+        client.call(&format!("AUTH {token}")).await,
+        Reply::simple("OK")
+    );
     client
 }
 
