@@ -15,6 +15,7 @@ mod route;
 mod seeds;
 mod startup;
 mod topology_watcher;
+mod usage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -204,7 +205,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         registry.clone(),
         (cores.clone(), stages.pipelines.clone()),
     );
-    let isolation = Isolation::start(routings.last(), caller, &shutdown);
+    let isolation = Isolation::start(routings.last(), caller.clone(), &shutdown);
     let seeds = watcher.as_ref().map(TopologyWatcher::seeds);
     if let Some(watcher) = watcher {
         let watcher_task = watcher.run(routings.last(), shutdown.clone());
@@ -230,6 +231,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         isolations: isolation.onsets(),
         router: router(config, routings.last(), isolation, near_cache, &registry),
         guard: Arc::new(request::Guard::new(entrance.access, &registry, &shutdown)),
+        reports: usage::Reports::start(routings.last(), caller, &shutdown),
         tracer: &tracer,
         ready: ready_for_clients,
         drainer: &drainer,

@@ -73,6 +73,8 @@ pub(super) struct Advice {
     pub(super) skip: Option<Skip>,
     /// How long the result takes to load, if that is known.
     pub(super) load_ms: Option<u16>,
+    /// Whether a write had invalidated the previous result for these arguments.
+    pub(super) is_reload: bool,
 }
 
 /// A statement's reads since this frontend first saw it.
@@ -184,6 +186,9 @@ impl Payoff {
     /// Counts a read, and returns the advice for its client.
     pub(super) fn record(&mut self, read: &Read, outcome: Outcome, now: Millis) -> Advice {
         let (mut ghost, was_failing) = (self.ghost(read), self.has_failed(read, now));
+        let is_reload = matches!(outcome, Outcome::Loaded { .. })
+            && ghost.has_succeeded
+            && ghost.digest != read.digest;
         let statement = bounded_entry(&mut self.statements, read.statement, MAX_STATEMENTS);
         statement.totals.add(outcome);
         let is_failing = match outcome {
@@ -227,7 +232,11 @@ impl Payoff {
             self.ghosts.resize_with(GHOSTS, Ghost::default);
             self.ghosts[read.request as usize % GHOSTS] = ghost;
         }
-        Advice { skip, load_ms }
+        Advice {
+            skip,
+            load_ms,
+            is_reload,
+        }
     }
 
     fn has_failed(&self, read: &Read, now: Millis) -> bool {

@@ -27,6 +27,7 @@ pub(super) struct Ports<'a> {
     pub(super) isolations: watch::Receiver<()>,
     pub(super) router: Router,
     pub(super) guard: Arc<Guard>,
+    pub(super) reports: Arc<super::usage::Reports>,
     pub(super) tracer: &'a Tracer,
     pub(super) ready: Probe,
     pub(super) drainer: &'a Drainer,
@@ -157,6 +158,7 @@ impl Ports<'_> {
         let core = |routing| Core {
             router: self.router.with_routing(routing),
             guard: Arc::clone(&self.guard),
+            reports: Arc::clone(&self.reports),
             metrics: Metrics::register(self.registry, protocol),
             log: AccessLog::new(frontend),
             tracer: self.tracer.clone(),

@@ -22,6 +22,7 @@ pub(crate) mod request;
 pub(crate) mod roster;
 pub(crate) mod rows;
 pub(crate) mod shape;
+pub(crate) mod usage;
 pub(crate) mod versions;
 
 use crate::ids::Generation;

@@ -12,7 +12,7 @@ use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved. There is no load probe, because the nodes share their workers and must never be drained.
-const CRITICAL: [&str; 32] = [
+const CRITICAL: [&str; 33] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -45,6 +45,7 @@ const CRITICAL: [&str; 32] = [
     "origin connection maintenance",
     "timer lag monitor",
     "worker scaler",
+    "usage forwarder",
 ];
 
 /// The number of test cases that run concurrently.

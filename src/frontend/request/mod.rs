@@ -67,6 +67,7 @@ impl From<&config::FrontendConfig> for Limits {
 pub(super) struct Core {
     pub(super) router: Router,
     pub(super) guard: Arc<Guard>,
+    pub(super) reports: Arc<super::usage::Reports>,
     pub(super) metrics: Metrics,
     pub(super) log: AccessLog,
     pub(super) tracer: Tracer,

@@ -103,6 +103,8 @@ pub(super) enum Command<'a> {
     Info,
     /// `GCACHE.SESSION` for this group.
     Session(&'a [u8]),
+    /// `GCACHE.REPORT`, with the group and the report.
+    Report(Args<'a>),
     /// `SELECT 0` and `CLIENT SETINFO`, which have no effect.
     Ignored,
     SetName(&'a [u8]),
@@ -159,6 +161,7 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         b"gcache.query" if Query::parse(args)?.has_status => (keys(Verb::QueryWithStatus), true),
         b"gcache.query" => (keys(Verb::Query), true),
         b"gcache.session" => (Command::Session(args.at(0)), args.len() == 1),
+        b"gcache.report" => (Command::Report(args), args.len() == 2),
         b"hello" => return hello(args).map(Command::Hello),
         b"auth" if !args.is_empty() => return auth(args),
         b"client" if !args.is_empty() => return client(args),

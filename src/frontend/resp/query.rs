@@ -125,6 +125,9 @@ pub(super) fn append_advice(advice: Advice, status: &mut BytesMut) {
         status.extend_from_slice(b"; load=");
         status.extend_from_slice(itoa::Buffer::new().format(ms).as_bytes());
     }
+    if advice.is_reload {
+        status.extend_from_slice(b"; reload");
+    }
     status.extend_from_slice(match advice.skip {
         Some(Skip::Arguments) => b"; skip=arguments",
         Some(Skip::Statement) => b"; skip=statement",
@@ -165,7 +168,7 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
     });
     if routing.view.allows_any_arguments() {
         session["max_argument_bytes"] = MAX_LONG_REQUEST_BYTES.into();
-        session["features"] = json!(["nulls", "zone"]);
+        session["features"] = json!(["nulls", "report", "zone"]);
     }
     Some(session.to_string())
 }

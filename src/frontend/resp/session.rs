@@ -1,6 +1,7 @@
 //! A connection's state: protocol version, credential, name and transaction. It responds to every command that has no
 //! keys.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::{self, Command, Hello, KeyCommand, Login};
@@ -13,6 +14,8 @@ use super::stats::{KeyCounts, REDIS_VERSION, Stats};
 use crate::config::Scope;
 use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem, RouteError};
 use crate::frontend::response_budget::Reservation;
+use crate::statements::usage::Usage;
+use crate::topology::model::group::CacheGroup;
 
 /// The maximum command size before authentication.
 const UNAUTHENTICATED_MAX_BYTES: usize = 16 << 10;
@@ -172,19 +175,16 @@ impl<'a> Session<'a> {
                 output::text(&mut reply, self.version, &info);
             }
             Command::Session(name) => {
-                let group = self
-                    .core
-                    .admit(
-                        &self.credential,
-                        Scope::Read,
-                        &String::from_utf8_lossy(name),
-                    )?
-                    .group;
-                query::require_statements(&group)?;
+                let group = self.statement_group(name)?;
                 match query::describe_session(self.core, &group) {
                     Some(session) => output::bulk(&mut reply, session.as_bytes()),
                     None => output::null(&mut reply, self.version),
                 }
+            }
+            Command::Report(args) => {
+                let group = self.statement_group(args.at(0))?;
+                let usage = Usage::parse(args.at(1)).map_err(ErrorReply::generic)?;
+                self.core.reports.add(group.id, usage);
             }
             Command::ClientId => output::integer(&mut reply, self.id),
             Command::GetName if self.name.is_empty() => output::null(&mut reply, self.version),
@@ -208,6 +208,12 @@ impl<'a> Session<'a> {
             reply.extend_from_slice(OK);
         }
         Ok(Action::Reply(reply))
+    }
+
+    fn statement_group(&self, name: &[u8]) -> Result<Arc<CacheGroup>, ErrorReply> {
+        let name = String::from_utf8_lossy(name);
+        let group = self.core.admit(&self.credential, Scope::Read, &name)?.group;
+        query::require_statements(&group).map(|()| group)
     }
 
     /// Authenticates the connection. A failed attempt keeps the previous credential.

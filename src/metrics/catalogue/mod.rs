@@ -144,6 +144,7 @@ pub(crate) const COMPONENTS: &[Part] = &[
 /// The values of the `method` label: every method on the gRPC port, followed by `other` for health checks and
 /// reflection.
 pub(crate) const GRPC_METHODS: &[&str] = &[
+    "AddUsage",
     "CheckGroups",
     "Commit",
     "Demand",
@@ -153,6 +154,7 @@ pub(crate) const GRPC_METHODS: &[&str] = &[
     "Followers",
     "Get",
     "GetStatus",
+    "GetUsage",
     "HandOver",
     "Lease",
     "PeekVersions",

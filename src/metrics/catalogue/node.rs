@@ -63,6 +63,19 @@ pub(super) const PART: Part = Part {
             &[],
             "Time to process the calls of one pipeline message, excluding origin loads",
         ),
+        super::metric(
+            super::Kind::Seconds,
+            "gcache_node_application_seconds_total",
+            &[GROUP, one_of("kind", &["saved", "spent", "tokens"])],
+            "Database time of the application that reads a statement group, as its driver hooks report it: `saved` by \
+             hits, `spent` on statements and loads, and on the hooks' own `tokens`. One node receives a group's reports",
+        ),
+        gauge(
+            "gcache_node_unmatched_rise_ratio",
+            &[GROUP],
+            "By how much the share of a statement group's reads that match no statement has risen: that of about the \
+             last five minutes, less that of all reads that this node knows of",
+        ),
         gauge(
             "gcache_node_unsent_bytes",
             &[],

@@ -98,6 +98,7 @@ pub(in crate::node) fn start(
         checker,
         versions,
         inspector: Inspector::new(context.origin, config),
+        ledgers: super::usage::Ledgers::new(context.clock, registry),
     };
     let (registry, stop) = (registry.clone(), shutdown.clone());
     shutdown.spawn_critical("change subscriber", async move {

@@ -12,6 +12,7 @@ mod service;
 mod spare;
 mod status;
 mod subscriber;
+mod usage;
 mod versions;
 
 pub(in crate::node) use self::hub::Hub;

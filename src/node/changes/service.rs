@@ -11,15 +11,16 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use super::check::ConsistencyChecker;
 use super::hub::{Hub, Subscription};
 use super::lag::Lag;
+use super::usage::Ledgers;
 use super::versions::VersionLookup;
 use crate::admin::{Probe, Readiness};
-use crate::ids::NodeId;
+use crate::ids::{GroupId, NodeId};
 use crate::net::{AllowedRoles, Gate, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::inspect::Inspector;
 use crate::rpc::changes::wire::changes_server::Changes;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
-use crate::rpc::changes::{NodeMessage, wire};
+use crate::rpc::changes::{NodeMessage, usage, wire};
 use crate::topology::view::View;
 
 /// How long a caller may take to send its `Hello`.
@@ -39,6 +40,7 @@ pub(in crate::node) struct Service {
     pub(super) checker: Arc<ConsistencyChecker>,
     pub(super) versions: VersionLookup,
     pub(super) inspector: Inspector,
+    pub(super) ledgers: Ledgers,
 }
 
 impl Service {
@@ -152,6 +154,29 @@ impl Changes for Service {
         self.gate.admit(&request, AllowedRoles::Nodes)?;
         let response = self.versions.peek(request.into_inner()).await;
         response.map(Response::new).map_err(Status::unavailable)
+    }
+
+    async fn add_usage(
+        &self,
+        request: Request<wire::GroupUsage>,
+    ) -> Result<Response<wire::AddUsageResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Servers)?;
+        let (view, wire) = (Arc::clone(&self.views.borrow()), request.into_inner());
+        self.ledgers
+            .add(&view, GroupId(wire.group), usage::from_wire(wire));
+        Ok(Response::new(wire::AddUsageResponse {}))
+    }
+
+    async fn get_usage(
+        &self,
+        request: Request<wire::GetUsageRequest>,
+    ) -> Result<Response<wire::GroupUsage>, Status> {
+        self.gate.admit(&request, AllowedRoles::Operators)?;
+        let (group, minutes) = (GroupId(request.get_ref().group), request.get_ref().minutes);
+        Ok(Response::new(usage::to_wire(
+            group,
+            self.ledgers.get(group, minutes),
+        )))
     }
 
     async fn get_status(

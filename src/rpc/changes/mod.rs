@@ -1,6 +1,7 @@
 //! The `Changes` service: the messages between the reader and the nodes, and the clients.
 
 pub(crate) mod statements;
+pub(crate) mod usage;
 pub(crate) mod verify;
 
 #[expect(

@@ -166,7 +166,7 @@ impl StatementRead<'_> {
         if !self.mode.is_cached_only() {
             null.advice = Advice {
                 skip: routed.advice.skip.or(Some(skip)),
-                load_ms: None,
+                ..Advice::default()
             };
         } else if self.is_probe() && response.collapsed {
             null.reply.answer.collapsed = true;

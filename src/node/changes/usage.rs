@@ -1,0 +1,100 @@
+//! Keeps the usage that frontends forward for statement groups, in memory, and exports its metrics.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::Gauge;
+use parking_lot::Mutex;
+
+use crate::clock::Clock;
+use crate::ids::GroupId;
+use crate::metrics::{Registry, SecondsTotal};
+use crate::statements::usage::Usage;
+use crate::statements::usage::ledger::{Ledger, Totals};
+use crate::topology::view::View;
+
+/// The ledgers of all groups. Clones share them.
+#[derive(Clone)]
+pub(super) struct Ledgers {
+    groups: Arc<Mutex<HashMap<GroupId, GroupLedger>>>,
+    clock: Clock,
+    registry: Registry,
+}
+
+struct GroupLedger {
+    ledger: Ledger,
+    /// In the order of [`Totals`].
+    seconds: [SecondsTotal; 3],
+    unmatched_rise: Gauge,
+}
+
+impl Drop for GroupLedger {
+    fn drop(&mut self) {
+        self.unmatched_rise.set(0.0);
+    }
+}
+
+impl Ledgers {
+    pub(super) fn new(clock: Clock, registry: &Registry) -> Self {
+        let groups = Arc::<Mutex<HashMap<GroupId, GroupLedger>>>::default();
+        let scraped = Arc::downgrade(&groups);
+        registry.on_scrape(move || {
+            let Some(groups) = scraped.upgrade() else {
+                return false;
+            };
+            for group in groups.lock().values() {
+                let Totals {
+                    saved,
+                    spent,
+                    tokens,
+                } = group.ledger.totals;
+                for (counter, micros) in group.seconds.iter().zip([saved, spent, tokens]) {
+                    counter.absolute(Duration::from_micros(micros));
+                }
+                group
+                    .unmatched_rise
+                    .set(group.ledger.unmatched_rise(clock.now()));
+            }
+            true
+        });
+        Self {
+            groups,
+            clock,
+            registry: registry.clone(),
+        }
+    }
+
+    /// Ignores a group that `view` lacks, and forgets those that have been removed.
+    pub(super) fn add(&self, view: &View, id: GroupId, usage: Usage) {
+        let mut groups = self.groups.lock();
+        groups.retain(|id, _| view.cache_group(*id).is_some());
+        let Some(group) = view.cache_group(id) else {
+            return;
+        };
+        let (registry, label) = (&self.registry, ("group", &*group.name));
+        let register = || GroupLedger {
+            ledger: Ledger::default(),
+            seconds: ["saved", "spent", "tokens"].map(|kind| {
+                registry.seconds_total(
+                    "gcache_node_application_seconds_total",
+                    &[label, ("kind", kind)],
+                )
+            }),
+            unmatched_rise: registry.gauge("gcache_node_unmatched_rise_ratio", &[label]),
+        };
+        groups
+            .entry(id)
+            .or_insert_with(register)
+            .ledger
+            .add(usage, self.clock.now());
+    }
+
+    pub(super) fn get(&self, id: GroupId, minutes: u64) -> Usage {
+        let groups = self.groups.lock();
+        groups
+            .get(&id)
+            .map(|it| it.ledger.usage(minutes, self.clock.now()))
+            .unwrap_or_default()
+    }
+}

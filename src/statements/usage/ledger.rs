@@ -1,0 +1,228 @@
+//! The last hour of one group's usage, by minute. Pure.
+
+use std::collections::{HashMap, VecDeque};
+
+use super::{MAX_SQL_BYTES, MAX_STATEMENTS, OTHER, Outcome, Outcomes, Tally, Usage};
+use crate::ids::Millis;
+use crate::statements::shape::{Generality, generalize};
+
+pub(crate) const KEPT_MINUTES: u64 = 60;
+
+/// The recent share of unmatched reads averages about this many minutes of reads, and at least this many reads.
+const RECENT_MINUTES: u64 = 5;
+const MIN_RECENT_READS: u64 = 500;
+
+#[derive(Default)]
+struct Statement {
+    /// All its executions, whose mean time a hit is assumed to save.
+    executions: Tally,
+    minutes: VecDeque<(u64, Outcomes)>,
+}
+
+impl Statement {
+    fn saved_micros(&self, hits: u64) -> u64 {
+        hits.saturating_mul(
+            self.executions
+                .micros
+                .checked_div(self.executions.count)
+                .unwrap_or(0),
+        )
+    }
+}
+
+/// Microseconds of the database's time since the ledger began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) saved: u64,
+    /// By the application's statements, including loads.
+    pub(crate) spent: u64,
+    pub(crate) tokens: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Ledger {
+    statements: HashMap<String, Statement>,
+    sql_bytes: usize,
+    /// The minute of the last report.
+    minute: u64,
+    pub(crate) totals: Totals,
+    reads: f64,
+    unmatched: f64,
+    recent_unmatched_share: f64,
+}
+
+fn minute_of(time: Millis) -> u64 {
+    time.0 / 60_000
+}
+
+impl Ledger {
+    pub(crate) fn add(&mut self, usage: Usage, now: Millis) {
+        if std::mem::replace(&mut self.minute, minute_of(now)) != self.minute {
+            self.expire();
+        }
+        let (mut reads, mut unmatched) = (0.0, 0.0);
+        for (sql, outcomes) in usage.into_statements() {
+            let counts = outcomes.iter().filter(|(outcome, _)| outcome.is_read());
+            reads += counts.map(|(_, it)| it.count as f64).sum::<f64>();
+            unmatched += outcomes
+                .get(&Outcome::Unmatched)
+                .map_or(0.0, |it| it.count as f64);
+            // This merges lists of all lengths, and removes any argument that a client has left.
+            self.add_statement(
+                generalize(&sql, Generality::Widest).unwrap_or_default(),
+                &outcomes,
+            );
+        }
+        if reads > 0.0 {
+            let horizon =
+                (self.kept_reads() / (KEPT_MINUTES / RECENT_MINUTES)).max(MIN_RECENT_READS);
+            (self.reads, self.unmatched) = (self.reads + reads, self.unmatched + unmatched);
+            let weight = (1.0 - (-reads / horizon as f64).exp()).max(reads / self.reads);
+            self.recent_unmatched_share +=
+                weight * (unmatched / reads - self.recent_unmatched_share);
+        }
+    }
+
+    fn add_statement(&mut self, mut sql: String, outcomes: &Outcomes) {
+        if !self.statements.contains_key(&sql) {
+            if self.statements.len() >= MAX_STATEMENTS || self.sql_bytes + sql.len() > MAX_SQL_BYTES
+            {
+                OTHER.clone_into(&mut sql);
+            }
+            self.sql_bytes += sql.len();
+        }
+        let statement = self.statements.entry(sql).or_default();
+        if statement
+            .minutes
+            .back()
+            .is_none_or(|(minute, _)| *minute != self.minute)
+        {
+            statement.minutes.push_back((self.minute, Outcomes::new()));
+        }
+        // Hits sort first, and their estimate should include the executions of this report.
+        for (&outcome, &tally) in outcomes.iter().rev() {
+            if outcome.is_read() && outcome != Outcome::Hit {
+                statement.executions += tally;
+            }
+            let (total, micros) = match outcome {
+                Outcome::Hit => (&mut self.totals.saved, statement.saved_micros(tally.count)),
+                Outcome::Token => (&mut self.totals.tokens, tally.micros),
+                _ => (&mut self.totals.spent, tally.micros),
+            };
+            *total = total.saturating_add(micros);
+            let (_, current) = statement.minutes.back_mut().expect("it was added");
+            *current.entry(outcome).or_default() += tally;
+        }
+    }
+
+    fn expire(&mut self) {
+        self.statements.retain(|_, statement| {
+            statement
+                .minutes
+                .retain(|(minute, _)| minute + KEPT_MINUTES >= self.minute);
+            !statement.minutes.is_empty()
+        });
+        self.sql_bytes = self.statements.keys().map(String::len).sum();
+    }
+
+    fn kept_reads(&self) -> u64 {
+        let minutes = self.statements.values().flat_map(|it| &it.minutes);
+        let reads = minutes
+            .flat_map(|(_, outcomes)| outcomes)
+            .filter(|(outcome, _)| outcome.is_read());
+        reads.fold(0, |sum, (_, it)| sum.saturating_add(it.count))
+    }
+
+    /// The usage of the current minute and the `minutes` before it.
+    pub(crate) fn usage(&self, minutes: u64, now: Millis) -> Usage {
+        let (mut usage, first) = (Usage::default(), minute_of(now).saturating_sub(minutes));
+        for (sql, statement) in &self.statements {
+            let kept = statement
+                .minutes
+                .iter()
+                .filter(|(minute, _)| *minute >= first);
+            let mut tallies = kept.flat_map(|(_, outcomes)| outcomes).peekable();
+            if tallies.peek().is_some() {
+                let estimated = tallies.map(|(&outcome, &Tally { count, micros })| {
+                    let micros = if outcome == Outcome::Hit {
+                        statement.saved_micros(count)
+                    } else {
+                        micros
+                    };
+                    (outcome, Tally { count, micros })
+                });
+                usage.add(sql.clone(), estimated);
+            }
+        }
+        usage
+    }
+
+    /// By how much the recent share of unmatched reads exceeds their share of all reads, from 0 to 1.
+    pub(crate) fn unmatched_rise(&self, now: Millis) -> f64 {
+        if self.reads < MIN_RECENT_READS as f64 || minute_of(now) > self.minute + RECENT_MINUTES {
+            return 0.0;
+        }
+        (self.recent_unmatched_share - self.unmatched / self.reads).max(0.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(sql: &str, outcomes: &[(Outcome, u64, u64)]) -> Usage {
+        let mut usage = Usage::default();
+        usage.add(
+            sql.into(),
+            outcomes
+                .iter()
+                .map(|&(outcome, count, micros)| (outcome, Tally { count, micros })),
+        );
+        usage
+    }
+
+    fn at(minute: u64) -> Millis {
+        Millis(minute * 60_000)
+    }
+
+    #[test]
+    fn a_hit_saves_the_mean_execution_of_any_process_until_it_expires() {
+        let mut ledger = Ledger::default();
+        ledger.add(report("a IN (1, 2)", &[(Outcome::Miss, 2, 600)]), at(0));
+        ledger.add(report("a IN ('secret')", &[(Outcome::Hit, 10, 0)]), at(20));
+        assert_eq!(
+            ledger.usage(10, at(25)),
+            report("a = ANY($1)", &[(Outcome::Hit, 10, 3_000)])
+        );
+        assert_eq!((ledger.totals.saved, ledger.totals.spent), (3_000, 600));
+        ledger.add(report(OTHER, &[(Outcome::Token, 1, 5)]), at(90));
+        assert_eq!(
+            (
+                ledger.statements.len(),
+                ledger.sql_bytes,
+                ledger.totals.tokens
+            ),
+            (1, 0, 5)
+        );
+    }
+
+    #[test]
+    fn only_a_jump_in_unmatched_reads_is_a_rise() {
+        let mut ledger = Ledger::default();
+        let mut run = |minutes: std::ops::Range<u64>, unmatched| {
+            let outcomes = [
+                (Outcome::Hit, 1_000 - unmatched, 0),
+                (Outcome::Unmatched, unmatched, 9),
+            ];
+            minutes
+                .clone()
+                .for_each(|minute| ledger.add(report("a", &outcomes), at(minute)));
+            [minutes.end, minutes.end + 10]
+                .map(|it| (100.0 * ledger.unmatched_rise(at(it))).round())
+        };
+        assert_eq!(run(0..1, 400), [0.0; 2]);
+        assert_eq!(run(1..600, 400), [0.0; 2]);
+        assert_eq!(run(600..610, 900), [42.0, 0.0]);
+        assert_eq!(run(610..640, 400), [0.0; 2]);
+    }
+}
