@@ -5,6 +5,7 @@ pub(super) mod findings;
 mod history;
 pub(super) mod init;
 mod list;
+mod report;
 mod reset;
 pub(super) mod served_file;
 mod show;
@@ -17,6 +18,7 @@ use self::apply::{GroupFile, change, rollback};
 use self::history::history;
 use self::init::{Init, init};
 use self::list::list;
+use self::report::{Report, report};
 use self::reset::reset;
 use self::show::show;
 use self::verify::{Verify, verify};
@@ -67,6 +69,12 @@ pub(super) enum GroupCommand {
         #[command(flatten)]
         operator: OperatorArgs,
     },
+    /// Show where the database's time goes for a statement group
+    ///
+    /// Lists the application's statements with the time that gcache saves, the time that remains, its cause and the
+    /// remedy, worst first. The driver hooks measure this. In their `verify` mode, the saving is a prediction.
+    #[command(after_help = examples(&["gcache group report shop", "gcache group report shop --minutes 60 --json"]))]
+    Report(Report),
     /// List the retained revisions and their notes
     #[command(after_help = examples(&["gcache group history"]))]
     History {
@@ -110,6 +118,7 @@ pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Apply(args) => change(&args, true).await,
         GroupCommand::List { operator } => list(&operator).await,
         GroupCommand::Show { name, operator } => show(&name, &operator).await,
+        GroupCommand::Report(args) => report(&args).await,
         GroupCommand::History { operator } => history(&operator).await,
         GroupCommand::Rollback { number, operator } => rollback(number, &operator).await,
         GroupCommand::Reset { name, operator } => reset(&name, &operator).await,

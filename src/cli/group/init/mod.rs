@@ -9,7 +9,7 @@ mod group_names;
 mod inputs;
 mod privileges;
 mod propose;
-mod secrets;
+pub(super) mod secrets;
 mod select;
 pub(in crate::cli) mod statements;
 mod token;

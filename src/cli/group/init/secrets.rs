@@ -143,6 +143,15 @@ pub(super) fn is_credential_table(name: &str) -> bool {
         || last.is_some_and(|last| is_term(last, TABLE_ENDINGS))
 }
 
+/// Whether a table or column of this name may hold secrets, whatever its type.
+pub(in crate::cli::group) fn is_secret_name(name: &str) -> bool {
+    let words = words(name);
+    let is_metadata = words
+        .last()
+        .is_some_and(|last| METADATA.contains(&last.as_str()));
+    !is_metadata && (is_credential_table(name) || has_term(&words, TEXT_TERMS))
+}
+
 fn has_secret_term(words: &[String]) -> bool {
     has_term(words, TERMS) || candidates(words).any(|word| word.contains("password"))
 }

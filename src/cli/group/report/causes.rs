@@ -1,0 +1,104 @@
+//! Explains why a statement still reaches the database. Pure.
+
+use crate::cli::group::init::secrets::is_secret_name;
+use crate::sql_lexer::{Token, tokenize};
+use crate::statements::usage::Outcome;
+use crate::statements::{Derivation, Derived};
+
+/// A listed statement as the reader has analyzed it.
+pub(super) type Analysis<'a> = (&'a Derivation, &'a Result<Derived, String>);
+
+/// Returns the cause and the remedy. `analysis` is `None` if the statement is not listed.
+pub(super) fn explain(
+    outcome: Outcome,
+    sql: &str,
+    analysis: Option<Analysis<'_>>,
+) -> (String, &'static str) {
+    let dependencies = analysis
+        .and_then(|(derivation, derived)| Some(derivation.describe(derived.as_ref().ok()?)));
+    let on = dependencies
+        .as_ref()
+        .map(|it| format!("; it depends on {it}"))
+        .unwrap_or_default();
+    let narrow = if on.contains("any change") {
+        "compare a column of the busiest table that has `any change` with a parameter"
+    } else {
+        "none, if these rows really change"
+    };
+    let (cause, remedy) = match outcome {
+        Outcome::Unmatched => return unmatched(sql, analysis),
+        Outcome::Invalidated => return (format!("writes invalidated its results{on}"), narrow),
+        Outcome::Declined => {
+            let remedy = "avoid arguments that never repeat, such as the current time; raise max_value_bytes for large results";
+            return (
+                format!(
+                    "its results were too rarely reused, too large or too slow, or an argument was a relative date{on}"
+                ),
+                remedy,
+            );
+        }
+        Outcome::Miss | Outcome::Hit | Outcome::VerifiedHit => (
+            "no result was cached for the arguments",
+            "none while the cache warms up; if `gcache top` shows evictions, raise node.memory",
+        ),
+        Outcome::Arguments => (
+            "an argument is binary or too long",
+            "send arguments as text, within 60 KiB in all",
+        ),
+        Outcome::Function => (
+            "it locks rows, uses a cursor, or calls a function that may write",
+            "none, unless the application can do without that",
+        ),
+        Outcome::Transaction => (
+            "its transaction had written, or was stricter than READ COMMITTED",
+            "read before the transaction's first write, or outside it",
+        ),
+        Outcome::Session => (
+            "the connection's role or settings differ from gcache's",
+            "see the hook's log, which names the difference",
+        ),
+        Outcome::Direct => (
+            "outside a scope, the database answers it faster than gcache",
+            "run read-only jobs and GraphQL queries in the hook's scope()",
+        ),
+        Outcome::Unavailable => (
+            "gcache was unreachable, behind the database, or had just seen DDL",
+            "run `gcache doctor`",
+        ),
+        Outcome::Write => ("writes, transaction control and other commands", "none"),
+        Outcome::Token => (
+            "the hook's token queries and session checks",
+            "use persistent connections; each uncached statement that you remove saves a token too",
+        ),
+    };
+    (cause.to_owned(), remedy)
+}
+
+fn unmatched(sql: &str, analysis: Option<Analysis<'_>>) -> (String, &'static str) {
+    const RECORD: &str = "record the application again, and rerun `gcache group init`, which says why it skips a statement";
+    let tokens = tokenize(sql);
+    let mut names = tokens.iter().filter_map(Token::identifier);
+    // A hook replaces the literals that it would not record.
+    let is_masked = |it: &[Token<'_>]| it[1].is("?") && !it[0].text.ends_with(['"', ')']);
+    match analysis {
+        Some((_, Err(reason))) => (
+            format!("it is listed, but {reason}"),
+            "correct that, or remove it from the group",
+        ),
+        Some(_) => (
+            "its values have other types than the listed statement's".to_owned(),
+            RECORD,
+        ),
+        None if tokens.windows(2).any(is_masked) => (
+            "it is not listed, and has literals that the hook does not record".to_owned(),
+            "if they are not private, record with record_literals (recordLiterals in Node.js)",
+        ),
+        None => match names.find(|it| is_secret_name(it)) {
+            Some(name) => (
+                format!("it is not listed, and {name} looks like a secret"),
+                "rerun `gcache group init` with --token-file FILE --include-secrets",
+            ),
+            None => ("it is not listed".to_owned(), RECORD),
+        },
+    }
+}

@@ -1,0 +1,239 @@
+//! `gcache group report`: the database time that a statement group saves, and why the rest remains.
+
+mod causes;
+
+use std::fmt::Write as _;
+
+use clap::Args as ClapArgs;
+use serde_json::{Value, json};
+
+use crate::cli::args::OperatorArgs;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{plain, print_json, write};
+use crate::rpc::changes::usage;
+use crate::sql_lexer::tokenize;
+use crate::statements::usage::ledger::KEPT_MINUTES;
+use crate::statements::usage::{OTHER, Outcome, Outcomes, Usage};
+use crate::task::join_all;
+use crate::telemetry::complain;
+use crate::topology::model::group::CacheGroup;
+use crate::topology::model::member::{MemberRecord, MemberStatus};
+
+/// The limits of the text output.
+const MAX_SHOWN_STATEMENTS: usize = 15;
+const MAX_SHOWN_CHARS: usize = 220;
+
+/// The text omits a cause with less than this share of its statement's remaining time.
+const MIN_SHOWN_SHARE: f64 = 0.2;
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Report {
+    /// Statement group
+    name: String,
+    /// Period to report, besides the current minute
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=KEPT_MINUTES))]
+    minutes: u64,
+    #[command(flatten)]
+    operator: OperatorArgs,
+}
+
+pub(super) async fn report(args: &Report) -> Result<(), Failure> {
+    let (name, cluster) = (&args.name, Cluster::from_args(&args.operator).await?);
+    let state = cluster.state().await?;
+    let group = state.cache_groups().find(|group| *group.name == **name);
+    let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
+    if group.definition.statements().is_none() {
+        return Err(Failure::Failed(format!(
+            "group {name} is not a statement group; see `gcache top`"
+        )));
+    }
+    // The node that receives the reports changes when partitions move.
+    let get = async |member: &MemberRecord| {
+        usage::get(
+            &cluster.target(&member.host, member.grpc_port),
+            group.id,
+            args.minutes,
+        )
+        .await
+    };
+    let members = state
+        .members()
+        .filter(|it| matches!(it.status, MemberStatus::Up | MemberStatus::Leaving));
+    let (mut total, mut is_complete) = (Usage::default(), true);
+    for result in join_all(members.map(get)).await {
+        match result {
+            Ok(usage) => total.merge(usage),
+            Err(error) => {
+                is_complete = false;
+                complain(&format!("gcache: the report may be incomplete: {error}"));
+            }
+        }
+    }
+    let mut report = summarize(group, total);
+    report["minutes"] = args.minutes.into();
+    report["is_complete"] = is_complete.into();
+    if args.operator.json {
+        print_json(&report)
+    } else {
+        write(text(&report).as_bytes(), false)
+    }
+}
+
+fn seconds(outcomes: &Outcomes, is_included: impl Fn(Outcome) -> bool) -> f64 {
+    let included = outcomes
+        .iter()
+        .filter(|(outcome, _)| is_included(**outcome));
+    included.fold(0.0, |sum, (_, it)| sum + it.micros as f64 / 1e6)
+}
+
+fn count(outcomes: &Outcomes, is_included: impl Fn(Outcome) -> bool) -> u64 {
+    let included = outcomes
+        .iter()
+        .filter(|(outcome, _)| is_included(**outcome));
+    included.fold(0, |sum, (_, it)| sum.saturating_add(it.count))
+}
+
+fn number(value: &Value) -> f64 {
+    value.as_f64().unwrap_or_default()
+}
+
+fn summarize(group: &CacheGroup, usage: Usage) -> Value {
+    let (mut all, mut statements) = (Outcomes::new(), Vec::new());
+    for (sql, outcomes) in usage.into_statements() {
+        for (outcome, tally) in &outcomes {
+            *all.entry(*outcome).or_default() += *tally;
+        }
+        statements.push(statement(group, &sql, &outcomes));
+    }
+    statements.sort_by(|a, b| {
+        number(&b["remaining_seconds"]).total_cmp(&number(&a["remaining_seconds"]))
+    });
+    let (saved, tokens) = (
+        seconds(&all, Outcome::is_hit),
+        seconds(&all, |it| it == Outcome::Token),
+    );
+    let uncached = seconds(&all, |it| it != Outcome::Token);
+    json!({
+        "group": &*group.name,
+        "is_prediction": all.contains_key(&Outcome::VerifiedHit),
+        "reads": count(&all, Outcome::is_read),
+        "hits": count(&all, Outcome::is_hit),
+        "uncached_seconds": uncached,
+        "saved_seconds": saved,
+        "token_seconds": tokens,
+        "saving": (uncached > 0.0).then(|| (saved - tokens) / uncached),
+        "statements": statements,
+    })
+}
+
+fn statement(group: &CacheGroup, sql: &str, outcomes: &Outcomes) -> Value {
+    let name = group.definition.statements().and_then(|it| it.name_of(sql));
+    let analysis = group
+        .derivation
+        .as_deref()
+        .zip(name)
+        .and_then(|(it, name)| Some((it, it.statements.get(name)?)));
+    let mut remaining: Vec<_> = outcomes
+        .iter()
+        .filter(|(outcome, _)| !outcome.is_hit())
+        .collect();
+    remaining.sort_by_key(|(_, it)| std::cmp::Reverse(it.micros));
+    let causes = remaining.into_iter().map(|(outcome, tally)| {
+        let (cause, remedy) = causes::explain(*outcome, sql, analysis);
+        json!({
+            "outcome": outcome.name(),
+            "count": tally.count,
+            "seconds": tally.micros as f64 / 1e6,
+            "cause": cause,
+            "remedy": remedy,
+        })
+    });
+    json!({
+        "name": name,
+        "sql": (sql != OTHER).then_some(sql),
+        "reads": count(outcomes, Outcome::is_read),
+        "hits": count(outcomes, Outcome::is_hit),
+        "saved_seconds": seconds(outcomes, Outcome::is_hit),
+        "remaining_seconds": seconds(outcomes, |it| !it.is_hit()),
+        "causes": causes.collect::<Vec<_>>(),
+    })
+}
+
+fn text(report: &Value) -> String {
+    let (group, minutes) = (plain(&report["group"]), &report["minutes"]);
+    let Some(saving) = report["saving"].as_f64() else {
+        return format!(
+            "No driver hook has reported on {group} in the last {minutes} minutes. In `verify` and `serve` mode, hooks \
+             report every 10 s while they are in use.\n"
+        );
+    };
+    let uncached = number(&report["uncached_seconds"]);
+    let time = |value: &Value| {
+        format!(
+            "{:.2} s ({:.0}%)",
+            number(value),
+            100.0 * number(value) / uncached
+        )
+    };
+    let verb = if report["is_prediction"] == true {
+        "would save"
+    } else {
+        "saves"
+    };
+    let mut text = format!(
+        "In the last {minutes} minutes, {} of {} reads were hits. Without gcache, the application's statements take \
+         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for tokens.\n",
+        report["hits"],
+        report["reads"],
+        100.0 * saving,
+        time(&report["saved_seconds"]),
+        time(&report["token_seconds"]),
+    );
+    let statements = report["statements"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    for it in statements.iter().take(MAX_SHOWN_STATEMENTS) {
+        let (remaining, saved) = (time(&it["remaining_seconds"]), time(&it["saved_seconds"]));
+        let name = it["name"].as_str().unwrap_or(if it["sql"].is_null() {
+            "other statements"
+        } else {
+            "not listed"
+        });
+        let _infallible = writeln!(text, "\n{name}: {remaining} remain, {saved} saved");
+        if let Some(sql) = it["sql"].as_str() {
+            let _infallible = writeln!(text, "  {}", plain(&abbreviated(sql).into()));
+        }
+        let causes = it["causes"].as_array().into_iter().flatten();
+        for cause in causes.filter(|cause| {
+            number(&cause["seconds"]) >= MIN_SHOWN_SHARE * number(&it["remaining_seconds"])
+        }) {
+            let [outcome, why, remedy] =
+                ["outcome", "cause", "remedy"].map(|field| plain(&cause[field]));
+            let _infallible = writeln!(
+                text,
+                "  {outcome}, {} times: {why}\n    remedy: {remedy}",
+                cause["count"]
+            );
+        }
+    }
+    if statements.len() > MAX_SHOWN_STATEMENTS {
+        let _infallible = writeln!(text, "\n--json lists all {} statements.", statements.len());
+    }
+    text
+}
+
+/// Omits a long first list of columns, which says little about the statement, and truncates the rest.
+fn abbreviated(sql: &str) -> String {
+    let from = tokenize(sql)
+        .into_iter()
+        .find(|it| it.is("from") && it.start > MAX_SHOWN_CHARS / 4);
+    let text = match from {
+        Some(from) if sql.len() > MAX_SHOWN_CHARS => format!("SELECT ... {}", &sql[from.start..]),
+        _ => sql.to_owned(),
+    };
+    match text.char_indices().nth(MAX_SHOWN_CHARS) {
+        Some((end, _)) => format!("{} ...", &text[..end]),
+        None => text,
+    }
+}
