@@ -296,6 +296,16 @@ groups:
           summary: "Group {{ $labels.group }} was reset more than 10 times in 10 minutes: {{ $labels.reason }}"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesresetoften'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheUnmatchedReadsRose
+        expr: |
+          max by (cluster, group) (gcache_node_unmatched_rise_ratio) > 0.15
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheUnmatchedReadsRose"}
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "More reads match no statement of group {{ $labels.group }}, and go to the database"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheunmatchedreadsrose'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-overview?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheChangesMissed
         expr: |
           sum by (cluster, group) (increase(gcache_changes_checks_total{result="mismatch"}[15m])) > 0

@@ -9,9 +9,17 @@ use std::ops::AddAssign;
 
 use serde::Deserialize;
 
+use super::shape::{Generality, generalize};
+
 /// The limits of the SQL in one [`Usage`]. Further statements count as [`OTHER`].
 const MAX_STATEMENTS: usize = 2_048;
 const MAX_SQL_BYTES: usize = 2 << 20;
+
+/// No process reaches these in one report. They would distort the sums for good.
+const MAX_REPORTED: Tally = Tally {
+    count: 100_000_000,
+    micros: 100_000_000_000,
+};
 
 /// In place of the SQL of writes, token queries and statements beyond a limit.
 pub(crate) const OTHER: &str = "";
@@ -116,6 +124,12 @@ impl Usage {
         for Reported { sql, outcomes } in
             serde_json::from_slice::<Vec<Reported>>(json).map_err(|_| EXPECTED)?
         {
+            if outcomes
+                .values()
+                .any(|(count, micros)| *count > MAX_REPORTED.count || *micros > MAX_REPORTED.micros)
+            {
+                return Err("a count or time in the report is implausibly large");
+            }
             let known = outcomes.into_iter().filter_map(|(name, (count, micros))| {
                 Some((Outcome::named(&name)?, Tally { count, micros }))
             });
@@ -146,6 +160,18 @@ impl Usage {
         other
             .into_statements()
             .for_each(|(sql, outcomes)| self.add(sql, outcomes));
+    }
+
+    /// Merges lists of all lengths, and removes comments and any compared value that a client has left.
+    pub(crate) fn generalized(self) -> Self {
+        let mut usage = Self::default();
+        for (sql, outcomes) in self.statements {
+            usage.add(
+                generalize(&sql, Generality::Widest).unwrap_or_default(),
+                outcomes,
+            );
+        }
+        usage
     }
 
     pub(crate) fn into_statements(self) -> impl Iterator<Item = (String, Outcomes)> {

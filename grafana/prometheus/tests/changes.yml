@@ -19,6 +19,21 @@ tests:
               summary: "Group g is behind the database: its values may be staler than max_staleness"
               runbook_url: https://gcache.example/docs/runbooks.md#gcachechangesbehind
               dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
+  - name: GcacheUnmatchedReadsRose
+    interval: 30s
+    input_series:
+      - { series: 'gcache_node_unmatched_rise_ratio{cluster="c",node="n1",group="g"}', values: 0.01x10 0.6x30 }
+      - { series: 'gcache_node_unmatched_rise_ratio{cluster="c",node="n1",group="job"}', values: 0x10 0.6x10 0x20 }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: GcacheUnmatchedReadsRose }
+      - eval_time: 16m
+        alertname: GcacheUnmatchedReadsRose
+        exp_alerts:
+          - exp_labels: { severity: ticket, cluster: c, group: g }
+            exp_annotations:
+              summary: "More reads match no statement of group g, and go to the database"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcacheunmatchedreadsrose
+              dashboard_url: http://localhost:3000/d/gcache-overview?var-cluster=c
   - name: GcacheChangesRetainWal
     interval: 30s
     input_series:

@@ -23,6 +23,9 @@ const MAX_MEMORY_RATIO: f64 = 0.92;
 /// Checks that fail as a consequence of a closed origin gate.
 const GATE_CONSEQUENCES: [&str; 5] = ["origin", "groups", "raft", "lease", "changes"];
 
+/// As in the alert `GcacheUnmatchedReadsRose`.
+const MAX_UNMATCHED_RISE: f64 = 0.15;
+
 /// The number of voters that tolerates one failure.
 const SAFE_VOTERS: usize = 3;
 
@@ -75,6 +78,7 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
         ));
     }
     problems.extend(open_ports(&findings.processes, state));
+    problems.extend(findings.processes.iter().flat_map(unmatched_reads));
     let warnings = findings.wal_warnings.iter();
     problems.extend(warnings.map(|cause| Problem::of_cluster("wal", cause)));
     problems
@@ -348,6 +352,18 @@ fn open_ports<'a>(
             "open-ports",
             "clients have tokens, but the node's gRPC and Raft ports are open: anyone who reaches them can read values and change groups",
         )
+    })
+}
+
+fn unmatched_reads(responses: &AdminResponses) -> impl Iterator<Item = Problem> {
+    let rises = responses
+        .samples
+        .iter()
+        .filter(|it| it.name == "gcache_node_unmatched_rise_ratio");
+    rises.filter(|it| it.value > MAX_UNMATCHED_RISE).map(|it| {
+        let (group, points) = (it.label("group"), 100.0 * it.value);
+        let cause = format!("the share of reads that match no statement of group {group} has risen by {points:.0} points");
+        Problem::of_cluster("unmatched", cause)
     })
 }
 

@@ -124,6 +124,10 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
         "check that this frontend's cluster.seeds, cluster.name and TLS bundle are those of the cluster",
     ),
     (
+        "unmatched",
+        "this is only a warning: the application's SQL has changed; `gcache group report NAME` lists the statements to record again",
+    ),
+    (
         "versions",
         "upgrade the remaining processes, and then run `gcache cluster finalize`",
     ),
@@ -162,7 +166,7 @@ impl Problem {
 
     /// Whether the cluster is healthy despite it.
     pub(super) fn is_warning(&self) -> bool {
-        matches!(self.check.as_str(), "open-ports" | "wal")
+        matches!(self.check.as_str(), "open-ports" | "unmatched" | "wal")
     }
 
     pub(super) fn new(process: &str, check: &str, cause: impl Into<String>) -> Self {

@@ -162,8 +162,12 @@ impl Changes for Service {
     ) -> Result<Response<wire::AddUsageResponse>, Status> {
         self.gate.admit(&request, AllowedRoles::Servers)?;
         let (view, wire) = (Arc::clone(&self.views.borrow()), request.into_inner());
-        self.ledgers
-            .add(&view, GroupId(wire.group), usage::from_wire(wire));
+        let (ledgers, group) = (self.ledgers.clone(), GroupId(wire.group));
+        // Megabytes of SQL would stall this worker's lookups.
+        let add = move || ledgers.add(&view, group, usage::from_wire(wire).generalized());
+        crate::task::spawn_blocking(add)
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(wire::AddUsageResponse {}))
     }
 

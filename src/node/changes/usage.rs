@@ -43,7 +43,8 @@ impl Ledgers {
             let Some(groups) = scraped.upgrade() else {
                 return false;
             };
-            for group in groups.lock().values() {
+            for group in groups.lock().values_mut() {
+                group.ledger.expire(clock.now());
                 let Totals {
                     saved,
                     spent,

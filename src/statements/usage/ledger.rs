@@ -4,7 +4,6 @@ use std::collections::{HashMap, VecDeque};
 
 use super::{MAX_SQL_BYTES, MAX_STATEMENTS, OTHER, Outcome, Outcomes, Tally, Usage};
 use crate::ids::Millis;
-use crate::statements::shape::{Generality, generalize};
 
 pub(crate) const KEPT_MINUTES: u64 = 60;
 
@@ -12,14 +11,27 @@ pub(crate) const KEPT_MINUTES: u64 = 60;
 const RECENT_MINUTES: u64 = 5;
 const MIN_RECENT_READS: u64 = 500;
 
+/// The mean time of a statement is a moving average over about this many executions.
+const MEAN_EXECUTIONS: u64 = 200;
+
 #[derive(Default)]
 struct Statement {
-    /// All its executions, whose mean time a hit is assumed to save.
+    /// Its recent executions, whose mean time a hit is assumed to save.
     executions: Tally,
     minutes: VecDeque<(u64, Outcomes)>,
 }
 
 impl Statement {
+    fn add_executions(&mut self, tally: Tally) {
+        self.executions += tally;
+        if self.executions.count > MEAN_EXECUTIONS {
+            self.executions = Tally {
+                count: MEAN_EXECUTIONS,
+                micros: self.saved_micros(MEAN_EXECUTIONS),
+            };
+        }
+    }
+
     fn saved_micros(&self, hits: u64) -> u64 {
         hits.saturating_mul(
             self.executions
@@ -57,9 +69,8 @@ fn minute_of(time: Millis) -> u64 {
 
 impl Ledger {
     pub(crate) fn add(&mut self, usage: Usage, now: Millis) {
-        if std::mem::replace(&mut self.minute, minute_of(now)) != self.minute {
-            self.expire();
-        }
+        self.expire(now);
+        self.minute = minute_of(now);
         let (mut reads, mut unmatched) = (0.0, 0.0);
         for (sql, outcomes) in usage.into_statements() {
             let counts = outcomes.iter().filter(|(outcome, _)| outcome.is_read());
@@ -67,11 +78,7 @@ impl Ledger {
             unmatched += outcomes
                 .get(&Outcome::Unmatched)
                 .map_or(0.0, |it| it.count as f64);
-            // This merges lists of all lengths, and removes any argument that a client has left.
-            self.add_statement(
-                generalize(&sql, Generality::Widest).unwrap_or_default(),
-                &outcomes,
-            );
+            self.add_statement(sql, &outcomes);
         }
         if reads > 0.0 {
             let horizon =
@@ -102,7 +109,7 @@ impl Ledger {
         // Hits sort first, and their estimate should include the executions of this report.
         for (&outcome, &tally) in outcomes.iter().rev() {
             if outcome.is_read() && outcome != Outcome::Hit {
-                statement.executions += tally;
+                statement.add_executions(tally);
             }
             let (total, micros) = match outcome {
                 Outcome::Hit => (&mut self.totals.saved, statement.saved_micros(tally.count)),
@@ -115,11 +122,15 @@ impl Ledger {
         }
     }
 
-    fn expire(&mut self) {
+    /// Forgets what is older than [`KEPT_MINUTES`].
+    pub(crate) fn expire(&mut self, now: Millis) {
+        if self.minute == minute_of(now) {
+            return;
+        }
         self.statements.retain(|_, statement| {
             statement
                 .minutes
-                .retain(|(minute, _)| minute + KEPT_MINUTES >= self.minute);
+                .retain(|(minute, _)| minute + KEPT_MINUTES >= minute_of(now));
             !statement.minutes.is_empty()
         });
         self.sql_bytes = self.statements.keys().map(String::len).sum();
@@ -178,7 +189,7 @@ mod tests {
                 .iter()
                 .map(|&(outcome, count, micros)| (outcome, Tally { count, micros })),
         );
-        usage
+        usage.generalized()
     }
 
     fn at(minute: u64) -> Millis {

@@ -116,7 +116,7 @@ fn summarize(group: &CacheGroup, usage: Usage) -> Value {
     let uncached = seconds(&all, |it| it != Outcome::Token);
     json!({
         "group": &*group.name,
-        "is_prediction": all.contains_key(&Outcome::VerifiedHit),
+        "is_prediction": count(&all, |it| it == Outcome::VerifiedHit) > count(&all, |it| it == Outcome::Hit),
         "reads": count(&all, Outcome::is_read),
         "hits": count(&all, Outcome::is_hit),
         "uncached_seconds": uncached,
@@ -183,7 +183,7 @@ fn text(report: &Value) -> String {
     };
     let mut text = format!(
         "In the last {minutes} minutes, {} of {} reads were hits. Without gcache, the application's statements take \
-         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for tokens.\n",
+         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for token queries.\n",
         report["hits"],
         report["reads"],
         100.0 * saving,

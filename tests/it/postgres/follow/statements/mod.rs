@@ -9,6 +9,7 @@ mod large;
 mod loads;
 mod plan;
 mod reads;
+mod report;
 mod settings;
 mod tokens;
 mod upgrade;
