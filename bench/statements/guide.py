@@ -8,7 +8,7 @@ from testkit import HOST, Gcache, Postgres, Supervisor
 from .servers import Cluster
 
 GROUP = "app"
-INIT_FLAGS = ["--include-secrets"]
+TOKEN = "token-of-the-benchmark"
 
 
 def record_options(file: Path, with_literals: bool) -> dict[str, object]:
@@ -16,7 +16,7 @@ def record_options(file: Path, with_literals: bool) -> dict[str, object]:
 
 
 def serve_options(gcache: Gcache) -> dict[str, object]:
-    return {"mode": "serve", "group": GROUP, "roles": ["app"], "url": f"redis://{HOST}:{gcache.resp_port}"}
+    return {"mode": "serve", "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
 
 
 def start(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path, is_cluster: bool) -> Gcache:
@@ -24,7 +24,9 @@ def start(supervisor: Supervisor, executable: Path, database: Postgres, recordin
     origin = f"--origin={database.url_of('cache')}"
     statements, groups = supervisor.directory / f"{GROUP}.sql", supervisor.directory / "groups.toml"
     shutil.copy(recording, statements)
-    done = supervisor.run(executable, "group", "init", origin, f"--statements={statements}", *INIT_FLAGS)
+    (token := supervisor.directory / f"{GROUP}.token").write_text(TOKEN)
+    flags = [f"--statements={statements}", f"--token-file={token}", "--include-secrets"]
+    done = supervisor.run(executable, "group", "init", origin, *flags)
     groups.write_text(done.stdout)
     supervisor.log("group-init").write_text(done.stderr)
     if is_cluster:
