@@ -34,11 +34,13 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         return 1 - database_ms(result) / database_ms(results[baseline]) if is_comparable else None
 
     saved, counters = saving("direct"), result.hook_counters
-    limit = ceiling(results["ceiling"]) if "ceiling" in results and side.cache and not side.is_prepared else None
+    has_ceiling = "ceiling" in results and side.cache and not side.is_prepared and side.hook_mode == "serve"
+    limit = ceiling(results["ceiling"]) if has_ceiling else None
     shares = {
         "Saved": saved,
         "Saved, as a share of the ceiling": saved / limit if saved is not None and limit else None,
         "Saved against prepared statements": saving("prepared") if side.is_prepared else None,
+        "Saving in `group report`": result.reported_saving,
     }
     figures = {
         "gcache or Valkey CPU, ms": 1000 * result.cpu_seconds["cache"] / count,

@@ -1,7 +1,9 @@
 """Writes the files that explain a side's result: per-statement tables, the group and the logs."""
 
+import json
 import shutil
 from pathlib import Path
+from typing import Any
 
 from testkit import Postgres
 
@@ -23,6 +25,13 @@ def copy_files(directory: Path, output: Path) -> None:
 
 def write_executed(database: Postgres, output: Path) -> None:
     (output / "executed.tsv").write_text(database.sql(EXECUTED) + "\n")
+
+
+def write_report(before: dict[str, Any], after: dict[str, Any], output: Path) -> float | None:
+    """Writes the later output of `group report`, and returns the saving in between."""
+    (output / "report.json").write_text(json.dumps(after, indent=1))
+    saved, tokens, uncached = (after[it] - before[it] for it in ("saved_seconds", "token_seconds", "uncached_seconds"))
+    return float((saved - tokens) / uncached) if uncached > 0 else None
 
 
 def write_repeatable(proxy: Proxy, database_seconds: float, output: Path) -> dict[str, float]:

@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from typing import Any
 
 from testkit import HOST, Gcache, Postgres, Supervisor
 
@@ -15,8 +16,13 @@ def record_options(file: Path, with_literals: bool) -> dict[str, object]:
     return {"mode": "record", "file": str(file), "record_literals": with_literals}
 
 
-def serve_options(gcache: Gcache) -> dict[str, object]:
-    return {"mode": "serve", "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
+def hook_options(gcache: Gcache, mode: str) -> dict[str, object]:
+    return {"mode": mode, "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
+
+
+def report(gcache: Gcache) -> dict[str, Any]:
+    """The output of `group report --json` for the last hour."""
+    return dict(gcache.control("group", "report", GROUP, "--minutes=60"))
 
 
 def start(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path, is_cluster: bool) -> Gcache:

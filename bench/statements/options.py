@@ -13,6 +13,7 @@ class Side(NamedTuple):
     title: str
     cache: Literal["cachalot", "serve", "cluster"] | None = None
     is_prepared: bool = False
+    hook_mode: Literal["serve", "verify"] = "serve"
 
     @property
     def has_gcache(self) -> bool:
@@ -27,6 +28,7 @@ SIDES = {
     "serve": Side("`serve`", "serve"),
     "cluster": Side("Three nodes", "cluster"),
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
+    "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
 }
 
 

@@ -55,6 +55,8 @@ class Result:
     cpu_seconds: dict[str, float] = field(default_factory=dict)
     statements: dict[str, int] = field(default_factory=dict)
     hook_counters: dict[str, float] = field(default_factory=dict)
+    # According to `group report`, if hooks reported during the measurement.
+    reported_saving: float | None = None
     # The backends' CPU by the outcomes of `ceiling.Execution`.
     outcome_seconds: dict[str, float] = field(default_factory=dict)
     checked: Counter[str] = field(default_factory=Counter)
@@ -97,7 +99,7 @@ def run(application: Application, dataset: Path, name: str, options: Options, re
         plain, hook, cache_pids = Setup(dataset / "files", proxy.port if proxy else database.port), None, []
         if recording:
             gcache = guide.start(supervisor, options.gcache, database, recording, side.cache == "cluster")
-            hook, cache_pids = guide.serve_options(gcache), [gcache.process.pid]
+            hook, cache_pids = guide.hook_options(gcache, side.hook_mode), [gcache.process.pid]
         elif side.cache == "cachalot":
             url, pid = start_valkey(supervisor)
             plain, cache_pids = replace(plain, valkey_url=url), [pid]
@@ -123,6 +125,7 @@ def run(application: Application, dataset: Path, name: str, options: Options, re
 
         progress(f"{application.name}, {name}: measuring after {result.warmup} requests")
         requests, counters = list(islice(trace, options.requests)), server.hook_counters() if hook else {}
+        report = guide.report(gcache) if hook else {}
         database.sql("SELECT pg_stat_statements_reset()")
         if proxy:
             proxy.reset()
@@ -134,6 +137,7 @@ def run(application: Application, dataset: Path, name: str, options: Options, re
         details.write_executed(database, output)
         if hook:
             result.hook_counters = {key: value - counters[key] for key, value in server.hook_counters().items()}
+            result.reported_saving = details.write_report(report, guide.report(gcache), output)
         if proxy:
             proxy.settle()
             result.outcome_seconds = details.write_repeatable(proxy, result.cpu_seconds["database"], output)
