@@ -4,7 +4,8 @@ const { FRESH, TOKEN, shorten, symbolOf } = require("./sql.cjs");
 
 // These match the end of the symbols before a token, of which they need this many.
 const CONTEXT = 8;
-const COMPARED = /(?<![0']) (?:[<>=]|[<>!]=|<>|i?like|between(?: (?:- )?[0'$]\d*(?: :: \S+)? and)?)/.source;
+const LEFT_SIDE = /(?:(?<![0'])|(?<= [-#]>>? .))/.source;
+const COMPARED = LEFT_SIDE + / (?:[<>=]|[<>!]=|<>|i?like|between(?: (?:- )?[0'$]\d*(?: :: \S+)? and)?)/.source;
 const BEFORE_NUMBER = new RegExp(`(?: limit| offset|${COMPARED})(?: -)?$`);
 const BEFORE_STRING = new RegExp(`(?: limit| offset| (?:any|all) \\(|${COMPARED})$`);
 const BEFORE_PRIVATE_NUMBER = / (?:[<>=!]+|between(?: .* and)?)(?: -)?$/;

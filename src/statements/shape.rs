@@ -330,6 +330,8 @@ mod tests {
     fn numbers_bounds_and_rows_become_parameters() {
         for (sql, expected) in [
             ("a < -1.50 LIMIT $1::int2", "a < $1::numeric LIMIT $2::int8"),
+            ("j->>'k' = 'x' OR 1 = 1", "j->>'k' = $1 OR 1 = 1"),
+            ("j#>>'{k}' IN ('x', 'y')", "j#>>'{k}' = ANY($1)"),
             ("a BETWEEN 1 AND 'x' AND 3", "a BETWEEN $1 AND $2 AND 3"),
             ("(a) IN (($1::int2), ($2::int4))", "(a) = ANY($1::int8[])"),
             (

@@ -135,6 +135,8 @@ STATEMENTS = {
         "(id, ci) NOT IN (($1::int2, 'a'), ($2::int4, 'x')) @1 @2",
         *["(id, ci) NOT IN ((1, $1), (2, 'x')) @\0", "(id, ci) NOT IN (($1::int4, 'B')) @\0"],
     ],
+    "j->>'a' = $1": ["j->>'a' = '1'", "j->>'a' = 1", "j->>'b' = '1'", "j->'a' = '1'", "j->>'a' = '1' || ''"],
+    "j->>'a' = ANY($1)": ["j->>'a' IN ('1', '2')", "j->>'a' IN (1, 2)", "j->>'A' IN ('1')"],
     "$1 > $2::int8": ["$1 > $2::int8 @100000 @1", "$1 > $2::int2 @100000 @1"],
     "SELECT id = $1::int8, $1 FROM mixed": [f"SELECT id = $1::int{it}, $1 FROM mixed @1" for it in "84"],
     "list = $1": ["list = '{a,NULL,\"\"}'", 'list = \'{a,"NULL",""}\'', "list = '{\"\",a,NULL}'", "list = '{ }'"],

@@ -96,8 +96,8 @@ fn value(tokens: &[Token<'_>]) -> Option<(Value, usize)> {
 /// keyword.
 fn compared_with<'a>(before: &[Token<'a>]) -> Option<Token<'a>> {
     let of_between = |before: &[Token<'a>]| match before {
-        [.., left, not, between] if between.is("between") && not.is("not") => Some(*left),
-        [.., left, between] if between.is("between") => Some(*left),
+        [left @ .., not, between] if between.is("between") && not.is("not") => end_of(left),
+        [left @ .., between] if between.is("between") => end_of(left),
         _ => None,
     };
     let is_bound = |bound: &[Token<'_>]| {
@@ -106,9 +106,9 @@ fn compared_with<'a>(before: &[Token<'a>]) -> Option<Token<'a>> {
             rest => rest.is_empty(),
         })
     };
-    let left = match before {
+    match before {
         [.., last] if last.is_any(&["limit", "offset"]) => Some(*last),
-        [.., left, operator] if operator.is_any(&COMPARISONS) => Some(*left),
+        [left @ .., operator] if operator.is_any(&COMPARISONS) => end_of(left),
         [rest @ .., and] if and.is("and") => {
             (1..=MAX_BOUND_TOKENS.min(rest.len())).find_map(|length| {
                 let (before, bound) = rest.split_at(rest.len() - length);
@@ -116,8 +116,13 @@ fn compared_with<'a>(before: &[Token<'a>]) -> Option<Token<'a>> {
             })
         }
         _ => of_between(before),
-    };
-    left.filter(|it| !is_literal(it))
+    }
+}
+
+/// The last token of a left side, unless it is a literal other than a JSON key.
+fn end_of<'a>(left: &[Token<'a>]) -> Option<Token<'a>> {
+    let is_key = matches!(left, [.., operator, _] if operator.is_any(&["->", "->>", "#>", "#>>"]));
+    left.last().copied().filter(|it| is_key || !is_literal(it))
 }
 
 /// Whether an expression ends before `rest`. As an operand, a literal can have another type than a parameter.
@@ -166,8 +171,7 @@ pub(super) fn scalar(before: &[Token<'_>], rest: &[Token<'_>]) -> Option<(Item, 
 
 /// The `[NOT] IN (…)` of values at the start of `rest`.
 pub(super) fn list(before: &[Token<'_>], rest: &[Token<'_>]) -> Option<List> {
-    let left = before.last()?;
-    (!is_literal(left) && !left.is_any(&["not", "."])).then(|| rows(rest, 1))?
+    (!end_of(before)?.is_any(&["not", "."])).then(|| rows(rest, 1))?
 }
 
 /// The `(a, b) [NOT] IN ((…), …)` at the start of `rest`, if it is a whole condition.

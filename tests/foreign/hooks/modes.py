@@ -21,6 +21,7 @@ ARGUMENTS = {
     "id BETWEEN -7 AND 77 AND day NOT BETWEEN '2077-01-01'::date AND '2077-01-02'": (
         "id BETWEEN 0 AND 0 AND day NOT BETWEEN $1::date AND $2"
     ),
+    "doc->>'a' = 'private' AND doc#>>'{b}' IN ('private', 'x')": "doc->>'a' = $1 AND doc#>>'{b}' IN ($2)",
     "id IN ((7), (77)) AND label = ANY('{private}')": "id IN ((0)) AND label = ANY($1)",
     "(id, \"label\") IN ((7, 'private'), (77, ') private'))": '(id, "label") IN ((0, $1))',
 }
@@ -39,7 +40,7 @@ PRIVATE_CONDITIONS = [
     "id = 7 + id",
     "(id + id, id) IN ((id, 7))",
     "label = lower('🦀')",
-    "doc->>'a' = 'secret'",
+    "label || 'a' = 'secret'",
     "jsonb_build_object('a', 'secret') = doc",
     "jsonb_build_object('a', ARRAY[label, 'secret']) = doc",
     "to_tsvector(label) @@ to_tsquery('secret')",
