@@ -64,12 +64,18 @@ def verify_answers_from_the_database_and_reports(app):
     uncached = app.count("uncached")
     app.sql(f"{UNLISTED} WHERE name <> 'private'")
     app.sql("SELECT pg_backend_pid() FROM items")
-    app.sql("SELECT id FROM items /* /* */ private */")
-    assert app.count("uncached") == uncached + 3
+    assert app.count("uncached") == uncached + 2
     log = app.exit()
     assert f"this read: {UNLISTED} WHERE name <> ?" in log and "may write: SELECT pg_backend_pid()" in log, log
     assert "(mismatches): SELECT name FROM items WHERE id = $1" in log and "private" not in log, log
     assert "mismatches=1" in log and "ratio=" in log.lower(), log
+
+
+@scenario(mode="verify")
+def verify_logs_no_part_of_a_nested_comment(app):
+    app.sql("SELECT id FROM items /* /* */ private */")
+    log = app.exit()
+    assert "may write: SELECT id FROM items" in log and "private" not in log, log
 
 
 @scenario(mode="verify")

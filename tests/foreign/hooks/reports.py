@@ -99,8 +99,14 @@ def verify_reports_while_it_runs_and_splits_a_large_report(app):
     def count():
         return sum(it["outcomes"].get("function", [0])[0] for report in app.relay.reports for it in json.loads(report))
 
+    def report():
+        return app.site.gcache.control("group", "report", "shop")
+
+    # The report is a prediction once verified hits outnumber those of earlier scenarios.
+    needed = report()["hits"] + 500
+    until("there are enough hits", lambda: app.call("scoped", "repeat", 500, [NAME, 1]) or app.count("hits") > needed)
     until("all are reported", lambda: count() == 40, 30)
-    until("it is a prediction", lambda: app.site.gcache.control("group", "report", "shop")["is_prediction"], 30)
+    until("it is a prediction", lambda: report()["is_prediction"], 30)
     hits = app.count("hits")
     [(verified, micros)] = [tally for (_, outcome), tally in reported(app).items() if outcome == "verified-hit"]
     assert verified == hits and micros > 0
