@@ -221,6 +221,7 @@ impl GroupStarter {
         let (mut last_logged, began) = (String::new(), Instant::now());
         // The fingerprint of the rules that are extracted although the group cannot start, and their extraction.
         let mut partial: Option<(u64, Extraction)> = None;
+        let (mut was_partial, mut needs_reset) = (false, false);
         loop {
             let error = match boxed(self.resolve(group)).await {
                 Ok((resolved, _)) if resolved.problem.is_some() => {
@@ -228,6 +229,13 @@ impl GroupStarter {
                     if (partial.as_ref()).is_none_or(|(known, _)| *known != resolved.fingerprint) {
                         let extraction = self.begin(&resolved, None).await.ok();
                         partial = extraction.map(|it| (resolved.fingerprint, it));
+                        // The earlier extraction's pending work is gone, such as the reset for a TRUNCATE.
+                        needs_reset |= std::mem::replace(&mut was_partial, true);
+                    }
+                    if needs_reset {
+                        let reset =
+                            (self.shared.committer).reset(self.id, ResetReason::SchemaChange);
+                        needs_reset = boxed(reset).await.is_err();
                     }
                     FollowError::Unsupported(problem)
                 }

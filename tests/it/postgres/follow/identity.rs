@@ -127,6 +127,9 @@ async fn published_partitions_are_still_invalidated_beside_a_new_one() {
         followed.sql(&format!("update p set v = '{value}'"));
         until_behind(200, value).await;
     }
+    // A rewrite is not in the stream. Like TRUNCATE, it makes the reader begin the group again.
+    followed.sql("alter table p alter v type text using 'rewritten'");
+    until_behind(200, "rewritten").await;
     followed.sql("truncate p1");
     until_behind(404, "").await;
 
