@@ -15,7 +15,7 @@ use super::shape::{Generality, generalize};
 const MAX_STATEMENTS: usize = 2_048;
 const MAX_SQL_BYTES: usize = 2 << 20;
 
-/// No process reaches these in one report. They would distort the sums for good.
+/// The limits of one reported tally. Larger values are implausible, and would permanently skew the totals.
 const MAX_REPORTED: Tally = Tally {
     count: 100_000_000,
     micros: 100_000_000_000,
