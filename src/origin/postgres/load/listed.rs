@@ -1,8 +1,9 @@
 //! Runs one statement of a statement group, and streams its rows into a result.
 //!
-//! A lookup by unique keys is prepared once per connection. Any other statement is unnamed, so that PostgreSQL plans it
-//! for its arguments, as it would for the application.
+//! A statement is prepared only if no argument can make its generic plan slow (`unique_keys`, `generic_plans`). Any
+//! other is unnamed, so that PostgreSQL plans it for its arguments, as it would for the application.
 
+use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
@@ -51,13 +52,13 @@ pub(super) fn has_distinct_names(columns: &[Column]) -> bool {
 /// A listed statement with its arguments.
 pub(super) struct Listed<'a> {
     pub(super) group: &'a CacheGroup,
-    pub(super) sql: &'a str,
+    pub(super) sql: Cow<'a, str>,
     /// A time zone other than UTC, which needs no escaping.
     pub(super) zone: Option<&'a str>,
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
     pub(super) columns: Option<Arc<[Column]>>,
-    /// The statement's ID, if it is to be prepared. That requires a connection without `begin`.
+    /// Identifies the statement and its plan, if it is to be prepared. That requires a connection without `begin`.
     pub(super) prepared_id: Option<u64>,
     /// Set if the result may be cached under a comparison.
     pub(super) settings: Option<Arc<SettingsCheck>>,
@@ -220,7 +221,7 @@ impl Listed<'_> {
 
     /// The SQL that returns each row as text, or NULL if it is too large, with the session's ID. The join adds an empty
     /// text to an empty result.
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         // A record keeps repeated column names and each type's text output. OFFSET 0 converts each row only once.
         let row = match &self.columns {
             Some(columns) if has_distinct_names(columns) => {

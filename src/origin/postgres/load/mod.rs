@@ -3,12 +3,15 @@
 mod batch;
 mod bisect;
 mod execute;
+mod generic_plans;
 pub(super) mod inspect;
 pub(super) mod key_casts;
 mod key_check;
 mod listed;
 mod outage;
+mod plan_bound;
 mod plan_cache;
+mod prepare;
 mod profiles;
 mod results;
 pub(super) mod row_budget;

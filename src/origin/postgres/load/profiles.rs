@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::generic_plans::PlanVerdict;
 use super::settings::SettingsCheck;
 use crate::ids::Generation;
 use crate::overload::slots::{FAST, Speed};
@@ -37,8 +38,10 @@ const SKEW_LIFETIME: Duration = Duration::from_mins(1);
 #[derive(Default)]
 pub(super) struct Profile {
     pub(super) columns: Option<Arc<[Column]>>,
-    /// Whether to prepare it, and when that decision expires.
-    pub(super) is_prepared: Option<(bool, Instant)>,
+    /// Whether it is a lookup by unique keys, and when that finding expires.
+    pub(super) is_unique_lookup: Option<(bool, Instant)>,
+    /// For any other statement: with lists of one element or without lists, and with other lists.
+    plans: [PlanVerdict; 2],
     speed: Speed,
     /// When an execution was last fast.
     fast_at: Option<Instant>,
@@ -58,10 +61,17 @@ impl Profile {
         }
     }
 
+    pub(super) fn plan(&mut self, list_length: usize) -> &mut PlanVerdict {
+        &mut self.plans[usize::from(list_length > 1)]
+    }
+
     pub(super) fn record_speed(&mut self, elapsed: Duration, now: Instant) {
         self.speed = self.speed.after(elapsed);
         if elapsed < FAST {
             self.fast_at = Some(now);
+        } else {
+            // The bound counts rows, and not what a statement does with them.
+            self.plans.iter_mut().for_each(|it| it.revoke(now));
         }
     }
 

@@ -13,13 +13,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::{KeySet, RowSink};
-use super::listed::{Listed, MAX_PREPARED_PER_GROUP, Output, has_distinct_names};
+use super::listed::{Listed, Output, has_distinct_names};
 use super::profiles::{Profile, StatementCache};
 use super::scheduler::ExecutionSlot;
 use super::send::MAX_RETAINED_ROW_BYTES;
 use super::settings::SettingsCheck;
-use super::unique_keys::is_unique_lookup;
-use super::{GroupState, OriginState, Route};
+use super::{GroupState, OriginState, Route, prepare};
 use crate::cache::LoadErrorKind;
 use crate::hash::KeyHash;
 use crate::origin::limit::ValueLimit;
@@ -46,9 +45,6 @@ const SLOW_WAIT_DIVISOR: u32 = 8;
 /// Once a table has been locked for this long, loads that cannot retry fail. They would fill the loader, and so delay
 /// the misses of other tables.
 const MAX_LOCK_BACKLOG: Duration = Duration::from_secs(2);
-
-/// The decision to prepare a statement expires, because indexes come and go without a new analysis.
-const PLAN_CHOICE_LIFETIME: Duration = Duration::from_mins(1);
 
 /// The load of one result.
 struct ResultLoad<'a> {
@@ -315,24 +311,27 @@ impl<'a> ResultLoad<'a> {
         };
         // A prepared statement keeps the constants that were parsed in its first time zone.
         let may_prepare = connection.begin.is_none() && self.read.zone.is_none();
-        let is_prepared = may_prepare && self.is_prepared(connection).await;
         let arguments = self.read.arguments();
-        Ok(Listed {
+        let mut listed = Listed {
             group: self.group,
-            sql: self.read.sql,
+            sql: self.read.sql.into(),
             zone: self.read.zone.as_deref(),
             arguments: arguments
                 .map(|text| Untyped(text.map(str::to_owned)))
                 .collect(),
             columns,
-            prepared_id: self.read.id().filter(|_| is_prepared),
+            prepared_id: None,
             settings: self.settings_check(),
             is_fast: self.speed() == Speed::Fast,
             max_value_bytes: self.max_bytes,
             hash: self.hash,
             shared: self.shared,
             share: &self.state.share,
-        })
+        };
+        if may_prepare {
+            prepare::choose(connection, &self.read, &self.profile, &mut listed).await;
+        }
+        Ok(listed)
     }
 
     fn speed(&self) -> Speed {
@@ -365,25 +364,6 @@ impl<'a> ResultLoad<'a> {
             self.profile.lock().columns = Some(Arc::clone(&columns));
         }
         Ok(columns)
-    }
-
-    async fn is_prepared(&self, connection: &Connection) -> bool {
-        let (known, now) = (self.profile.lock().is_prepared, Instant::now());
-        if let Some((is_prepared, _)) = known.filter(|(_, expires_at)| now < *expires_at) {
-            return is_prepared;
-        }
-        let (Some(statements), Some(derivation), Some(derived)) = (
-            self.group.definition.statements(),
-            &self.group.derivation,
-            self.read.derived(),
-        ) else {
-            return false;
-        };
-        let mut eligible = statements.texts().keys().take(MAX_PREPARED_PER_GROUP);
-        let is_prepared = eligible.any(|it| it == self.read.name)
-            && boxed(is_unique_lookup(connection, derivation, derived)).await;
-        self.profile.lock().is_prepared = Some((is_prepared, now + PLAN_CHOICE_LIFETIME));
-        is_prepared
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether a statement is safe to prepare.
+//! Recognizes the statements that are safe to prepare without checking their plans.
 //!
 //! PostgreSQL may run a prepared statement with a generic plan, which assumes average arguments and can read a whole
 //! table for a rare one. Only a unique key matches the same number of rows for every argument.

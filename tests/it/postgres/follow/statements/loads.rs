@@ -267,7 +267,7 @@ async fn a_large_result_runs_once_and_keeps_its_connection() {
 }
 
 #[tokio::test]
-async fn only_lookups_by_unique_keys_are_prepared() {
+async fn only_lookups_by_unique_keys_are_prepared_at_once() {
     let cases = [
         ("primary", "t WHERE id = $1", true),
         ("composite", "t WHERE a = $1 AND b = $1", true),

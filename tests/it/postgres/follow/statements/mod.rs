@@ -3,6 +3,7 @@
 mod arguments;
 mod declines;
 mod degraded;
+mod generic_plans;
 mod init;
 mod isolation;
 mod large;
