@@ -46,6 +46,8 @@ pub(crate) enum RuleAction {
     Version {
         of: DependencyId,
         columns: Vec<KeyColumn>,
+        /// The columns that its statements read, or `None` for all. An update of only others invalidates nothing.
+        read: Option<BTreeSet<String>>,
     },
     /// Runs the group's mapping with this index. The input is encoded like a key: several columns are escaped and
     /// joined.
@@ -58,6 +60,14 @@ pub(crate) enum RuleAction {
 }
 
 impl RuleAction {
+    /// The columns whose updates matter, or `None` for all.
+    pub(crate) fn read_columns(&self) -> Option<&BTreeSet<String>> {
+        match self {
+            Self::Version { read, .. } => read.as_ref(),
+            _ => None,
+        }
+    }
+
     /// The ID of the admitted dependency that is reset in place of the group.
     pub(crate) fn admitted(&self) -> Option<u64> {
         match self {

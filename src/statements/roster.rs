@@ -8,12 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::admission::{Admission, Admissions};
 
+/// Statements that read different columns get at most this many IDs for one dependency, because an insert invalidates
+/// a version for each.
+const MAX_IDS_PER_DEPENDENCY: usize = 4;
+
 /// What the reader has found in the catalog for one statement.
 pub(crate) trait Analysis: Clone {
     /// See [`Admission::fingerprint`].
     fn fingerprint(&self) -> u64;
     /// For each binding, a hash of its dependency and of the state of its table.
     fn signatures(&self) -> Vec<u64>;
+    /// For each binding, a hash of the columns that it reads. The rule of an ID covers those of all its statements.
+    fn column_sets(&self) -> Vec<u64>;
     /// The OIDs of its tables.
     fn relations(&self) -> Vec<u32>;
 }
@@ -32,8 +38,17 @@ enum Phase<A> {
 struct Entry<A> {
     analysis: A,
     admission: Admission,
-    signatures: Vec<u64>,
+    /// The signature and the column set of each binding.
+    bindings: Vec<(u64, u64)>,
     phase: Phase<A>,
+}
+
+fn bindings(analysis: &impl Analysis) -> Vec<(u64, u64)> {
+    analysis
+        .signatures()
+        .into_iter()
+        .zip(analysis.column_sets())
+        .collect()
 }
 
 /// The statements of one group whose dependencies the reader extracts.
@@ -64,8 +79,8 @@ impl<A: Analysis> Roster<A> {
     /// It is admitted at once if admitted statements have all its dependencies.
     pub(crate) fn add(&mut self, name: &str, analysis: A, mut new_id: impl FnMut() -> u64) {
         self.remove(name);
-        let signatures = analysis.signatures().into_iter();
-        let shared: Vec<_> = signatures.map(|it| self.shared_dependency(it)).collect();
+        let wanted = bindings(&analysis).into_iter();
+        let shared: Vec<_> = wanted.map(|it| self.shared_dependency(it)).collect();
         let is_covered = shared.iter().all(|it| matches!(it, Some((true, _))));
         let admission = Admission {
             id: new_id(),
@@ -77,19 +92,27 @@ impl<A: Analysis> Roster<A> {
         self.restore(name, analysis, &admission, is_covered);
     }
 
-    /// Whether a dependency with this signature is admitted, and its ID.
-    fn shared_dependency(&self, signature: u64) -> Option<(bool, u64)> {
-        let found = self.entries.values().filter_map(|entry| {
-            let index = entry.signatures.iter().position(|it| *it == signature)?;
-            let id = entry.admission.dependencies[index];
-            match entry.phase {
-                Phase::Admitted => Some((true, id)),
-                Phase::Waiting(_) => Some((false, id)),
+    /// Whether an admitted statement has this dependency with the same columns, and the ID to share.
+    fn shared_dependency(&self, (signature, columns): (u64, u64)) -> Option<(bool, u64)> {
+        let (mut same, mut ids) = (None, BTreeSet::new());
+        for entry in self.entries.values() {
+            let is_admitted = match entry.phase {
+                Phase::Admitted => true,
+                Phase::Waiting(_) => false,
                 // Its rules may lack a new partition.
-                Phase::Suspended(_) => None,
+                Phase::Suspended(_) => continue,
+            };
+            let bindings = entry.bindings.iter().zip(&entry.admission.dependencies);
+            for ((_, other_columns), id) in bindings.filter(|((it, _), _)| *it == signature) {
+                ids.insert(*id);
+                if *other_columns == columns {
+                    same = same.max(Some((is_admitted, *id)));
+                }
             }
-        });
-        found.max()
+        }
+        // The ID's rule gains columns, whose updates by current writers it may have ignored.
+        let other = ids.first().filter(|_| ids.len() >= MAX_IDS_PER_DEPENDENCY);
+        same.or(other.map(|id| (false, *id)))
     }
 
     /// Adds a statement under its published IDs, unless its schema has changed. With `is_covered`, the stream has all
@@ -105,7 +128,7 @@ impl<A: Analysis> Roster<A> {
             return;
         }
         let entry = Entry {
-            signatures: analysis.signatures(),
+            bindings: bindings(&analysis),
             analysis,
             admission: admission.clone(),
             phase: if is_covered {
@@ -151,7 +174,7 @@ impl<A: Analysis> Roster<A> {
     pub(crate) fn update(&mut self, name: &str, analysis: A) {
         if let Some(entry) = self.entries.get_mut(name) {
             entry.admission.fingerprint = analysis.fingerprint();
-            (entry.signatures, entry.analysis) = (analysis.signatures(), analysis);
+            (entry.bindings, entry.analysis) = (bindings(&analysis), analysis);
             self.revision += 1;
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::writer::{Cell, Writer};
 use super::{DecodeError, Extractor};
-use crate::changes::rules::{KeyColumn, KeyConversion, RuleAction, TableRule};
+use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, TableRule};
 use crate::changes::{Event, Lsn, Work};
 use crate::hash::MAX_KEY_BYTES;
 use crate::ids::GroupId;
@@ -48,7 +48,7 @@ pub(crate) const PROPERTIES: &[Property] = &[
 
 const GROUP: GroupId = GroupId(1);
 
-/// Table 1 has a composite key, table 2 a mapping and a key, and table 3 resets.
+/// Table 1 has a composite key, table 2 a mapping, a version and a key, and table 3 resets.
 fn extractor() -> Extractor {
     let column = |name: &str, spelling| KeyColumn {
         name: name.to_owned(),
@@ -73,6 +73,14 @@ fn extractor() -> Extractor {
             },
         ),
         rule(2, mapping),
+        rule(
+            2,
+            RuleAction::Version {
+                of: DependencyId::Admitted(1),
+                columns: Vec::new(),
+                read: Some(["a".to_owned()].into()),
+            },
+        ),
         rule(2, RuleAction::Key { columns: number }),
         rule(3, RuleAction::Reset),
     ];

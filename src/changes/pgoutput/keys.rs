@@ -39,6 +39,34 @@ pub(super) fn from_row(
     Ok([old.filter(|old| Some(old) != new.as_ref()), new])
 }
 
+/// Whether the row is an update that provably keeps the values of all compared columns.
+pub(super) fn is_unaffected(row: &Row, plan: &Plan, columns: &Columns) -> bool {
+    let Some(compared) = columns
+        .compared
+        .as_ref()
+        .filter(|_| row.operation == Operation::Update)
+    else {
+        return false;
+    };
+    let is_whole = |tuple: &Tuple| tuple.column_count.map(usize::from) == Some(plan.column_count);
+    let is_kept = |column: &u16| {
+        // Without an old tuple, the replica identity is unchanged.
+        if row.old.column_count.is_none() {
+            return true;
+        }
+        let index = plan.captured.binary_search(column).ok();
+        match [&row.old, &row.new].map(|tuple| tuple.values.get(index?).filter(|_| is_whole(tuple)))
+        {
+            [Some(_), Some(Value::Unchanged)] | [Some(Value::Null), Some(Value::Null)] => true,
+            [Some(Value::Text(old)), Some(Value::Text(new))] => {
+                row.text[old.clone()] == row.text[new.clone()]
+            }
+            _ => false,
+        }
+    };
+    compared.iter().all(is_kept)
+}
+
 fn version(dependency: DependencyId, values: &[Cow<'_, str>]) -> Option<Bytes> {
     let key = version_key(dependency, values.iter().map(|value| &**value));
     (key.len() <= MAX_KEY_BYTES).then(|| Bytes::copy_from_slice(&key))

@@ -37,7 +37,7 @@ use crate::topology::model::follow::ResetReason;
 /// Extracts events from the bytes that the server sends after `START_REPLICATION`. Each stream needs its own extractor,
 /// because the server describes each table only once.
 ///
-/// Memory use does not depend on the size of rows or transactions: only the key columns of one row are buffered.
+/// Memory use does not depend on the size of rows or transactions: only some short columns of one row are buffered.
 #[derive(Default)]
 pub(crate) struct Extractor {
     decoder: Decoder,
@@ -188,6 +188,11 @@ impl Extractor {
         for (scope, target) in &plan.targets {
             let (scope, group) = (*scope, scope.group);
             let keys = match target {
+                Target::Columns(columns)
+                    if keys::is_unaffected(self.decoder.row(), plan, columns) =>
+                {
+                    continue;
+                }
                 Target::Columns(columns) => {
                     keys::from_row(self.decoder.row(), plan, columns, &self.encoding)
                         .map(|keys| (keys, columns.mapping))

@@ -54,6 +54,8 @@ pub(super) struct Columns {
     pub(super) dependency: Option<DependencyId>,
     /// Whether all columns are in the replica identity, so that the old key of an update or delete is known.
     pub(super) is_identity: bool,
+    /// An update that changes none of the columns with these indexes is ignored. `None` if every update counts.
+    pub(super) compared: Option<Vec<u16>>,
 }
 
 #[derive(Debug)]
@@ -141,6 +143,7 @@ impl Relations {
         for (_, target) in &targets {
             if let Target::Columns(columns) = target {
                 captured.extend(columns.parts.iter().map(|part| part.column));
+                captured.extend(columns.compared.iter().flatten());
             }
         }
         captured.sort_unstable();
@@ -186,7 +189,7 @@ fn description_bytes(columns: &[Column]) -> usize {
 fn target(action: &RuleAction, description: &[Column]) -> Target {
     let (columns, mapping, dependency): (&[KeyColumn], _, _) = match action {
         RuleAction::Key { columns } => (columns, None, None),
-        RuleAction::Version { of, columns } => (columns, None, Some(*of)),
+        RuleAction::Version { of, columns, .. } => (columns, None, Some(*of)),
         RuleAction::Map { mapping, columns } => (columns, Some(*mapping), None),
         RuleAction::Reset => return Target::Reset(ResetReason::ResetTable),
     };
@@ -210,5 +213,17 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         mapping,
         dependency,
         is_identity,
+        compared: compared(action, description),
     })
+}
+
+/// The stream shows whether an update has changed a column only if that is in the replica identity. It omits a
+/// generated column, whose inputs are unknown.
+fn compared(action: &RuleAction, description: &[Column]) -> Option<Vec<u16>> {
+    let indexes = action.read_columns()?.iter().map(|name| {
+        let mut described = (0..=u16::MAX).zip(description);
+        let (index, column) = described.find(|(_, column)| *column.name == *name.as_bytes())?;
+        column.is_identity.then_some(index)
+    });
+    indexes.collect()
 }

@@ -89,6 +89,50 @@ fn an_update_yields_each_distinct_key_once() {
 }
 
 #[test]
+fn an_update_is_ignored_only_if_the_read_columns_are_provably_unchanged() {
+    let invalidates = |columns: &[&str], tag, tuples: &[(u8, &[Cell<'_>])]| {
+        let action = RuleAction::Version {
+            of: DependencyId::Admitted(1),
+            columns: Vec::new(),
+            read: Some(["a".to_owned()].into()),
+        };
+        !row_events(action, columns, tag, tuples).is_empty()
+    };
+    let (one, two, long) = (Text(b"1"), Text(b"2"), Text(&[b'x'; MAX_VALUE_BYTES + 1]));
+    for (old, new, expected) in [
+        (one, one, false),
+        (Null, Null, false),
+        (long, Unchanged, false),
+        (one, two, true),
+        (Null, Text(b""), true),
+        (one, Null, true),
+        (long, long, true),
+    ] {
+        let tuples: [(u8, &[Cell<'_>]); 2] = [(b'O', &[one, old]), (b'N', &[two, new])];
+        assert_eq!(
+            invalidates(&["*views", "*a"], b'U', &tuples),
+            expected,
+            "{old:?} {new:?}"
+        );
+    }
+    let row = &[one, one][..];
+    assert!(!invalidates(&["views", "*a"], b'U', &[(b'N', row)]));
+    assert!(invalidates(
+        &["views", "*a"],
+        b'U',
+        &[(b'K', &[Null, two]), (b'N', row)]
+    ));
+    assert!(invalidates(&["*id", "a"], b'U', &[(b'N', row)]));
+    assert!(invalidates(
+        &["*id", "*other"],
+        b'U',
+        &[(b'O', row), (b'N', row)]
+    ));
+    assert!(invalidates(&["*views", "*a"], b'I', &[(b'N', row)]));
+    assert!(invalidates(&["*views", "*a"], b'D', &[(b'O', row)]));
+}
+
+#[test]
 fn a_key_that_the_stream_does_not_carry_resets_the_group() {
     let row = |columns: &[&str], tag, marker| {
         let cells = [Text(b"1"), Text(b"2")];

@@ -34,6 +34,10 @@ impl Analysis for Analyzed {
         self.relations().into_iter().map(u64::from).collect()
     }
 
+    fn column_sets(&self) -> Vec<u64> {
+        vec![0; self.0.tables().len()]
+    }
+
     fn relations(&self) -> Vec<u32> {
         self.0.tables().iter().map(|it| *it as u32).collect()
     }

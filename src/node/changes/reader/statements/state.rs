@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
@@ -33,6 +35,13 @@ impl Analysis for Resolved {
     fn signatures(&self) -> Vec<u64> {
         let signatures = ResolvedGroup::signatures(self);
         bound_rules(self).map(|index| signatures[index]).collect()
+    }
+
+    fn column_sets(&self) -> Vec<u64> {
+        let hash = |index: usize| {
+            xxh3_64(format!("{:?}", self.rules[index].action.read_columns()).as_bytes())
+        };
+        bound_rules(self).map(hash).collect()
     }
 
     fn relations(&self) -> Vec<u32> {
@@ -240,6 +249,7 @@ impl State {
     /// The distinct rules of the extracted dependencies.
     pub(super) fn rules(&self) -> Vec<TableRule> {
         let (mut distinct, mut partitions) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<u32>>::new());
+        let mut read_by_id = BTreeMap::<u64, Option<BTreeSet<String>>>::new();
         for (resolved, ids) in self.roster.extracted() {
             for (index, id) in bound_rules(resolved).zip(ids) {
                 let rule = &resolved.rules[index];
@@ -249,14 +259,20 @@ impl State {
                     .map(|it| &it.dependencies[index].table);
                 partitions.entry(table).or_default().extend(&rule.relations);
                 distinct.insert((*id, table, &rule.partition_shape), rule);
+                let read = read_by_id.entry(*id).or_insert(Some(BTreeSet::new()));
+                *read = read
+                    .as_ref()
+                    .zip(rule.action.read_columns())
+                    .map(|(all, own)| all | own);
             }
         }
         let rules = distinct.into_iter().map(|((id, table, _), rule)| {
             let mut rule = rule.clone();
             // The extractor no longer recognizes a new partition by its shape once any rule names it.
             rule.relations = partitions[&table].iter().copied().collect();
-            if let RuleAction::Version { of, .. } = &mut rule.action {
+            if let RuleAction::Version { of, read, .. } = &mut rule.action {
                 *of = DependencyId::Admitted(id);
+                read.clone_from(&read_by_id[&id]);
             }
             rule
         });

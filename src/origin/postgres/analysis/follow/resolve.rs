@@ -20,7 +20,7 @@ use super::server::Server;
 use super::session::{OnLock, Session};
 use super::statements::{self, Batch, ByName};
 use super::usage::Usage;
-use super::widening::LoggedColumns;
+use super::widening::{self, LoggedColumns};
 use super::writers::Writers;
 use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
@@ -74,8 +74,9 @@ pub(crate) enum SchemaVerdict {
 
 impl ResolvedGroup {
     /// `catalog` must have been read before `analysis`, and have all its objects.
-    fn new(analysis: Analysis, catalog: &CatalogState, publication: &str) -> Self {
+    fn new(mut analysis: Analysis, catalog: &CatalogState, publication: &str) -> Self {
         let catalog = states_of(&analysis.objects.watched, catalog);
+        set_read_columns(&mut analysis);
         let trees = analysis.rules.needs.iter().map(|need| {
             let tree = analysis.relations.subset(&[need.table], &[]);
             tree.all().map(|relation| relation.oid).collect()
@@ -176,6 +177,32 @@ impl ResolvedGroup {
     pub(crate) fn relations(&self) -> Vec<u32> {
         let rules = self.rules.iter();
         rules.flat_map(|rule| rule.relations.clone()).collect()
+    }
+}
+
+/// Lets the rules of a statement group ignore updates of the columns that it does not read.
+fn set_read_columns(analysis: &mut Analysis) {
+    let (usage, relations) = (&analysis.objects.usage, &analysis.relations);
+    // The checker accepts rows in another order, but not a value that differs because of it.
+    if analysis.derivation.is_none() || usage.may_show_order(relations) {
+        return;
+    }
+    let logged = widening::current(relations);
+    // Each dependency has one rule and one need.
+    for (rule, need) in analysis.rules.rules.iter_mut().zip(&analysis.rules.needs) {
+        if let RuleAction::Version { read, .. } = &mut rule.action {
+            let columns = relations
+                .tree(need.table)
+                .into_iter()
+                .flat_map(|it| &it.columns);
+            // Without the old values, a separate ID would only add version keys.
+            let is_logged = |read: &BTreeSet<String>| {
+                logged.get(&need.table).is_some_and(|it| read.is_subset(it))
+            };
+            *read = usage
+                .read_among(columns.map(|it| &*it.name))
+                .filter(is_logged);
+        }
     }
 }
 

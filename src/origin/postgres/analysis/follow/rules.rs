@@ -265,6 +265,7 @@ fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> 
             index,
         },
         columns: columns.iter().map(column).collect(),
+        read: None,
     }
 }
 

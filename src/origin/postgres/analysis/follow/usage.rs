@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::Kind as RelationKind;
+use super::catalog::{Kind as RelationKind, Relations};
 use super::rules::Definition;
 use crate::sql_lexer::{Token, tokenize};
 use crate::topology::model::group::{GroupSource, GroupValue};
@@ -83,8 +83,9 @@ impl Usage {
             if identifiers.iter().any(|name| name.starts_with("enum_")) {
                 return Self::Unknown;
             }
-            let is_inexact =
-                |name: &String| name.len() > MAX_IDENTIFIER_BYTES || name.contains('\\');
+            let is_inexact = |name: &String| {
+                name.len() > MAX_IDENTIFIER_BYTES || name.contains('\\') || name == "uescape"
+            };
             reads_rows |= identifiers.iter().any(is_inexact) || may_read_rows(&tokens, &tables);
             names.extend(identifiers);
         }
@@ -100,6 +101,34 @@ impl Usage {
             Self::Columns(names) => names.contains(column),
             Self::Rows | Self::Unknown => true,
         }
+    }
+
+    /// Whether a value of its results may depend on the physical order of rows, which any update can change.
+    pub(super) fn may_show_order(&self, relations: &Relations) -> bool {
+        const ROUNDING: [&str; 7] = ["sum", "avg", "stddev", "var", "regr_", "corr", "covar_"];
+        let Self::Columns(names) = self else {
+            return true;
+        };
+        let is_float = |name: &str| ["float", "float4", "float8", "real", "double"].contains(&name);
+        let mut columns = relations.all().flat_map(|it| &it.columns);
+        let has_floats = names.iter().any(|it| is_float(it))
+            || columns.any(|it| names.contains(&it.name) && is_float(&it.base.name));
+        names.iter().any(|name| {
+            name.contains("_agg")
+                || ["any_value", "array", "over", "xmlagg"].contains(&&**name)
+                || has_floats && ROUNDING.iter().any(|it| name.starts_with(it))
+        })
+    }
+
+    /// The columns that it may read among those of a table, or `None` for all.
+    pub(super) fn read_among<'a>(
+        &self,
+        columns: impl Iterator<Item = &'a str>,
+    ) -> Option<BTreeSet<String>> {
+        // In some encodings, PostgreSQL folds the case of other letters too.
+        let (read, unread): (Vec<_>, Vec<_>) =
+            columns.partition(|name| self.may_read(name) || !name.is_ascii());
+        (!unread.is_empty()).then(|| read.into_iter().map(str::to_owned).collect())
     }
 }
 

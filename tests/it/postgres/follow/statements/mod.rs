@@ -1,6 +1,7 @@
 //! Statement groups. tests/differential has the random statements and spellings.
 
 mod arguments;
+mod columns;
 mod declines;
 mod degraded;
 mod generic_plans;
