@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::harness::claims::claims;
 use crate::harness::dev::{Dev, spawn};
-use crate::testkit::address::is_free;
+use crate::testkit::address::{Block, is_free};
 use crate::testkit::http::{Connection, ask, get};
 use crate::testkit::process::Ended;
 use crate::testkit::wait::until_eq;
@@ -166,7 +166,9 @@ async fn without_a_data_directory_nothing_is_left() {
 
 #[tokio::test]
 async fn ctrl_c_ends_it_with_0_soon_and_frees_its_ports() {
-    let dev = Dev::start(&[]).await;
+    // On 127.0.0.1, another test can take a port as soon as it is free.
+    let block = Block::claim();
+    let dev = Dev::start(&["--host", &block.frontend(0).to_string()]).await;
     let (http, admin) = (dev.http, dev.admin);
     let mut idle = Connection::open(http).await.unwrap();
     assert_eq!(idle.ask("GET", "/v1/scores/Tom").await.unwrap().status, 200);
