@@ -5,7 +5,7 @@ from collections import Counter
 from random import Random
 
 import workload
-from model import is_invalidated, versions
+from model import COLUMN_BUGS, is_invalidated, overlooks, versions
 
 TRANSACTIONS = 100
 SUMMARY = "{random} random statements, {reads} reads, {hits} hits of {spared} possible, {changed} changes, none stale"
@@ -78,6 +78,8 @@ def check(site, seed):
                 exposed |= {
                     (bug, read.name) for bug, it in read.faulty_versions.items() if not is_invalidated(it, rows)
                 }
+                sql = statements[read.name].sql
+                exposed |= {(bug, read.name) for bug in COLUMN_BUGS if overlooks(bug, sql, writer.updated)}
                 if not is_invalidated(read.versions, writer.new):
                     exposed.add(("old_row", read.name))
 

@@ -23,6 +23,16 @@ BUGS = {
     "citext": "comparing citext as text",
     "collation": "ignoring a nondeterministic collation",
 }
+# These ignore a transaction of updates unless a changed column is among the words of a part of the SQL.
+COLUMN_BUGS = {
+    "unnamed": ("ignoring columns that are read without being named", lambda sql: sql),
+    "unselected": ("ignoring columns outside the select list", lambda sql: sql.partition(" FROM ")[0]),
+}
+
+
+def overlooks(bug, sql, updated):
+    """`updated` has the changed columns, or is None if a row was inserted or deleted."""
+    return updated is not None and updated.isdisjoint(re.findall(r"\w+", COLUMN_BUGS[bug][1](sql)))
 
 
 def versions(dependencies, arguments):

@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2]))
 import invalidation
 import spellings
 from deployment import Deployment
-from model import BUGS
+from model import BUGS, COLUMN_BUGS
 from testkit import Supervisor
 
 # By the parity of the seed. Each starts once, and the spellings run on the last.
@@ -43,7 +43,7 @@ def main():
                 print(f"seed {seed}, {command}: {invalidation.SUMMARY.format_map(counts)}", flush=True)
                 totals += counts
         print(f"total: {invalidation.SUMMARY.format_map(totals)}")
-        for bug, description in BUGS.items():
+        for bug, description in (BUGS | {bug: it[0] for bug, it in COLUMN_BUGS.items()}).items():
             random, directed = totals[bug, "random"], totals[bug, "directed"]
             print(f"{random:5} random and {directed:2} directed statements expose {description}", flush=True)
             assert random + directed, f"the workload would not notice {description}"

@@ -54,6 +54,20 @@ DIRECTED = {
     "typed x WHERE seen = $1::date": TYPED["born"],
     "typed x WHERE seen::date = $1": TYPED["born"],
 }
+# Each reads few columns, some of them in places that are easy to overlook.
+PROJECTIONS = [
+    "count(*) FROM t1 WHERE a = $1",
+    "count(*) FROM t5 WHERE a = $1 AND d > 2",
+    "id FROM t1 WHERE a = $1 ORDER BY b, id",
+    "count(*) FILTER (WHERE c > 2) FROM t3 WHERE a = $1",
+    "count(*) FROM t1 JOIN t2 USING (b) WHERE t1.a = $1",
+    "count(*) FROM t1 NATURAL JOIN (SELECT 2 AS c) s WHERE a = $1",
+    "count(*) FROM t1 x (id, a, p, q) WHERE a = $1 AND q > 2",
+    "count(*) FROM t2 x WHERE a = $1 AND x IS NOT NULL",
+    "count(*) FROM swapped WHERE a = $1",
+    "x::text FROM t4 x WHERE d = $1 ORDER BY 1",
+    "id, amount::text FROM typed WHERE id <> $1 ORDER BY 1",
+]
 
 
 @dataclasses.dataclass
@@ -76,6 +90,8 @@ def statements(random):
         text = f"SELECT x.* FROM {source} ORDER BY 1"
         mistaken = {it[1]: MISTAKE.sub(r"\3", text) for it in MISTAKE.finditer(text)}
         yield Statement("directed", MISTAKE.sub(r"\2", text), mistaken, [(it,) for it in values])
+    for text in PROJECTIONS:
+        yield Statement("directed", f"SELECT {text}", {}, [(it,) for it in VALUES])
 
 
 def literal(text):
@@ -88,6 +104,8 @@ class Writer:
     def __init__(self, random):
         self.random, self.rows = random, {table: {} for table in COLUMNS}
         self.old, self.new = [], []
+        # The columns that it changed, unless it inserted or deleted a row.
+        self.updated = None
 
     def populate(self):
         inserts = [self.change(table, key) for table in COLUMNS for key in IDS[:8]]
@@ -95,7 +113,7 @@ class Writer:
 
     def transaction(self):
         # Most are small, because one row's invalidation can hide that another's is missing.
-        self.old, self.new = [], []
+        self.old, self.new, self.updated = [], [], set()
         tables = self.random.choices(list(COLUMNS), k=self.random.choice([1, 1, 1, 1, 1, 2, 2, 4]))
         return "; ".join(self.change(table, self.random.choice(IDS)) for table in tables)
 
@@ -105,13 +123,16 @@ class Writer:
         if old := rows.pop(key, None):
             self.old.append({table, *old.items()})
             if random.random() < 0.25:
+                self.updated = None
                 return f"DELETE FROM {table} WHERE id = {key}"
             values["id"] = random.choice([it for it in IDS if it not in rows])
             values = dict(random.sample(list(values.items()), random.randint(1, 3)))
             new, assignments = old | values, ", ".join(f"{name} = {literal(it)}" for name, it in values.items())
             sql = f"UPDATE {table} SET {assignments} WHERE id = {key}"
+            if self.updated is not None:
+                self.updated |= {name for name in values if old[name] != new[name]}
         else:
-            new = {"id": key} | values
+            new, self.updated = {"id": key} | values, None
             sql = f"INSERT INTO {table} VALUES ({', '.join(map(literal, new.values()))})"
         rows[new["id"]] = new
         self.new.append({table, *new.items()})
