@@ -20,6 +20,15 @@ const MAX_FACTOR: f64 = 2.2;
 /// It is also high for a wider row, whose small updates `wal_level = logical` has already made several times larger.
 const MAX_ROW_BYTES: f64 = 500.0;
 
+/// Unless the table has this many scans for each update or delete. Narrow dependencies then save more than the WAL costs.
+const READ_MOSTLY_SCANS: u64 = 20;
+
+/// Joins and foreign keys can scan even a table that is written all the time, so its added WAL is limited too.
+const READ_MOSTLY_BYTES_PER_SECOND: f64 = 100_000.0;
+
+/// Counters that were just reset prove nothing, so this many changes are assumed in addition.
+const ASSUMED_CHANGES: u64 = 10;
+
 /// A table with this many inserts for each update or delete counts as append-only.
 const APPEND_ONLY_INSERTS: u64 = 100;
 
@@ -58,6 +67,10 @@ pub(super) struct WalCost {
     inserts: u64,
     /// The number of updated and deleted rows.
     changes: u64,
+    /// Of the table and its indexes.
+    scans: u64,
+    /// The period that the counters cover.
+    counted_seconds: f64,
     autoanalyze_count: u64,
 }
 
@@ -88,7 +101,11 @@ impl WalCost {
             && self.factor() <= MAX_APPEND_ONLY_FACTOR;
         // This may be only an initial load, but without TOAST values a wrong guess at most doubles the WAL.
         let is_unchanged = self.inserts > 0 && self.changes == 0;
-        let is_wide = self.added_bytes() > MAX_ROW_BYTES && !is_unchanged;
+        let is_read_mostly = self.scans / READ_MOSTLY_SCANS
+            >= self.changes.saturating_add(ASSUMED_CHANGES)
+            && self.changes as f64 * self.added_bytes()
+                <= READ_MOSTLY_BYTES_PER_SECOND * self.counted_seconds;
+        let is_wide = self.added_bytes() > MAX_ROW_BYTES && !is_unchanged && !is_read_mostly;
         (self.factor() > MAX_FACTOR || is_wide) && !is_append_only
     }
 
@@ -168,6 +185,7 @@ mod tests {
             declared_width: 20.0,
             inserts: 1000,
             changes,
+            counted_seconds: 10.0,
             ..WalCost::default()
         }
     }
@@ -185,6 +203,13 @@ mod tests {
             (table(50.0, 300.0, 500), true),
             (wide, false),
             (with(wide, |it| it.changes = 5), true),
+            (with(wide, |it| (it.changes, it.scans) = (5, 299)), true),
+            (with(wide, |it| (it.changes, it.scans) = (5, 300)), false),
+            (
+                with(wide, |it| (it.changes, it.scans) = (1001, 1 << 30)),
+                true,
+            ),
+            (with(toasted, |it| it.scans = 1 << 30), true),
             (with(wide, |it| it.inserts = 0), true),
             (
                 with(wide, |it| (it.changes, it.analyzed_width) = (500, None)),

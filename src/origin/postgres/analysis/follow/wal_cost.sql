@@ -1,4 +1,4 @@
--- Describes, as JSON, the sizes and write statistics of the tables in $1, without reading their rows.
+-- Describes, as JSON, the sizes and usage statistics of the tables in $1, without reading their rows.
 --
 -- Measuring a table locks it, so a locked one gets the size from its last VACUUM or ANALYZE.
 WITH locked AS MATERIALIZED (
@@ -19,6 +19,11 @@ SELECT pg_catalog.json_build_object(
     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
   'inserts', pg_catalog.pg_stat_get_tuples_inserted(c.oid),
   'changes', pg_catalog.pg_stat_get_tuples_updated(c.oid) + pg_catalog.pg_stat_get_tuples_deleted(c.oid),
+  'scans', pg_catalog.pg_stat_get_numscans(c.oid) + (SELECT coalesce(sum(pg_catalog.pg_stat_get_numscans(indexrelid)), 0)
+    FROM pg_catalog.pg_index WHERE indrelid = c.oid),
+  -- Counters that were never reset can be older, which only overstates the rate of changes.
+  'counted_seconds', extract(epoch FROM pg_catalog.now() - coalesce((SELECT pg_catalog.pg_stat_get_db_stat_reset_time(oid)
+    FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()), pg_catalog.pg_postmaster_start_time())),
   'autoanalyze_count', pg_catalog.pg_stat_get_autoanalyze_count(c.oid)
 )::text
 FROM pg_catalog.pg_class c

@@ -107,6 +107,29 @@ async fn only_a_cheap_or_unavoidable_full_identity_is_set_by_default() {
     assert_eq!(full(), "");
 }
 
+#[tokio::test]
+async fn a_wide_table_that_is_mostly_read_gets_the_full_identity() {
+    let (_folder, postgres) = logical_server(&Options {
+        sql: &[POSTS, SHAPES].concat(),
+        ..Options::default()
+    });
+    postgres.sql(
+        "do $$ begin for n in 1..1000 loop perform from wide; perform from posts; end loop; end $$",
+    );
+    until("the statistics are flushed", async || {
+        let flushed = "select pg_stat_get_tuples_updated(oid) = 20 and pg_stat_get_numscans(oid) >= 1000 \
+            from pg_class where relname = 'wide'";
+        (postgres.sql(flushed) == "t").then_some(()).ok_or("not yet")
+    })
+    .await;
+    let join = "SELECT w.id FROM wide w JOIN posts USING (author) WHERE author = $1";
+    let (_, warnings) = script(&postgres, &group("shop", "", &[("s", join)]), &[]).await;
+    assert!(
+        warnings.contains("posts are not narrowed") && !warnings.contains("wide are not"),
+        "{warnings}"
+    );
+}
+
 /// Waits until the result for post 1 survives, or does not survive, an update of another post.
 async fn until_survives(f: &Followed, post: u32, expected: bool) {
     until("the dependency fits the identity", async || {
