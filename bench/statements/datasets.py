@@ -5,16 +5,21 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterable
+from dataclasses import replace
+from itertools import islice
 from pathlib import Path
 
-from testkit import Supervisor, run
+from testkit import Failure, Supervisor, run
 
-from .application import Application
+from .application import Application, Setup
+from .load import FIRST_NUMBER, Load, Writer
 from .report import progress
 from .servers import ROLES, start_database
 from .trace import WORDS
 
 CACHE = Path.home() / ".cache/gcache/statements"
+USAGE_SEED = 0
+USAGE_REQUESTS = 200
 # For generators: pick(seed, n) is an arbitrary number below n, and words(seed, n) is a text.
 FUNCTIONS = f"""
 CREATE FUNCTION pick(seed text, n int) RETURNS int IMMUTABLE RETURN (hashtext(seed) & 2147483647) % n;
@@ -26,6 +31,17 @@ LARGEST_TABLE = "SELECT relname FROM pg_class WHERE relkind = 'r' ORDER BY reltu
 
 def digest(files: Iterable[Path], *values: object) -> str:
     return hashlib.sha256(repr([*map(Path.read_bytes, files), *values]).encode()).hexdigest()[:12]
+
+
+def use(application: Application, setup: Setup) -> None:
+    """Gives the tables the counters of a running site, by which gcache's setup prices a replica identity."""
+    with Supervisor() as supervisor:
+        commit = application.connect_writer(supervisor, replace(setup, clients=1, is_reference=True))
+        writer = Writer(application, commit, USAGE_SEED, FIRST_NUMBER // 2)
+        load = Load(application.start(supervisor, setup), writer, setup.clients)
+        load.play(islice(application.trace(USAGE_SEED), USAGE_REQUESTS))
+        if load.wrong["failed"]:
+            raise Failure("a request failed on the generated data")
 
 
 def prepare(application: Application) -> Path:
@@ -44,7 +60,9 @@ def prepare(application: Application) -> Path:
         database.sql(FUNCTIONS)
         with Supervisor() as generator:
             application.generate(generator, database, partial / "files")
-        database.sql("DROP FUNCTION words, pick; VACUUM (FREEZE, ANALYZE); CHECKPOINT")
+        database.sql("DROP FUNCTION words, pick; VACUUM (FREEZE, ANALYZE); SELECT pg_stat_reset()")
+        use(application, Setup(partial / "files", database.port, clients=2))
+        database.sql("CHECKPOINT")
         table = database.sql(LARGEST_TABLE)
         rows = int(database.sql(f'SELECT count(*) FROM "{table}"'))
         size = database.sql("SELECT pg_size_pretty(pg_database_size('postgres'))")

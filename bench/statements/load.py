@@ -23,9 +23,11 @@ MAX_LOGGED_FAULTS = 3
 class Writer:
     """Commits an application's background writes, one at a time, and remembers what responses must show."""
 
-    def __init__(self, application: Application, commit: Callable[[str], object], seed: int) -> None:
+    def __init__(
+        self, application: Application, commit: Callable[[str], object], seed: int, first_number: int = FIRST_NUMBER
+    ) -> None:
         self._application, self._commit = application, commit
-        self._rng, self._numbers = random.Random(f"writer {seed}"), itertools.count(FIRST_NUMBER)
+        self._rng, self._numbers = random.Random(f"writer {seed}"), itertools.count(first_number)
         # By subject and pattern. The inner dictionaries are replaced, never changed, because clients read them.
         self.committed: dict[int | None, dict[str, int]] = {}
 
