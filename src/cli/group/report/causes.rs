@@ -21,15 +21,20 @@ pub(super) fn explain(
         .map(|it| format!("; it depends on {it}"))
         .unwrap_or_default();
     let narrow = if on.contains("any change") {
-        "compare a column of the busiest table that has `any change` with a parameter"
+        "compare a column of the busiest table that has `any change` with a parameter; if the statement does, \
+         `gcache group plan` says which replica identity that needs"
     } else {
-        "none, if these rows really change"
+        "if the writes change only columns that it does not read, give the table REPLICA IDENTITY FULL; otherwise none"
     };
     let (cause, remedy) = match outcome {
         Outcome::Unmatched => return unmatched(sql, analysis),
         Outcome::Invalidated => return (format!("writes invalidated its results{on}"), narrow),
         Outcome::Declined => {
-            let remedy = "avoid arguments that never repeat, such as the current time; raise max_value_bytes for large results";
+            let remedy = if on.contains("any change") {
+                narrow
+            } else {
+                "avoid arguments that never repeat, such as the current time; raise max_value_bytes for large results"
+            };
             return (
                 format!(
                     "its results were too rarely reused, too large or too slow, or an argument was a relative date{on}"
