@@ -1,4 +1,5 @@
 // Sums the outcomes and database times of the application's statements, and sends them with GCACHE.REPORT.
+const { Estimator } = require("./timing.cjs");
 
 const INTERVAL_MS = 10000;
 // Further statements are counted without their SQL.
@@ -17,6 +18,7 @@ class Usage {
   /** @type {Map<string, Record<string, [count: number, ms: number]>>} By SQL and outcome. */
   #tallies = new Map();
   #chars = 0;
+  #estimator = new Estimator();
   /** @type {Map<boolean, number>} By whether the read has a barrier of its own. */
   #hitMs = new Map();
   /** Whether the last reply to GCACHE.SESSION had the feature. */
@@ -49,7 +51,7 @@ class Usage {
     }
     const tally = (outcomes[outcome] ??= [0, 0]);
     tally[0] += 1;
-    tally[1] += ms;
+    tally[1] += this.#estimator.databaseMs(sql, outcome, ms);
   }
 
   /**

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from .options import Options
 from .resp import RespPool
+from .timing import Estimator
 
 INTERVAL_SECONDS = 10
 EXIT_SECONDS = 1
@@ -39,6 +40,7 @@ class Usage:
         self._group, self._is_enabled = options.group, options.mode != "record"
         self._pool = RespPool(options.url, options.timeout)
         self._batch: Batch | None = None
+        self._estimator = Estimator()
         # By whether the read has a barrier of its own.
         self._hit_seconds: dict[bool, float] = {}
         atexit.register(self._finish)
@@ -57,7 +59,7 @@ class Usage:
             outcomes = batch.tallies.setdefault(sql, {})
         tally = outcomes.get(outcome) or outcomes.setdefault(outcome, [0, 0])
         tally[0] += 1
-        tally[1] += seconds
+        tally[1] += self._estimator.database_seconds(sql, outcome, seconds)
 
     def record_hit(self, after: str, seconds: float) -> None:
         """Moves the estimate of a typical hit's wait, faster downwards, because the first hits are slow."""
