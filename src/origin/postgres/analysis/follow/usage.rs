@@ -163,6 +163,10 @@ fn may_read_rows(tokens: &[Token<'_>], tables: &Tables<'_>) -> bool {
         let Some(columns) = name_at(table).and_then(|name| tables.get(&*name)) else {
             continue;
         };
+        // An alias can follow the star that includes inheritance children.
+        if is_at(table + 1, &["*"]) {
+            return true;
+        }
         let alias = table + 1 + usize::from(is_at(table + 1, &["as"]));
         let alias = Some(alias).filter(|alias| !is_at(*alias, &AFTER_TABLE));
         for (position, name) in [Some(table), alias]
@@ -209,6 +213,7 @@ mod tests {
             "SELECT k, ROW(a.*)::text FROM t a",
             "SELECT k, to_jsonb(t) FROM t",
             "SELECT k, a::text FROM t AS a",
+            "SELECT k, a::text FROM t * a",
             "SELECT k, a.to_jsonb FROM t a",
             "SELECT k, NULL IS DISTINCT FROM t FROM t",
             "SELECT k, w FROM t NATURAL JOIN u",
