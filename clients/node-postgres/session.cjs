@@ -29,6 +29,9 @@ const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
 // pooler can move the connection to a promoted server.
 const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
   CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token`;
+// Cheaper than TOKEN, but has no row on a replica.
+const TOKEN_QUERY = `SELECT ${WROTE}, pg_walfile_name(pg_current_wal_insert_lsn()) AS wal_file,
+  pg_current_wal_insert_lsn() AS token WHERE NOT pg_is_in_recovery()`;
 const FACTS = `session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
   pg_my_temp_schema() AS temporary_schema, current_setting('TimeZone') AS time_zone,
   pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role`;
@@ -237,14 +240,15 @@ class Session {
     // An unlisted statement is not worth a token, and gcache rejects it without a database query.
     const isUnlisted = this.#gcache.unmatched.has(statement.textKey);
     if (isUnlisted && (await this.#keepAlive()) && !(await this.#gcache.matches(statement))) return {};
-    return { after: await this.#takeToken(this.#send(`SELECT ${WROTE}, ${this.#tokenSql}`)) };
+    const text = this.#tokenSql === TOKEN ? TOKEN_QUERY : `SELECT ${WROTE}, ${this.#tokenSql}`;
+    return { after: await this.#takeToken(this.#send(text)) };
   }
 
   /** @param {Promise<Record<string, string>>} query */
   async #takeToken(query) {
     tokens.share(query.then((row) => (this.#isSuitable ? tokenOf(row) : null)));
     const row = await query;
-    if (!this.#isSuitable) return null;
+    if (!this.#isSuitable || !row.wrote) return null;
     this.#transaction = row.wrote === "t" ? Effect.WRITE : Effect.NONE;
     if (this.#transaction) return null;
     return this.#tokenSql === TOKEN ? tokenOf(row) : "now";
@@ -315,7 +319,7 @@ class Session {
     const { error, columns, rows } = contents(await this.#wire.exchange((connection) => connection.query(text)));
     this.#gcache.usage.add("", "token", isPause ? 0 : ownQueries.msSince(sent));
     if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
-    return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0][index] ?? ""]));
+    return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0]?.[index] ?? ""]));
   }
 }
 

@@ -27,6 +27,9 @@ WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
 # pooler can move the connection to a promoted server.
 TOKEN = """CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
     CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token"""
+# Cheaper than TOKEN, but has no row on a replica.
+TOKEN_QUERY = f"""SELECT {WROTE}, pg_walfile_name(pg_current_wal_insert_lsn()) AS wal_file,
+    pg_current_wal_insert_lsn() AS token WHERE NOT pg_is_in_recovery()"""
 FACTS = """session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
     pg_my_temp_schema() AS temporary_schema,
     pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role"""
@@ -262,8 +265,8 @@ class Session:
         # An unlisted statement is not worth a token, and gcache rejects it without a database query.
         elif self.client.is_unmatched(statement) and self._keep_alive() and not self.client.matches(statement):
             return None
-        else:
-            row = self._send(f"SELECT {WROTE}, {self._token_sql}")
+        elif not (row := self._send(TOKEN_QUERY if self._token_sql == TOKEN else f"SELECT {WROTE}, {self._token_sql}")):
+            return None
         if not self._is_suitable:
             return None
         self._transaction = Effect.WRITE if row["wrote"] == "t" else Effect.NONE
@@ -342,7 +345,7 @@ class Session:
         for result in results:
             if result.status == ExecStatus.FATAL_ERROR:
                 raise error_from_result(result)
-            for column in range(result.nfields):
+            for column in range(result.nfields if result.ntuples else 0):
                 row[result.fname(column).decode()] = (result.get_value(0, column) or b"").decode(errors="replace")
         return row
 
