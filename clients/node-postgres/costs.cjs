@@ -1,4 +1,5 @@
 // Chooses between the database and gcache for reads that share no token, by their measured times.
+const { isValid } = require("./tokens.cjs");
 
 // A statement starts with gcache. Its 8th, 16th and 32nd read, and then every 64th, measure the other route.
 const FIRST_TRIALS = [8, 16, 32];
@@ -10,8 +11,9 @@ const SLOW_MS = 100;
 const SLOW_HITS = 10;
 // A hit of unknown load time may be a slow report's, so it counts as this share of a read before the first trial.
 const UNKNOWN_SHARE = 1 / 128;
-// In hits: the price of a token, and a request's first and greatest credit.
+// In hits: the price of a token with and without a round trip of its own, and a request's first and greatest credit.
 const TOKEN_PRICE = 2;
+const ATTACHED_TOKEN_PRICE = 1;
 const FIRST_CREDIT = 3;
 const MAX_CREDIT = 16;
 // A statement gets no credit after this many of its tokens in a row, besides a request's first, served one read each.
@@ -20,6 +22,8 @@ const MAX_LONE_TOKENS = 8;
 const MAX_DATABASE_READS = 8;
 // This many cacheable reads in a row suggest that more will follow and share a token.
 const MAX_DIVERTED = 4;
+// A token is attached to a statement once it would have been used after this share of its recent executions.
+const MIN_TOKEN_DEMAND = 0.6;
 // A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
 const FUTILE_WAIT_MS = 50;
 const LONG_WAIT_MS = 250;
@@ -35,6 +39,7 @@ const average = (old, sample) => (old === Infinity ? sample : old + (sample - ol
 
 class Cost {
   loneTokens = 0;
+  tokenDemand = 0;
   wasFast = false;
   #reads = 0;
   #databaseReads = 0;
@@ -47,6 +52,13 @@ class Cost {
     this.#reads = Math.floor(this.#reads) + 1;
     const isTrial = FIRST_TRIALS.includes(this.#reads) || this.#reads % TRIAL_INTERVAL === 0;
     return this.#databaseMs >= hitMs !== isTrial;
+  }
+
+  /** Counts an execution as one whose token is unused, until `Budget.recordCache` corrects that. */
+  wantsToken() {
+    const demand = this.tokenDemand;
+    this.tokenDemand = average(demand, 0);
+    return demand > MIN_TOKEN_DEMAND;
   }
 
   /**
@@ -95,6 +107,11 @@ class Cost {
 class Budget {
   pausedUntil = 0;
   laggingUntil = 0;
+  /**
+   * The last uncached read, and the ticket of the token that was or could have been attached to it.
+   * @type {{cost: Cost, ticket: import("./tokens.cjs").Ticket} | null}
+   */
+  carrier = null;
   #lagMs = 0;
   #token = "";
   #pauseMs;
@@ -151,11 +168,17 @@ class Budget {
   /**
    * @param {Cost} cost
    * @param {boolean} isServed
+   * @param {boolean} hadToken
    */
-  recordCache(cost, isServed) {
+  recordCache(cost, isServed, hadToken) {
     if (this.#payer && !this.#needsToken) this.#payer.loneTokens = 0;
     else if (isServed) [cost.loneTokens, this.#payer] = [cost.loneTokens + (this.#payer ? 1 : 0), cost];
-    const credit = this.#credit + Number(isServed) - (this.#needsToken ? TOKEN_PRICE : 0);
+    if (this.carrier && isValid(this.carrier.ticket) && isServed && cost.loneTokens < MAX_LONE_TOKENS) {
+      this.carrier.cost.tokenDemand += WEIGHT;
+      this.carrier = null;
+    }
+    const price = hadToken ? ATTACHED_TOKEN_PRICE : TOKEN_PRICE;
+    const credit = this.#credit + Number(isServed) - (this.#needsToken ? price : 0);
     [this.#credit, this.#needsToken, this.#diverted] = [Math.max(0, Math.min(credit, MAX_CREDIT)), false, 0];
   }
 }

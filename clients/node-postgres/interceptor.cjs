@@ -180,10 +180,17 @@ class Interceptor {
     if (call.readText || call.effect === Effect.READ) counts.uncached++;
     if (call.effect) this.#session.budget.recordDatabase(Boolean(call.read?.isDiverted));
     call.sent = mark();
-    const error = this.#send(call);
-    if (!this.#client.pipeline) this.#running.length = 0;
-    if (!error) this.#running.push(call);
-    return error;
+    const { stream } = this.#client.connection;
+    stream.cork?.();
+    try {
+      const error = this.#send(call);
+      if (!this.#client.pipeline) this.#running.length = 0;
+      if (!error) this.#running.push(call);
+      if (!error && call.read) this.#session.attachToken(call.read);
+      return error;
+    } finally {
+      stream.uncork?.();
+    }
   }
 
   /** @param {Call} call */

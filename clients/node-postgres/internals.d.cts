@@ -37,7 +37,7 @@ export interface Query {
 
 export interface Connection extends EventEmitter {
   parsedStatements: Record<string, string | undefined>;
-  stream: object;
+  stream: { cork?(): void; uncork?(): void };
   _emitMessage: boolean;
   query(text: string): void;
 }
@@ -45,6 +45,7 @@ export interface Connection extends EventEmitter {
 export interface Client extends EventEmitter {
   connection: Connection;
   connectionParameters: { options?: string; query_timeout?: number };
+  processID: number | null;
   hasExecuted?: boolean;
   pipeline?: boolean;
   /** Named `queryQueue` in older releases. */

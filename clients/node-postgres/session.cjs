@@ -10,7 +10,7 @@ const tokens = require("./tokens.cjs");
 
 /** @import { Gcache, Reply, Statement } from "./client.cjs" */
 /** @import { Cost } from "./costs.cjs" */
-/** @import { Client } from "./internals.cjs" */
+/** @import { Client, Message } from "./internals.cjs" */
 /** @import { Expected } from "./settings.cjs" */
 /** @import { Wire } from "./wire.cjs" */
 /**
@@ -33,7 +33,7 @@ const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current
 const TOKEN_QUERY = `SELECT ${WROTE}, pg_walfile_name(pg_current_wal_insert_lsn()) AS wal_file,
   pg_current_wal_insert_lsn() AS token WHERE NOT pg_is_in_recovery()`;
 const FACTS = `session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
-  pg_my_temp_schema() AS temporary_schema, current_setting('TimeZone') AS time_zone,
+  pg_my_temp_schema() AS temporary_schema, current_setting('TimeZone') AS time_zone, pg_backend_pid() AS pid,
   pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role`;
 // Half of a check's cost on a new connection, and the same for all sessions with equal `identityKey`.
 const IDENTITY = `(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
@@ -58,6 +58,7 @@ let lastDdlAt = -Infinity;
 const [ownQueries, hits] = [new Stopwatch(), new Stopwatch()];
 
 class Session {
+  #client;
   #wire;
   #gcache;
   #transaction;
@@ -69,6 +70,9 @@ class Session {
   #bypassUntil = 0;
   #isSuitable = false;
   #maySleep = false;
+  #hasPooler = false;
+  /** @type {{ticket: tokens.Ticket, row?: Record<string, string>} | null} For the running statement. */
+  #attached = null;
   #budget = new Budget(CONNECTION_PAUSE_MS);
   #tokenSql = TOKEN;
   #customNames;
@@ -80,6 +84,7 @@ class Session {
    * @param {Gcache} gcache
    */
   constructor(client, wire, gcache) {
+    this.#client = client;
     this.#wire = wire;
     this.#gcache = gcache;
     // A client that was used before the hook was installed may have done anything.
@@ -101,15 +106,39 @@ class Session {
    * @param {number} effect
    */
   observe(effect) {
-    const { status } = this.#wire;
+    const [{ status }, attached] = [this.#wire, this.#attached];
+    this.#attached = null;
     this.#transaction = Math.max(this.#transaction, effect);
     this.#mayHoldLock ||= effect >= Effect.UNKNOWN;
-    if (this.#transaction) tokens.invalidate();
+    if (this.#transaction) tokens.invalidate(attached?.ticket);
     if (this.#transaction >= Effect.WRITE && (status !== "T" || effect >= Effect.UNKNOWN)) {
       this.#checkedAgainst = null;
       if (this.#transaction === Effect.DDL) lastDdlAt = performance.now();
     }
     if (status === "I") this.#transaction = Effect.NONE;
+    if (attached?.row?.wrote === "f") {
+      this.#transaction = Effect.NONE;
+      tokens.shareAttached(attached.ticket, tokenOf(attached.row));
+    }
+  }
+
+  /**
+   * Sends a token query behind an uncached read, if its token is likely to be used. Call it in the tick of the read.
+   * @param {Read} read
+   */
+  attachToken({ route: { cost }, budget }) {
+    const expected = this.#gcache.session();
+    if (!(this.#mayShare && this.#isSuitable && expected && this.#isChecked(expected))) return;
+    // Some poolers release the server after the first of two responses.
+    if (this.#transaction >= Effect.WRITE || this.#hasPooler) return;
+    const attached = (this.#attached = { ticket: tokens.ticket(), row: {} });
+    budget.carrier = { cost, ticket: attached.ticket };
+    if (!cost.wantsToken()) return;
+    this.#gcache.usage.add("", "token", 0);
+    this.#wire.append(TOKEN_QUERY, (messages) => {
+      if (!contents(messages).error) attached.row = rowOf(messages);
+      else this.#checkedAgainst = null;
+    });
   }
 
   get budget() {
@@ -118,6 +147,14 @@ class Session {
 
   get #mayShare() {
     return this.#gcache.options.shareTokens && this.#tokenSql === TOKEN && isInScope();
+  }
+
+  /**
+   * A check expires, because a new schema or a configuration reload can change the session.
+   * @param {Expected} expected
+   */
+  #isChecked(expected) {
+    return this.#checkedAgainst === expected && performance.now() <= this.#checkedAt + expected.maxStalenessMs;
   }
 
   /**
@@ -133,7 +170,8 @@ class Session {
     if (isServing && now < budget.laggingUntil && route.isFast(key)) return "unavailable";
     if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return "transaction";
     if (now < this.#bypassUntil || !this.#canWait(timeoutMs, "a query_timeout")) return "session";
-    if (this.#mayShare && budget.affordsToken(route.cost)) return "";
+    const hasToken = !this.#transaction && tokens.shared();
+    if (this.#mayShare && (hasToken || budget.affordsToken(route.cost))) return "";
     read.cost = route.cost;
     read.isDiverted = isServing && !route.slow.has(key) && !route.cost.prefersCache();
     return read.isDiverted ? route.cause || "direct" : "";
@@ -165,6 +203,7 @@ class Session {
     if (statement.zone && !gcache.session()?.features.includes("zone")) return null;
     const sent = mark();
     const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
+    read.budget.recordCache(read.route.cost, Boolean(reply.answer), hasSharedToken);
     record(read, reply, after, startedAt, sent.at);
     const isLoad = reply.answer && !reply.answer.isHit;
     const databaseMs = isLoad ? read.route.stopwatch.msSince(sent, gcache.usage.typicalHitMs(after)) : 0;
@@ -226,10 +265,7 @@ class Session {
   async #after(statement, expected, mayShare) {
     if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return { cause: "unavailable" };
     if (!expected.accepts(statement)) return { cause: "arguments" };
-    // A check expires, because a new schema or a configuration reload can change the session.
-    if (this.#checkedAgainst !== expected || performance.now() > this.#checkedAt + expected.maxStalenessMs) {
-      return { after: await this.#takeToken(this.#check(expected)) };
-    }
+    if (!this.#isChecked(expected)) return { after: await this.#takeToken(this.#check(expected)) };
     if (!this.#isSuitable || !this.#idleLimit()) return {};
     if (!this.#transaction) {
       if (!mayShare) return { after: "now" };
@@ -278,6 +314,7 @@ class Session {
       if (!this.#gcache.options.roles.includes(row.user)) causes.push("roles");
       if (!causes.length) causes = differences;
       [this.#timeouts, this.#maySleep, this.#wire.timeZone] = [limits, row.may_sleep === "t", row.time_zone];
+      this.#hasPooler = row.pid !== String(this.#client.processID);
     }
     for (const cause of causes) warnOnce(`a connection bypasses gcache because of: ${cause}`);
     [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];
@@ -316,11 +353,18 @@ class Session {
    */
   async #send(text, isPause = false) {
     const sent = mark();
-    const { error, columns, rows } = contents(await this.#wire.exchange((connection) => connection.query(text)));
+    const messages = await this.#wire.exchange((connection) => connection.query(text));
+    const { error } = contents(messages);
     this.#gcache.usage.add("", "token", isPause ? 0 : ownQueries.msSince(sent));
     if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
-    return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0]?.[index] ?? ""]));
+    return rowOf(messages);
   }
+}
+
+/** @param {Message[]} messages */
+function rowOf(messages) {
+  const { columns, rows } = contents(messages);
+  return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0]?.[index] ?? ""]));
 }
 
 /** @param {Record<string, string>} row */
@@ -338,7 +382,6 @@ function tokenOf({ wal_file, token }) {
 function record({ route, key, budget, cost }, reply, after, startedAt, sentAt) {
   const [{ answer, skip, loadMs }, now] = [reply, performance.now()];
   route.recordAdvice(key, skip, answer ? "" : reply.outcome);
-  budget.recordCache(route.cost, Boolean(answer));
   if (answer) route.cost.recordAnswer(answer.isHit);
   if (cost) cost.recordCache(now - startedAt, reply);
   else if (answer?.isHit) budget.recordHit(after, sentAt, now);

@@ -3,13 +3,24 @@
 const MAX_AGE_MS = 250;
 
 let epoch = 0;
-/** @type {{epoch: number, expiresAt: number, token: Promise<string | null> | null}} */
+/** @type {{epoch: number, expiresAt: number, token: Promise<string | null> | string | null}} */
 let latest = { epoch: -1, expiresAt: 0, token: null };
 /** @type {Set<object>} Clients that are running statements whose end the hook cannot see in time. */
 const unobserved = new Set();
 
-/** Called whenever the process may have learned of a commit. */
-function invalidate() {
+/** @typedef {{epoch: number, expiresAt: number}} Ticket Taken before a token query. Any later event invalidates it. */
+
+/** @type {() => Ticket} */
+const ticket = () => ({ epoch, expiresAt: performance.now() + MAX_AGE_MS });
+/** @type {(ticket: Ticket) => boolean} */
+const isValid = (it) => it.epoch === epoch && !unobserved.size && performance.now() < it.expiresAt;
+
+/**
+ * Called whenever the process may have learned of a commit.
+ * @param {Ticket} [keep] For a token taken behind that event.
+ */
+function invalidate(keep) {
+  if (keep?.epoch === epoch) keep.epoch++;
   epoch++;
 }
 
@@ -32,12 +43,17 @@ function share(query) {
     const timer = setTimeout(resolve, MAX_AGE_MS, null);
     query.then(resolve, () => resolve(null)).then(() => clearTimeout(timer));
   });
-  latest = { epoch, expiresAt: performance.now() + MAX_AGE_MS, token };
+  latest = { ...ticket(), token };
+}
+
+/** @type {(ticket: Ticket, token: string | null) => void} */
+function shareAttached(ticket, token) {
+  latest = { ...ticket, token };
 }
 
 /** The token for a read that has already begun. Its query may still be running, and gives null if it fails. */
 function shared() {
-  return latest.epoch === epoch && !unobserved.size && performance.now() < latest.expiresAt ? latest.token : null;
+  return isValid(latest) ? latest.token : null;
 }
 
-module.exports = { invalidate, setUnobserved, share, shared };
+module.exports = { invalidate, isValid, setUnobserved, share, shareAttached, shared, ticket };

@@ -20,6 +20,8 @@ class Wire {
   #emit;
   /** @type {{messages: Message[], done: (messages: Message[]) => void} | null} */
   #capture = null;
+  /** @type {((messages: Message[]) => void) | null} Gets the response that follows the running statement's. */
+  #appended = null;
 
   /**
    * @param {Connection} connection
@@ -41,11 +43,41 @@ class Wire {
         if (event === "readyForQuery") this.#endCapture();
         return true;
       }
+      if (event === "readyForQuery" && this.#appended) return this.#captureAppended(message, this.#appended);
       // The server's last error is the reason why it closed the connection.
       if (isClosing) this.deliver(this.#endCapture().filter(({ name }) => name === "error"));
       if (hasEnded) onEnd(message);
       return this.#emit(event, ...args);
     };
+  }
+
+  /**
+   * Delays the end of the application's statement until the appended query has ended.
+   * @param {Message} ready
+   * @param {(messages: Message[]) => void} onResponse
+   */
+  #captureAppended(ready, onResponse) {
+    /** @param {Message[]} messages */
+    const done = (messages) => {
+      if (this.isClosed) return;
+      const [{ status }, error] = [this, messages.find(({ name }) => name === "error")];
+      onResponse(messages);
+      // The application must learn why its transaction has failed.
+      if (error && ready.status === "T") this.#connection.emit("errorMessage", error);
+      this.#connection.emit("readyForQuery", Object.assign(ready, { status }));
+    };
+    [this.#appended, this.#capture] = [null, { messages: [], done }];
+    return true;
+  }
+
+  /**
+   * Sends a query behind the application's statement, and withholds its response from the client.
+   * @param {string} text
+   * @param {(messages: Message[]) => void} onResponse
+   */
+  append(text, onResponse) {
+    this.#connection.query(text);
+    this.#appended = onResponse;
   }
 
   #endCapture() {

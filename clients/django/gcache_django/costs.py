@@ -3,6 +3,7 @@
 import math
 
 from .client import Answer
+from .tokens import Ticket
 
 # A statement starts with gcache. Its 8th, 16th and 32nd read, and then every 64th, measure the other route.
 FIRST_TRIALS = (8, 16, 32)
@@ -14,8 +15,9 @@ SLOW_SECONDS = 0.1
 SLOW_HITS = 10
 # A hit of unknown load time may be a slow report's, so it counts as this share of a read before the first trial.
 UNKNOWN_SHARE = 1 / 128
-# In hits: the price of a token, and a request's first and greatest credit.
+# In hits: the price of a token with and without a round trip of its own, and a request's first and greatest credit.
 TOKEN_PRICE = 2
+ATTACHED_TOKEN_PRICE = 1
 FIRST_CREDIT = 3
 MAX_CREDIT = 16
 # A statement gets no credit after this many of its tokens in a row, besides a request's first, served one read each.
@@ -24,6 +26,8 @@ MAX_LONE_TOKENS = 8
 MAX_DATABASE_READS = 8
 # This many cacheable reads in a row suggest that more will follow and share a token.
 MAX_DIVERTED = 4
+# A token is attached to a statement once it would have been used after this share of its recent executions.
+MIN_TOKEN_DEMAND = 0.6
 # A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
 FUTILE_WAIT_SECONDS = 0.05
 LONG_WAIT_SECONDS = 0.25
@@ -42,7 +46,7 @@ class Cost:
 
     def __init__(self) -> None:
         self.lone_tokens = 0
-        self._reads = self._miss_share = 0.0
+        self._reads = self._miss_share = self.token_demand = 0.0
         self._database_reads = 0
         self.was_fast = False
         self._database_seconds = math.inf
@@ -54,6 +58,11 @@ class Cost:
         self._reads = int(self._reads) + 1
         is_trial = self._reads in FIRST_TRIALS or self._reads % TRIAL_INTERVAL == 0
         return (self._database_seconds >= Cost.hit_seconds) != is_trial
+
+    def wants_token(self) -> bool:
+        """Counts an execution as one whose token is unused, until `Budget.record_cache` corrects that."""
+        demand, self.token_demand = self.token_demand, _average(self.token_demand, 0)
+        return demand > MIN_TOKEN_DEMAND
 
     def record_execution(self, seconds: float) -> bool:
         """Returns whether it was slow."""
@@ -95,6 +104,8 @@ class Budget:
         self.lagging_until, self._lag_seconds, self._token = 0.0, 0.0, ""
         # The statement that took the current token.
         self._payer: Cost | None = None
+        # The last uncached read, and the ticket of the token that was or could have been attached to it.
+        self.carrier: tuple[Cost, Ticket] | None = None
 
     def record_decline(self, skip: str, sent_at: float, now: float) -> None:
         should_pause = skip in ("briefly", "stalled") and now - sent_at >= FUTILE_WAIT_SECONDS
@@ -119,11 +130,15 @@ class Budget:
     def record_database(self, is_diverted: bool) -> None:
         self._needs_token, self._diverted = True, self._diverted + 1 if is_diverted else 0
 
-    def record_cache(self, cost: Cost, is_served: bool) -> None:
+    def record_cache(self, cost: Cost, is_served: bool, had_token: bool) -> None:
         if self._payer and not self._needs_token:
             self._payer.lone_tokens = 0
         elif is_served:
             cost.lone_tokens += bool(self._payer)
             self._payer = cost
-        self._credit = max(0, min(self._credit + is_served - TOKEN_PRICE * self._needs_token, MAX_CREDIT))
+        if (carrier := self.carrier) and carrier[1].is_valid() and is_served and cost.lone_tokens < MAX_LONE_TOKENS:
+            carrier[0].token_demand += WEIGHT
+            self.carrier = None
+        price = ATTACHED_TOKEN_PRICE if had_token else TOKEN_PRICE
+        self._credit = max(0, min(self._credit + is_served - price * self._needs_token, MAX_CREDIT))
         self._needs_token, self._diverted = False, 0

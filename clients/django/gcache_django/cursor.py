@@ -8,6 +8,8 @@ from typing import Any, Self, cast
 
 import psycopg
 from psycopg import pq
+from psycopg.abc import PQGen
+from psycopg.errors import error_from_result
 from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
@@ -56,6 +58,9 @@ class Call:
 
 
 class CachingCursor(psycopg.Cursor[Any]):
+    # The running call, if a token query can be appended to its text.
+    _carrier: Call | None = None
+
     def execute(self, query: Any, params: Any = None, **kwargs: Any) -> Self:
         session: Session | None = vars(self.connection).get("gcache")
         if not session:
@@ -82,6 +87,9 @@ class CachingCursor(psycopg.Cursor[Any]):
             return self
         # A verified read must leave the shared token as a served one would.
         session.running, started_at = Effect.NONE if call.answer else call.effect, time.monotonic()
+        # Only the simple query protocol allows a second statement.
+        if session.running is Effect.READ and isinstance(self, psycopg.ClientCursor) and not kwargs.get("binary"):
+            self._carrier = call
         try:
             super().execute(query, params, **kwargs)
         except psycopg.Error as error:
@@ -92,10 +100,12 @@ class CachingCursor(psycopg.Cursor[Any]):
                 verify.report_difference("mismatches", call.statement)
             raise
         finally:
-            session.running, seconds = None, time.monotonic() - started_at
+            session.running, self._carrier, seconds = None, None, time.monotonic() - started_at
             usage.add(call.sql, call.database_outcome(), seconds)
         if (read := call.read) and self.pgresult:
             read.route.record_time(read.key, seconds)
+            if read.ticket:
+                call.budget.carrier = read.route.cost, read.ticket
             if read.cost:
                 read.cost.record_database(seconds)
         if call.effect:
@@ -106,6 +116,17 @@ class CachingCursor(psycopg.Cursor[Any]):
             except Exception as error:
                 failures.absorb(error)
         return self
+
+    def _maybe_prepare_gen(self, pgq: Any, *args: Any, **kwargs: Any) -> PQGen[None]:
+        """psycopg sends the statement here, after any BEGIN."""
+        if (call := self._carrier) and call.read and self.format == pq.Format.TEXT:
+            self._query = pgq
+            if results := (yield from vars(self.connection)["gcache"].execute(pgq.query, call.text, call.read)):
+                if results[0].status == pq.ExecStatus.FATAL_ERROR:
+                    raise error_from_result(results[0], encoding=self.connection.info.encoding)
+                self._results = results
+                return self._select_current_result(0)
+        yield from super()._maybe_prepare_gen(pgq, *args, **kwargs)
 
     def executemany(self, query: Any, *args: Any, **kwargs: Any) -> None:
         if (session := vars(self.connection).get("gcache")) and isinstance(query, str):

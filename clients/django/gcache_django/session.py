@@ -8,9 +8,10 @@ from operator import itemgetter
 from typing import Any
 
 import psycopg
+from psycopg.abc import PQGen
 from psycopg.errors import error_from_result
 from psycopg.generators import execute
-from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
 from . import scopes, settings, tokens
 from .client import Answer, Client, Decline, Statement
@@ -18,7 +19,7 @@ from .costs import Budget, Cost
 from .report import warn_once
 from .routes import Route
 from .settings import Expected
-from .sql import Effect
+from .sql import Effect, is_terminated
 from .waiting import Waiter, WaiterError
 
 # Reveals a write that the text did not, such as one by a function in a view.
@@ -75,6 +76,8 @@ class Read:
     is_cancelled: bool = False
     # For the report, unless gcache answers.
     outcome: str = "arguments"
+    # Of the token that the database could take behind the read.
+    ticket: tokens.Ticket | None = None
 
 
 class Session:
@@ -96,6 +99,8 @@ class Session:
         self._is_suitable = self._may_have_changed = self._may_sleep = False
         self._may_hold_lock = not is_new
         self._token_sql = TOKEN
+        # Passes a ticket, and the row of its token query if there was one, from `execute` to `observe`.
+        self._attached: tuple[tokens.Ticket, dict[str, str]] | None = None
         if not connection.closed:
             self.watch(settings.option_names(connection.pgconn.options.decode(errors="replace")))
 
@@ -121,11 +126,17 @@ class Session:
 
     def observe(self, operation: str) -> None:
         """Called after each of psycopg's operations, before the application sees its outcome."""
-        if self.running is Effect.READ and not self._transaction:  # The usual case, in fewer steps.
+        (ticket, row), self._attached = self._attached or (None, {}), None
+        if self.running is Effect.READ and self._transaction <= Effect.READ:  # The usual case, in fewer steps.
             self._active_at = time.monotonic()
-            if self._connection.pgconn.transaction_status in IN_PROGRESS:
-                self._transaction = Effect.READ
-            return tokens.invalidate()
+            is_open = self._connection.pgconn.transaction_status in IN_PROGRESS
+            self._transaction = Effect.READ if is_open else Effect.NONE
+            tokens.invalidate(keep=ticket)
+            # A write commits after its token.
+            if ticket and row.get("wrote") == "f":
+                self._transaction = Effect.NONE
+                tokens.share(ticket, _token(row))
+            return
         effect = OPERATIONS.get(operation, Effect.UNKNOWN) if self.running is None else self.running
         self._transaction = max(self._transaction, effect)
         self._may_hold_lock |= effect >= Effect.UNKNOWN
@@ -140,6 +151,34 @@ class Session:
                 Session.last_ddl_at = time.monotonic()
         if has_ended:
             self._transaction = Effect.NONE
+
+    def execute(self, query: bytes, text: str, read: Read) -> PQGen[list[Any]]:
+        """Runs an uncached read and its token query as one message, and returns the read's results.
+
+        Returns none if the caller is to run the read alone. `text` is `query` without its values.
+        """
+        pgconn, expected = self._connection.pgconn, self.client.session()
+        if not (self._sharing_scope() and self._is_suitable and expected and self._is_checked(expected)):
+            return []
+        if self._transaction >= Effect.WRITE or not self.is_usable or pgconn.pipeline_status:
+            return []
+        ticket = read.ticket = tokens.Ticket()
+        self._attached = ticket, {}
+        # A syntax error could quote the token query, but a statement that is in demand has succeeded before.
+        if not (read.route.cost.wants_token() and is_terminated(text)):
+            return []
+        pgconn.send_query(query + b"\n;" + TOKEN_QUERY.encode())
+        results: list[Any] = yield from execute(pgconn)
+        if len(results) == 1 or results[0].status == ExecStatus.FATAL_ERROR:
+            return results
+        self.client.usage.add("", "token", 0)
+        if not (errors := [it for it in results if it.status == ExecStatus.FATAL_ERROR]):
+            self._attached = ticket, _row(results[1:])
+            return results[:1]
+        # The error has rolled the read back. It is the read's if it ends a transaction or cancels the call.
+        self._may_have_changed = True
+        is_cancelled = errors[0].error_field(DiagnosticField.SQLSTATE) == b"57014"
+        return errors if is_cancelled or pgconn.transaction_status != TransactionStatus.IDLE else []
 
     def should_ask(self, read: Read) -> bool:
         """Whether to try gcache. If not, it sets the read's outcome."""
@@ -162,7 +201,8 @@ class Session:
             return "transaction"
         if now < self._bypass_until:
             return "session"
-        if not (self._sharing_scope() and read.budget.affords_token(read.route.cost)):
+        has_token = not self._transaction and tokens.shared()
+        if not (self._sharing_scope() and (has_token or read.budget.affords_token(read.route.cost))):
             read.cost = read.route.cost
             read.is_diverted = is_serving and read.key not in read.route.slow and not read.cost.prefers_cache()
         if not self.is_usable or connection.isolation_level not in (None, psycopg.IsolationLevel.READ_COMMITTED):
@@ -179,6 +219,7 @@ class Session:
         client, scope = self.client, self._sharing_scope()
         self.last_read = read
         started_at, expected, known = time.monotonic(), client.session(), tokens.shared() if scope else "now"
+        had_token = bool(scope and known and not self._transaction)
         # The check precedes any wait for gcache, because it reads the timeouts.
         after = self._after(statement, read, expected, known)
         if client.needs_refresh():
@@ -201,6 +242,7 @@ class Session:
             answer = scope.answers(after).read(client, statement, waiter)
         elif answer := client.query(statement, after, waiter):
             tokens.invalidate()  # The result can be newer than the shared token.
+        read.budget.record_cache(read.route.cost, bool(answer), had_token)
         _record(read, answer, after, started_at, sent_at)
         if not answer and read.is_cancelled and waiter:
             self._stand_in(CANCEL)
@@ -247,17 +289,15 @@ class Session:
 
     def _after(self, statement: Statement, read: Read, expected: Expected | None, known: str | None) -> str | None:
         """Returns the argument of AFTER, or None to bypass gcache. `known` is one that needs no query."""
-        now, ticket, read.outcome = time.monotonic(), tokens.ticket(), "session"
-        if not expected or now < Session.last_ddl_at + expected.max_staleness:
+        read.outcome = "session"
+        if not expected or time.monotonic() < Session.last_ddl_at + expected.max_staleness:
             read.outcome = "unavailable"
             return None
         if not statement.fits(expected):
             read.outcome = "arguments"
             return None
-        # A check expires, because a new schema or a configuration reload can change the session.
-        has_expired = self._checked_against is not expected or now > self._checked_at + expected.max_staleness
-        if has_expired or self._may_have_changed:
-            row = self._check(expected)
+        if not self._is_checked(expected):
+            ticket, row = tokens.Ticket(), self._check(expected)
         elif not (self._is_suitable and self._idle_limit()):
             return None
         elif known and not self._transaction:
@@ -265,19 +305,24 @@ class Session:
         # An unlisted statement is not worth a token, and gcache rejects it without a database query.
         elif self.client.is_unmatched(statement) and self._keep_alive() and not self.client.matches(statement):
             return None
-        elif not (row := self._send(TOKEN_QUERY if self._token_sql == TOKEN else f"SELECT {WROTE}, {self._token_sql}")):
-            return None
-        if not self._is_suitable:
+        else:
+            text = TOKEN_QUERY if self._token_sql == TOKEN else f"SELECT {WROTE}, {self._token_sql}"
+            ticket, row = tokens.Ticket(), self._send(text)
+        if not (self._is_suitable and row):
             return None
         self._transaction = Effect.WRITE if row["wrote"] == "t" else Effect.NONE
         token = "now"
         if self._token_sql == TOKEN:
-            token = row["wal_file"] and row["token"] and f"{row['wal_file'][:8]}:{row['token']}"
-            tokens.share(ticket, token)
+            tokens.share(ticket, token := _token(row))
         if self._transaction:
             read.outcome = "transaction"
             return None
         return token
+
+    def _is_checked(self, expected: Expected) -> bool:
+        """A check expires, because a new schema or a configuration reload can change the session."""
+        is_recent = time.monotonic() <= self._checked_at + expected.max_staleness
+        return self._checked_against is expected and is_recent and not self._may_have_changed
 
     def _check(self, expected: Expected) -> dict[str, str]:
         """Compares the session with gcache's, and takes a token in the same statement."""
@@ -339,21 +384,29 @@ class Session:
                 results: list[Any] = connection.wait(execute(connection.pgconn))
             finally:
                 self.running = None
-        self._active_at, row = time.monotonic(), {}
+        self._active_at = time.monotonic()
         # A pause takes none of the database's time.
         self.client.usage.add("", "token", 0 if begins_transaction else self._active_at - sent_at)
-        for result in results:
-            if result.status == ExecStatus.FATAL_ERROR:
-                raise error_from_result(result)
-            for column in range(result.nfields if result.ntuples else 0):
-                row[result.fname(column).decode()] = (result.get_value(0, column) or b"").decode(errors="replace")
-        return row
+        return _row(results)
+
+
+def _row(results: list[Any]) -> dict[str, str]:
+    row = {}
+    for result in results:
+        if result.status == ExecStatus.FATAL_ERROR:
+            raise error_from_result(result)
+        for column in range(result.nfields if result.ntuples else 0):
+            row[result.fname(column).decode()] = (result.get_value(0, column) or b"").decode(errors="replace")
+    return row
+
+
+def _token(row: dict[str, str]) -> str:
+    return row["wal_file"] and row["token"] and f"{row['wal_file'][:8]}:{row['token']}"
 
 
 def _record(read: Read, answer: Answer | Decline, after: str, started_at: float, sent_at: float) -> None:
     now = time.monotonic()
     read.route.record_advice(read.key, answer.skip, "" if answer else answer.outcome)
-    read.budget.record_cache(read.route.cost, bool(answer))
     if answer:
         read.route.cost.record_answer(answer.is_hit)
     if read.cost:

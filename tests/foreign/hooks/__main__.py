@@ -8,7 +8,18 @@ import traceback
 from functools import partial
 from pathlib import Path
 
-from . import arguments, declines, freshness, modes, reports, sessions, transfers, transparency, waiting  # noqa: F401
+from . import (  # noqa: F401
+    arguments,
+    declines,
+    freshness,
+    modes,
+    reports,
+    sessions,
+    tokens,
+    transfers,
+    transparency,
+    waiting,
+)
 from .application import LANGUAGES, Application
 from .scenarios import LISTED, SCENARIOS
 from .site import RELEASE, Site

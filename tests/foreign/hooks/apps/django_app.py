@@ -14,6 +14,7 @@ import decimal
 import json
 import multiprocessing
 import signal
+import socket
 import sys
 import threading
 import uuid
@@ -212,6 +213,15 @@ def rename_without_scope(name):
     thread.join()
 
 
+def rename_on_each_message(port):
+    def work(peer):
+        while name := peer.recv(64).decode():
+            rename_without_scope(name)
+            peer.sendall(b"done")
+
+    threading.Thread(target=work, args=[socket.create_connection(("127.0.0.1", port))], daemon=True).start()
+
+
 def connect(alias, parameters):
     if alias in opened:
         opened[alias].close()
@@ -228,6 +238,17 @@ def sql(alias, text, values):
 
 def printed(text, values):
     return repr(fetch(text, values, "main"))
+
+
+def observed(text, values):
+    """Everything that a statement shows to the application."""
+    with CaptureQueriesContext(connections["main"]) as log, connections["main"].cursor() as cursor:
+        try:
+            cursor.execute(text, values)
+            seen = [cursor.rowcount, cursor.statusmessage, cursor.description, cursor.fetchall(), cursor.nextset()]
+        except Error as error:
+            seen = [repr(error), error.__cause__.diag.statement_position, cursor.rowcount]
+        return [*seen, log[0]["sql"], cursor.connection.info.transaction_status]
 
 
 def repeat(count, *statements):

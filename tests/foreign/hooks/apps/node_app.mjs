@@ -165,6 +165,15 @@ const calls = {
 
   printed: async (text, values) => inspect((await calls.sql("main", text, values)).rows),
 
+  // Everything that a statement shows to the application.
+  async observed(template, values) {
+    const [client, seen] = [clients.main, []];
+    const query = client.query(new pg.Query(template.replace("%s", "$1"), values));
+    for (const event of ["row", "end", "error"]) query.on(event, (it) => seen.push([event, it.message, { ...it }]));
+    await once(client, "drain");
+    return [inspect(seen, { depth: 4 }), client.getTransactionStatus?.()];
+  },
+
   async repeat(count, ...statements) {
     while (count--) for (const [text, ...values] of statements) await calls.sql("main", text, values);
   },
@@ -214,6 +223,11 @@ const calls = {
       "data",
       AsyncResource.bind(() => clients.main.query(NAME, [2], (_, { rows }) => socket.write(rows[0].name))),
     );
+  },
+
+  rename_on_each_message(port) {
+    const socket = require("node:net").connect(port, "127.0.0.1");
+    socket.on("data", (name) => calls.rename_without_scope(String(name)).then(() => socket.write("done")));
   },
 
   overflow() {
