@@ -122,6 +122,21 @@ def a_failing_report_delays_no_read_or_exit(app):
     assert "unavailable" not in app.exit() and time.monotonic() < started_at + 20
 
 
+@scenario(warm=False)
+def the_network_and_waits_for_a_cpu_are_no_database_time(app):
+    def estimate(tokens, reads):
+        waits = [*(["", "token", ms] for ms in tokens), *(["s", "miss", ms] for ms in reads)]
+        return [round(ms, 1) for ms in app.call("estimate", waits)[len(tokens) :]]
+
+    assert estimate([0.1] * 100, [0.3, 10, 0.3]) == [0.3, 10, 0.3]
+    assert estimate([2.1] * 100, [2.3, 12]) == [0.3, 10]
+    fast, delayed, slow = estimate([0.1, 5] * 100, [0.3, 4, 200])
+    assert (fast, delayed) == (0.3, 0.3) and 190 < slow < 200
+    # One slow query, such as a new connection's check, proves neither.
+    assert estimate([8], [5]) == [5]
+    assert estimate([0.1, 10], [0.5, 10]) == [0.5, 10]
+
+
 @scenario(only="node")
 def a_stalled_event_loop_is_no_database_time(app):
     text = "SELECT id FROM items FOR SHARE"

@@ -344,6 +344,13 @@ def transfers(statements, operations):
     return django_transfers.run(statements, operations, handle, fetch)
 
 
+def estimate(waits):
+    from gcache_django.timing import Estimator
+
+    estimator = Estimator()
+    return [1000 * estimator.database_seconds(sql, outcome, ms / 1000) for sql, outcome, ms in waits]
+
+
 def handle(method, view):
     return gcache_django.middleware(lambda _: view())(RequestFactory().generic(method, "/"))
 

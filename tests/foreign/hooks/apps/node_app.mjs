@@ -257,6 +257,11 @@ const calls = {
     return nameOf(clients.main, 1);
   },
 
+  estimate(waits) {
+    const estimator = new (require("gcache-pg/timing.cjs").Estimator)();
+    return waits.map((wait) => estimator.databaseMs(...wait));
+  },
+
   stall_after_sending(text, ms) {
     const result = calls.sql("main", text, []);
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
