@@ -9,6 +9,9 @@ const STEP_UP = 1.2;
 const STEP_DOWN = 0.98;
 const FIRST_STEP_MS = 0.02;
 const MAX_DELAY_MS = 50;
+// A statement's first load can take this long on a cold connection, and may be the only measure of all its hits.
+const COLD_MS = 50;
+const FIRST_LOAD_MS = 1;
 const MAX_STATEMENTS = 2048;
 
 /** @type {(ms: number) => number} */
@@ -30,9 +33,11 @@ class Estimator {
     if (!ms) return 0;
     if (this.#fastestMs.size > MAX_STATEMENTS) this.#fastestMs.clear();
     const known = this.#fastestMs.get(sql) ?? {};
+    const isFirstLoad = outcome === "miss" && !known.miss;
     const fastestMs = Math.min(ms, (known[outcome] ?? ms) * FASTEST_GROWTH);
     known[outcome] = Math.max(fastestMs, TOKEN_MS);
     this.#fastestMs.set(sql, known);
+    if (isFirstLoad && ms > FIRST_LOAD_MS && ms < COLD_MS) return FIRST_LOAD_MS;
     if (outcome === "token") {
       const isLonger = ms - fastestMs > this.#delayMs;
       this.#delayMs = isLonger ? Math.min(raised(this.#delayMs), MAX_DELAY_MS) : this.#delayMs * STEP_DOWN;

@@ -124,8 +124,8 @@ def a_failing_report_delays_no_read_or_exit(app):
 
 @scenario(warm=False)
 def the_network_and_waits_for_a_cpu_are_no_database_time(app):
-    def estimate(tokens, reads):
-        waits = [*(["", "token", ms] for ms in tokens), *(["s", "miss", ms] for ms in reads)]
+    def estimate(tokens, reads, outcome="declined"):
+        waits = [*(["", "token", ms] for ms in tokens), *(["s", outcome, ms] for ms in reads)]
         return [round(ms, 1) for ms in app.call("estimate", waits)[len(tokens) :]]
 
     assert estimate([0.1] * 100, [0.3, 10, 0.3]) == [0.3, 10, 0.3]
@@ -135,6 +135,7 @@ def the_network_and_waits_for_a_cpu_are_no_database_time(app):
     # One slow query, such as a new connection's check, proves neither.
     assert estimate([8], [5]) == [5]
     assert estimate([0.1, 10], [0.5, 10]) == [0.5, 10]
+    assert (estimate([], [15, 15], "miss"), estimate([], [200], "miss")) == ([1, 15], [200])
 
 
 @scenario(only="node")
