@@ -1,5 +1,6 @@
 """Runs an application's sides, and formats their results."""
 
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from statistics import median, quantiles
@@ -8,6 +9,7 @@ from . import datasets, sides
 from .application import Application
 from .options import SIDES, Options
 from .recording import record
+from .report import progress
 from .sides import Result
 
 CHECKS = {
@@ -109,12 +111,21 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
         return "None of the chosen sides applies.\n", True
     bindings = {SIDES[name].is_prepared for name in names if SIDES[name].has_gcache}
     recordings = {is_prepared: record(application, dataset, options, is_prepared) for is_prepared in bindings}
-    # The first side chooses the length of the warm-up for all.
-    for name in sorted(names, key=lambda name: not SIDES[name].has_gcache):
-        recording = recordings[SIDES[name].is_prepared] if SIDES[name].has_gcache else None
-        results[name] = sides.run(application, dataset, name, options, recording)
-        options = replace(options, warmup=results[name].warmup)
-        # An interrupted run keeps the sides that it has completed.
-        text = describe(dataset, options, results)
-        (options.details / application.name / "report.md").write_text(text)
+    with ExitStack() as stack:
+        running = []
+        # The first side chooses the length of the warm-up for all.
+        for name in sorted(names, key=lambda name: not SIDES[name].has_gcache):
+            recording = recordings[SIDES[name].is_prepared] if SIDES[name].has_gcache else None
+            running.append(stack.enter_context(closing(sides.run(application, dataset, name, options, recording))))
+            results[name] = next(running[-1])
+            options = replace(options, warmup=results[name].warmup)
+        progress(f"{application.name}: measuring after {options.warmup} requests")
+        # The speed of a shared host drifts by tens of percent within minutes, so the sides take turns.
+        for turn in range(1 + len(sides.turns(options))):
+            for side in reversed(running) if turn % 2 else running:
+                next(side)
+        for side in running:
+            next(side, None)
+    text = describe(dataset, options, results)
+    (options.details / application.name / "report.md").write_text(text)
     return text, not any(result.wrong.total() for result in results.values())

@@ -3,7 +3,7 @@
 import shutil
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
@@ -37,6 +37,7 @@ STATEMENT_KINDS = {
     "gcache's loads and consistency checks": "userid = 'cache'::regrole AND query ~ 'octet_length'",
     "gcache's probes and other statements": "userid = 'cache'::regrole AND query !~ 'octet_length'",
 }
+TURN_REQUESTS = 50
 WINDOW_REQUESTS = 200
 STEADY_WINDOWS = 2
 STEADY_GAIN = 0.01
@@ -85,8 +86,36 @@ def count_statements(database: Postgres) -> dict[str, int]:
     return dict(zip(STATEMENT_KINDS, map(int, counts), strict=True))
 
 
-def run(application: Application, dataset: Path, name: str, options: Options, recording: Path | None) -> Result:
-    """Without `options.warmup`, a side with gcache warms up until it is steady, and any other for the maximum."""
+def turns(options: Options) -> list[int]:
+    """The number of measured requests in each turn."""
+    return [min(TURN_REQUESTS, options.requests - start) for start in range(0, options.requests, TURN_REQUESTS)]
+
+
+def play_turn(
+    load: Load,
+    requests: list[Request],
+    rate: float | None,
+    database: Postgres,
+    read_cpu: Callable[[], dict[str, float]],
+    result: Result,
+) -> None:
+    statements = count_statements(database)
+    before, started_at = read_cpu(), time.monotonic()
+    result.latencies += load.play(requests, rate)
+    result.seconds += time.monotonic() - started_at
+    for part, seconds in read_cpu().items():
+        result.cpu_seconds[part] = result.cpu_seconds.get(part, 0) + seconds - before[part]
+    for kind, calls in count_statements(database).items():
+        result.statements[kind] = result.statements.get(kind, 0) + calls - statements[kind]
+
+
+def run(
+    application: Application, dataset: Path, name: str, options: Options, recording: Path | None
+) -> Generator[Result, None, None]:
+    """Pauses after the warm-up, after an unmeasured turn, and after each of `turns`. The result is complete at the end.
+
+    Without `options.warmup`, a side with gcache warms up until it is steady, and any other for the maximum.
+    """
     side, output = SIDES[name], options.details / application.name / name
     progress(f"{application.name}, {name}: starting")
     shutil.rmtree(output, ignore_errors=True)
@@ -123,17 +152,19 @@ def run(application: Application, dataset: Path, name: str, options: Options, re
             result = Result(options.max_warmup if options.warmup is None else options.warmup, [])
             load.play(islice(trace, result.warmup))
 
-        progress(f"{application.name}, {name}: measuring after {result.warmup} requests")
-        requests, counters = list(islice(trace, options.requests)), server.hook_counters() if hook else {}
+        yield result
+        # Connections may have expired during the other sides' warm-ups.
+        load.play(islice(trace, TURN_REQUESTS))
+        yield result
+
+        counters = server.hook_counters() if hook else {}
         report = guide.report(gcache) if hook else {}
         database.sql("SELECT pg_stat_statements_reset()")
         if proxy:
             proxy.reset()
-        before, started_at = read_cpu(), time.monotonic()
-        result.latencies = load.play(requests, options.rate)
-        result.seconds = time.monotonic() - started_at
-        result.cpu_seconds = {part: seconds - before[part] for part, seconds in read_cpu().items()}
-        result.statements = count_statements(database)
+        for count in turns(options):
+            play_turn(load, list(islice(trace, count)), options.rate, database, read_cpu, result)
+            yield result
         details.write_executed(database, output)
         if hook:
             result.hook_counters = {key: value - counters[key] for key, value in server.hook_counters().items()}
@@ -146,4 +177,3 @@ def run(application: Application, dataset: Path, name: str, options: Options, re
             checks.compare(load, application.start(supervisor, reference), islice(trace, options.checks))
             checks.contend(load, application, options.checks // 4)
         result.checked, result.wrong = load.checked, load.wrong
-    return result

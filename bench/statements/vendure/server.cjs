@@ -70,7 +70,9 @@ const hookMiddleware = [
   { route: "shop-api", handler: scopeQueries },
   { route: "counters", handler: sendCounters },
 ];
-const database = { type: "postgres", host: setup.host, port: setup.databasePort, database: "postgres" };
+// Connections stay open during the other sides' turns.
+const extra = { idleTimeoutMillis: 0 };
+const database = { type: "postgres", host: setup.host, port: setup.databasePort, database: "postgres", extra };
 
 vendure
   .bootstrap({
