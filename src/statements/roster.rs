@@ -12,14 +12,17 @@ use super::admission::{Admission, Admissions};
 /// a version for each.
 const MAX_IDS_PER_DEPENDENCY: usize = 4;
 
+/// The columns that a statement reads of a table, or `None` for all.
+pub(crate) type ColumnSet = Option<BTreeSet<String>>;
+
 /// What the reader has found in the catalog for one statement.
 pub(crate) trait Analysis: Clone {
     /// See [`Admission::fingerprint`].
     fn fingerprint(&self) -> u64;
     /// For each binding, a hash of its dependency and of the state of its table.
     fn signatures(&self) -> Vec<u64>;
-    /// For each binding, a hash of the columns that it reads. The rule of an ID covers those of all its statements.
-    fn column_sets(&self) -> Vec<u64>;
+    /// The columns of each binding. The rule of an ID covers those of all its statements.
+    fn column_sets(&self) -> Vec<ColumnSet>;
     /// The OIDs of its tables.
     fn relations(&self) -> Vec<u32>;
 }
@@ -39,11 +42,11 @@ struct Entry<A> {
     analysis: A,
     admission: Admission,
     /// The signature and the column set of each binding.
-    bindings: Vec<(u64, u64)>,
+    bindings: Vec<(u64, ColumnSet)>,
     phase: Phase<A>,
 }
 
-fn bindings(analysis: &impl Analysis) -> Vec<(u64, u64)> {
+fn bindings(analysis: &impl Analysis) -> Vec<(u64, ColumnSet)> {
     analysis
         .signatures()
         .into_iter()
@@ -93,7 +96,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// Whether an admitted statement has this dependency with the same columns, and the ID to share.
-    fn shared_dependency(&self, (signature, columns): (u64, u64)) -> Option<(bool, u64)> {
+    fn shared_dependency(&self, (signature, columns): (u64, ColumnSet)) -> Option<(bool, u64)> {
         let (mut same, mut ids) = (None, BTreeSet::new());
         for entry in self.entries.values() {
             let is_admitted = match entry.phase {
@@ -113,6 +116,20 @@ impl<A: Analysis> Roster<A> {
         // The ID's rule gains columns, whose updates by current writers it may have ignored.
         let other = ids.first().filter(|_| ids.len() >= MAX_IDS_PER_DEPENDENCY);
         same.or(other.map(|id| (false, *id)))
+    }
+
+    /// The ID of an admitted dependency whose statement reads all these columns.
+    fn covering_dependency(&self, (signature, columns): &(u64, ColumnSet)) -> Option<u64> {
+        let entries = self.entries.values();
+        let admitted = entries.filter(|it| matches!(it.phase, Phase::Admitted));
+        let mut bindings =
+            admitted.flat_map(|it| it.bindings.iter().zip(&it.admission.dependencies));
+        let covers = |other: &ColumnSet| {
+            (other.as_ref())
+                .is_none_or(|other| columns.as_ref().is_some_and(|it| it.is_subset(other)))
+        };
+        let found = bindings.find(|((it, other), _)| it == signature && covers(other));
+        found.map(|(_, id)| *id)
     }
 
     /// Adds a statement under its published IDs, unless its schema has changed. With `is_covered`, the stream has all
@@ -155,16 +172,29 @@ impl<A: Analysis> Roster<A> {
     /// Admits the statements whose first writers have ended. The listing must have begun after the extractor got the
     /// rules of all waiting statements.
     pub(crate) fn writers_listed(&mut self, writers: &TableWriters) {
-        for entry in self.entries.values_mut() {
+        let mut delayed = Vec::new();
+        for (name, entry) in &mut self.entries {
             let Phase::Waiting(awaited) = &mut entry.phase else {
                 continue;
             };
+            let is_first_listing = awaited.is_none();
             let relations = entry.analysis.relations();
             let current = relations.iter().filter_map(|it| writers.get(it)).flatten();
             let remaining = current.filter(|id| awaited.as_ref().is_none_or(|it| it.contains(*id)));
             let remaining: BTreeSet<String> = remaining.cloned().collect();
             if awaited.insert(remaining).is_empty() {
                 entry.phase = Phase::Admitted;
+                self.revision += 1;
+            } else if !is_first_listing {
+                delayed.push(name.clone());
+            }
+        }
+        // More invalidations are better than waiting for a long transaction.
+        for name in delayed {
+            let bindings = self.entries[&name].bindings.iter();
+            let ids: Option<Vec<u64>> = bindings.map(|it| self.covering_dependency(it)).collect();
+            if let (Some(ids), Some(entry)) = (ids, self.entries.get_mut(&name)) {
+                (entry.admission.dependencies, entry.phase) = (ids, Phase::Admitted);
                 self.revision += 1;
             }
         }

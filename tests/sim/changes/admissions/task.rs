@@ -9,7 +9,7 @@ use gcache::topology::model::follow::ResetReason;
 
 use super::admission::{Admission, Admissions};
 use super::name;
-use super::roster::{Analysis, Roster};
+use super::roster::{Analysis, ColumnSet, Roster};
 use crate::changes::bugs::Bug;
 use crate::changes::database::{Source, Table, Update};
 use crate::changes::driver::Session;
@@ -34,8 +34,8 @@ impl Analysis for Analyzed {
         self.relations().into_iter().map(u64::from).collect()
     }
 
-    fn column_sets(&self) -> Vec<u64> {
-        vec![0; self.0.tables().len()]
+    fn column_sets(&self) -> Vec<ColumnSet> {
+        vec![None; self.0.tables().len()]
     }
 
     fn relations(&self) -> Vec<u32> {

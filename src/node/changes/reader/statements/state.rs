@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use xxhash_rust::xxh3::xxh3_64;
-
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
 use crate::statements::Derivation;
-use crate::statements::roster::{Analysis, Roster};
+use crate::statements::roster::{Analysis, ColumnSet, Roster};
 
 /// The backoff range for a statement whose table is locked.
 const LOCKED_BACKOFF_MS: (u64, u64) = (250, 2_000);
@@ -37,11 +35,9 @@ impl Analysis for Resolved {
         bound_rules(self).map(|index| signatures[index]).collect()
     }
 
-    fn column_sets(&self) -> Vec<u64> {
-        let hash = |index: usize| {
-            xxh3_64(format!("{:?}", self.rules[index].action.read_columns()).as_bytes())
-        };
-        bound_rules(self).map(hash).collect()
+    fn column_sets(&self) -> Vec<ColumnSet> {
+        let columns = |index: usize| self.rules[index].action.read_columns().cloned();
+        bound_rules(self).map(columns).collect()
     }
 
     fn relations(&self) -> Vec<u32> {
@@ -249,7 +245,7 @@ impl State {
     /// The distinct rules of the extracted dependencies.
     pub(super) fn rules(&self) -> Vec<TableRule> {
         let (mut distinct, mut partitions) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<u32>>::new());
-        let mut read_by_id = BTreeMap::<u64, Option<BTreeSet<String>>>::new();
+        let mut read_by_id = BTreeMap::<u64, ColumnSet>::new();
         for (resolved, ids) in self.roster.extracted() {
             for (index, id) in bound_rules(resolved).zip(ids) {
                 let rule = &resolved.rules[index];
