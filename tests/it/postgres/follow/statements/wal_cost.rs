@@ -122,8 +122,11 @@ async fn a_wide_table_that_is_mostly_read_gets_the_full_identity() {
         (postgres.sql(flushed) == "t").then_some(()).ok_or("not yet")
     })
     .await;
-    let join = "SELECT w.id FROM wide w JOIN posts USING (author) WHERE author = $1";
-    let (_, warnings) = script(&postgres, &group("shop", "", &[("s", join)]), &[]).await;
+    let listed = [
+        ("wide", "SELECT id FROM wide WHERE author = $1"),
+        ("posts", "SELECT id FROM posts WHERE author = $1"),
+    ];
+    let (_, warnings) = script(&postgres, &group("shop", "", &listed), &[]).await;
     assert!(
         warnings.contains("posts are not narrowed") && !warnings.contains("wide are not"),
         "{warnings}"
