@@ -20,7 +20,7 @@ from .report import warn_once
 from .routes import Route
 from .settings import Expected
 from .sql import Effect, is_terminated
-from .waiting import Waiter, WaiterError
+from .waiting import Waiter, WaiterError, raise_fatal_notice
 
 # Reveals a write that the text did not, such as one by a function in a view.
 WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
@@ -375,7 +375,7 @@ class Session:
     def _send(self, text: str, begins_transaction: bool = False) -> dict[str, str]:
         """Returns the first row as text. A cursor would begin a transaction, and apply the application's loaders."""
         connection, sent_at = self._connection, time.monotonic()
-        with connection.lock:
+        with connection.lock, raise_fatal_notice(connection):
             self.running = Effect.NONE
             try:
                 if begins_transaction:

@@ -97,6 +97,27 @@ def a_lost_connection_fails_a_read_as_usual(app):
     assert error == "57P01" or "due to administrator command" in error, error
 
 
+@scenario(timeout=20)
+def a_connection_that_ends_between_two_pauses_keeps_its_error(app):
+    """The stopped application receives the end of a pause together with the server's last error."""
+    backend = "FROM pg_stat_activity WHERE usename = 'app' AND query LIKE '%pg_sleep(0%'"
+
+    def terminate(_):
+        app.relay.tamper, database = None, app.site.database
+        until("it pauses", lambda: database.execute(f"SELECT {backend} AND state = 'active'").rowcount)
+        app.process.send_signal(signal.SIGSTOP)
+        try:
+            until("the pause ends", lambda: database.execute(f"SELECT {backend} AND state = 'idle'").rowcount)
+            database.execute(f"SELECT pg_terminate_backend(pid, 60000) {backend}")
+        finally:
+            app.process.send_signal(signal.SIGCONT)
+        return b"$-1\r\n"
+
+    app.relay.tamper = queries_only(terminate)
+    error = app.call("scoped", "sql", "main", NAME, [1])["error"]
+    assert error == "57P01" or "due to administrator command" in error, error
+
+
 @scenario(timeout=1)
 def hits_are_not_idleness(app):
     """The server's view of the session shows when its idle timer restarts."""
