@@ -2,6 +2,8 @@
 
 import math
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
@@ -20,7 +22,7 @@ from .report import warn_once
 from .routes import Route
 from .settings import Expected
 from .sql import Effect, is_terminated
-from .waiting import Waiter, WaiterError, raise_fatal_notice
+from .waiting import Waiter, WaiterError
 
 # Reveals a write that the text did not, such as one by a function in a view.
 WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
@@ -375,7 +377,7 @@ class Session:
     def _send(self, text: str, begins_transaction: bool = False) -> dict[str, str]:
         """Returns the first row as text. A cursor would begin a transaction, and apply the application's loaders."""
         connection, sent_at = self._connection, time.monotonic()
-        with connection.lock, raise_fatal_notice(connection):
+        with connection.lock, _raise_fatal_notice(connection):
             self.running = Effect.NONE
             try:
                 if begins_transaction:
@@ -420,3 +422,26 @@ def _record(read: Read, answer: Answer | Decline, after: str, started_at: float,
         read.route.record_time(read.key, answer.load_seconds)
     elif not answer.is_hit:
         read.route.record_time(read.key, now - sent_at)
+
+
+@contextmanager
+def _raise_fatal_notice(connection: psycopg.Connection[Any]) -> Iterator[None]:
+    """libpq reports the server's last error as a notice if it follows a response, such as that of a pause."""
+    errors: list[psycopg.Error] = []
+
+    def keep(notice: psycopg.errors.Diagnostic) -> None:
+        if notice.severity_nonlocalized == "FATAL":
+            with suppress(KeyError):
+                errors.append(psycopg.errors.lookup(notice.sqlstate or "")(notice.message_primary or ""))
+
+    connection.add_notice_handler(keep)
+    try:
+        yield
+    finally:
+        connection.remove_notice_handler(keep)
+    if errors:
+        # libpq marks the connection as closed only after it has failed to use it.
+        with suppress(psycopg.OperationalError):
+            connection.pgconn.send_query(b"")
+            connection.wait(execute(connection.pgconn))
+        raise errors[0]

@@ -3,12 +3,8 @@
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from typing import Any, NamedTuple
-
-import psycopg
-from psycopg.generators import execute
+from collections.abc import Callable
+from typing import NamedTuple
 
 # A reply that takes longer is awaited in pauses, each a share of the time so far.
 PROMPT_SECONDS = 0.02
@@ -26,29 +22,6 @@ class StalledError(TimeoutError):
 
 class WaiterError(Exception):
     """Carries the error of a waiting session, or an interruption, past the handlers of gcache's failures."""
-
-
-@contextmanager
-def raise_fatal_notice(connection: psycopg.Connection[Any]) -> Iterator[None]:
-    """libpq reports the server's last error as a notice if it follows a response, such as that of a pause."""
-    errors: list[psycopg.Error] = []
-
-    def keep(notice: psycopg.errors.Diagnostic) -> None:
-        if notice.severity_nonlocalized == "FATAL":
-            with suppress(KeyError):
-                errors.append(psycopg.errors.lookup(notice.sqlstate or "")(notice.message_primary or ""))
-
-    connection.add_notice_handler(keep)
-    try:
-        yield
-    finally:
-        connection.remove_notice_handler(keep)
-    if errors:
-        # libpq marks the connection as closed only after it has failed to use it.
-        with suppress(psycopg.OperationalError):
-            connection.pgconn.send_query(b"")
-            connection.wait(execute(connection.pgconn))
-        raise errors[0]
 
 
 class Waiter(NamedTuple):
