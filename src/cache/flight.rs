@@ -56,6 +56,8 @@ pub struct LoadOutcome {
 pub(crate) struct CompletedLoad {
     pub(crate) outcome: LoadOutcome,
     pub(crate) fallback: Fallback,
+    /// Whether the value is that of an earlier entry, which was shown to be current without a load.
+    pub(crate) is_revalidated: bool,
 }
 
 /// One load and its waiters.
@@ -114,12 +116,9 @@ impl Flight {
     }
 
     /// Publishes the outcome to current and future waiters. Must be called only once.
-    pub(super) fn complete(&self, outcome: LoadOutcome, fallback: Fallback) {
+    pub(super) fn complete(&self, load: CompletedLoad) {
         // Set the outcome first, so that a waiter that misses the notification still finds it.
-        let is_first = self
-            .outcome
-            .set(CompletedLoad { outcome, fallback })
-            .is_ok();
+        let is_first = self.outcome.set(load).is_ok();
         debug_assert!(is_first, "a flight completes once");
         self.completed.notify_waiters();
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Cache;
 use super::entry::{Entry, EntryParts, Kind};
-use super::flight::{Flight, LoadOutcome, Token};
+use super::flight::{CompletedLoad, Flight, LoadOutcome, Token};
 use super::freshness::{Fill, Lifetimes};
 use super::load::{Fallback, LoadError, LoadErrorKind, Loaded};
 use super::request::Role;
@@ -22,6 +22,14 @@ pub struct LoadPermit {
     flight: Arc<Flight>,
     finished: bool,
     trace: Option<SpanContext>,
+}
+
+/// Where the value of a completed flight comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Origin,
+    PreviousOwner,
+    Revalidation,
 }
 
 impl LoadPermit {
@@ -108,14 +116,23 @@ impl LoadPermit {
     ///   `error_ttl`.
     pub fn finish(mut self, loaded: Loaded<'_>, fill: &Fill) -> LoadOutcome {
         let entry = self.entry(&loaded, fill);
-        self.complete(entry, fill, false)
+        self.complete(entry, fill, Source::Origin)
     }
 
     /// As [`finish`](Self::finish), with an entry from the previous owner. The entry keeps its age and remaining
     /// lifetimes, and gets this flight's stamps.
     pub fn finish_moved(mut self, parts: &EntryParts<'_>, fill: &Fill) -> LoadOutcome {
+        self.complete(self.adopted(parts), fill, Source::PreviousOwner)
+    }
+
+    /// As [`finish_moved`](Self::finish_moved), with an entry of this node that is known to have the current value.
+    pub(crate) fn finish_revalidated(mut self, earlier: &Entry, fill: &Fill) {
+        self.complete(self.adopted(&earlier.parts()), fill, Source::Revalidation);
+    }
+
+    fn adopted(&self, parts: &EntryParts<'_>) -> Entry {
         let token = self.flight.token;
-        let entry = Entry::new(&EntryParts {
+        Entry::new(&EntryParts {
             partition: self.flight.hash.partition(),
             group: self.flight.group,
             key: &self.flight.key,
@@ -123,8 +140,7 @@ impl LoadPermit {
             tenure: token.tenure,
             generation: token.generation,
             ..*parts
-        });
-        self.complete(entry, fill, true)
+        })
     }
 
     /// Completes the flight without caching the result. Any existing entry is unchanged.
@@ -142,19 +158,27 @@ impl LoadPermit {
         };
         self.cache.abandon(&self.flight);
         self.finished = true;
-        self.flight.complete(outcome, fallback);
+        self.flight.complete(CompletedLoad {
+            outcome,
+            fallback,
+            is_revalidated: false,
+        });
     }
 
-    fn complete(&mut self, entry: Entry, fill: &Fill, peeked: bool) -> LoadOutcome {
+    fn complete(&mut self, entry: Entry, fill: &Fill, source: Source) -> LoadOutcome {
         let stored = self.cache.store_result(&self.flight, &entry, fill);
         self.finished = true;
         let outcome = LoadOutcome {
             entry,
             stored,
-            peeked,
+            peeked: source == Source::PreviousOwner,
             trace: self.trace,
         };
-        self.flight.complete(outcome.clone(), Fallback::None);
+        self.flight.complete(CompletedLoad {
+            outcome: outcome.clone(),
+            fallback: Fallback::None,
+            is_revalidated: source == Source::Revalidation,
+        });
         outcome
     }
 

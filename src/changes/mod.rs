@@ -15,6 +15,7 @@ mod position;
 mod read_plan;
 pub mod reader;
 pub(crate) mod result_plan;
+pub(crate) mod row_log;
 pub(crate) mod rules;
 mod snapshot;
 pub mod takeover;

@@ -48,6 +48,8 @@ pub(crate) enum RuleAction {
         columns: Vec<KeyColumn>,
         /// The columns that its statements read, or `None` for all. An update of only others invalidates nothing.
         read: Option<BTreeSet<String>>,
+        /// Set if its changes go to the row log, with these columns. Without any, each is an unknown change.
+        logged: Option<BTreeSet<String>>,
     },
     /// Runs the group's mapping with this index. The input is encoded like a key: several columns are escaped and
     /// joined.
@@ -64,6 +66,14 @@ impl RuleAction {
     pub(crate) fn read_columns(&self) -> Option<&BTreeSet<String>> {
         match self {
             Self::Version { read, .. } => read.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// The columns for the row log, if the rule has one.
+    pub(crate) fn logged_columns(&self) -> Option<&BTreeSet<String>> {
+        match self {
+            Self::Version { logged, .. } => logged.as_ref(),
             _ => None,
         }
     }

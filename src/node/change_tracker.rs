@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::changes::distrust::{Distrust, Mismatches};
 use crate::changes::{Coverage, GroupStart, KeyScope};
 use crate::clock::Clock;
+use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
 
 /// Maximum changed keys retained for the checker.
@@ -19,6 +20,12 @@ const MAX_RECENT_KEYS: usize = 256;
 
 /// Maximum keys sampled per batch, so that a large transaction is cheap and does not displace all other keys.
 const SAMPLES_PER_BATCH: usize = 8;
+
+/// Maximum requests for changed rows that wait for the reader.
+const MAX_ROW_REQUESTS: usize = 256;
+
+/// A request for changed rows, on its way to this node's reader.
+pub(super) type RowRequest = (ChangedRowsRequest, oneshot::Sender<ChangedRowsResponse>);
 
 /// Tracks this node's coverage and its barrier requests. Cheap to clone. Without a subscriber, nothing is covered.
 #[derive(Clone)]
@@ -42,6 +49,8 @@ struct TrackerState {
     spare: watch::Sender<Option<SpareReport>>,
     recent: Mutex<VecDeque<ChangedKey>>,
     mismatches: Mutex<Mismatches>,
+    /// Closed unless this node is the reader.
+    row_requests: Mutex<mpsc::Sender<RowRequest>>,
 }
 
 /// The spare's status for the reader of one term.
@@ -68,6 +77,7 @@ impl ChangeTracker {
             spare: watch::Sender::new(None),
             recent: Mutex::default(),
             mismatches: Mutex::default(),
+            row_requests: Mutex::new(mpsc::channel(1).0),
         }))
     }
 
@@ -116,6 +126,20 @@ impl ChangeTracker {
         self.wait_until(deadline, move |coverage| {
             scope().is_some_and(|scope| coverage.covers_periodic(&scope, request))
         })
+    }
+
+    /// Directs [`changed_rows`](Self::changed_rows) to a new reader on this node.
+    pub(super) fn accept_row_requests(&self) -> mpsc::Receiver<RowRequest> {
+        let (sender, receiver) = mpsc::channel(MAX_ROW_REQUESTS);
+        *self.0.row_requests.lock() = sender;
+        receiver
+    }
+
+    /// Asks this node's reader. The changes are unknown if there is none, or it is overloaded. Cancel-safe.
+    pub(super) async fn changed_rows(&self, request: ChangedRowsRequest) -> ChangedRowsResponse {
+        let (sender, response) = oneshot::channel();
+        drop(self.0.row_requests.lock().try_send((request, sender)));
+        response.await.unwrap_or_default()
     }
 
     /// Takes a sample of the keys that this node has invalidated since the last call, oldest first.

@@ -197,15 +197,10 @@ fn data_plane(
     let cache = Cache::new(cache_limits(config));
     let ownership = fencing::Ownership::new(&control_state, clock);
     let fencing = fencing::Fencing::start(origin, ownership, registry, shutdown);
-    let task_context = (registry, shutdown);
-    let moves = moves(
-        &control_state,
-        (&cache, &fencing, cores),
-        clock,
-        config,
-        task_context,
-    );
+    let moves = moves(&control_state, &cache, &fencing, shared);
     let unsent = unsent(config, registry);
+    let tracker = change_tracker::ChangeTracker::new(clock);
+    let revalidator = loader::Revalidator::new(&control_state, &cache, &tracker);
     let loader = loader::Loader::new(
         (Arc::clone(origin), fencing),
         view.clone(),
@@ -213,7 +208,7 @@ fn data_plane(
         loader_settings(config),
         (registry, unsent.clone()),
         stages.loads.clone(),
-        moves.clone(),
+        (moves.clone(), Some(revalidator)),
     );
     let reads = metrics::ReadMetrics::register(registry);
     let recorders = (registry, (reads.clone(), loader.clone()));
@@ -224,7 +219,6 @@ fn data_plane(
         near_cache::NearCacheState::new(near_cache_settings(config), epoch, clock, registry);
     let caches = (cache.clone(), near_cache.clone());
     let explainer = explain::Explainer::new(me.clone(), caches.clone(), view.clone(), clock);
-    let tracker = change_tracker::ChangeTracker::new(clock);
     let state = read::NodeState {
         me,
         node_lease: control_state.node_lease.clone(),
@@ -319,11 +313,18 @@ fn follow_changes(
 /// Creates the state for partition moves; `None` with a fixed view.
 fn moves(
     control_state: &ControlState,
-    (cache, fencing, cores): (&Cache, &fencing::Fencing, &Cores),
-    clock: Clock,
-    config: &RuntimeConfig,
-    (registry, shutdown): (&Registry, &Shutdown),
+    cache: &Cache,
+    fencing: &fencing::Fencing,
+    shared: &DataPlaneContext<'_>,
 ) -> Option<moves::Moves> {
+    let DataPlaneContext {
+        config,
+        cores,
+        registry,
+        clock,
+        shutdown,
+        ..
+    } = *shared;
     let context = moves::MovesContext {
         me: control_state.me.clone(),
         cache: cache.clone(),

@@ -45,6 +45,7 @@ use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
@@ -245,6 +246,19 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
     /// The longest recent execution time of the statement behind a result key, if this node has run it.
     fn execution_time(&self, _group: &CacheGroup, _key: &[u8]) -> Option<Duration> {
         None
+    }
+
+    /// Whether `test` returns no row for the arguments of a result key. False if it is slow.
+    ///
+    /// # Errors
+    /// As for a load of that key.
+    fn is_unaffected<'a>(
+        &'a self,
+        _group: &'a CacheGroup,
+        _key: &'a [u8],
+        _test: &'a RowTest,
+    ) -> BoxFuture<'a, Result<bool, LoadError>> {
+        Box::pin(async { Ok(false) })
     }
 
     /// How long the database has been executing the statement of a result key, under any versions.

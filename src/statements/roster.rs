@@ -283,11 +283,14 @@ impl<A: Analysis> Roster<A> {
 
     /// The admissions of the current revision.
     pub(crate) fn admissions(&self) -> Admissions {
-        let entries = self.entries.iter();
-        let admitted = entries.filter(|(_, it)| matches!(it.phase, Phase::Admitted));
-        admitted
-            .map(|(name, it)| (name.clone(), it.admission.clone()))
-            .collect()
+        let admission = |name: &String| Some((name.clone(), self.admitted(name)?.1.clone()));
+        self.entries.keys().filter_map(admission).collect()
+    }
+
+    /// The analysis and the IDs of a statement that may be cached.
+    pub(crate) fn admitted(&self, name: &str) -> Option<(&A, &Admission)> {
+        let entry = self.entries.get(name)?;
+        matches!(entry.phase, Phase::Admitted).then_some((&entry.analysis, &entry.admission))
     }
 
     /// Starts a revision for a change that is committed together with the admissions.

@@ -127,6 +127,14 @@ impl GroupCoverage {
         }
         [&barriers.periodic, &barriers.immediate].map(|series| series.latest(start, partition))
     }
+
+    /// The latest barrier without pending partitions.
+    pub(super) fn latest_complete(&self, start: Start) -> Option<Progress> {
+        let barriers = self.barriers.read();
+        let complete = [barriers.periodic.complete, barriers.immediate.complete];
+        let latest = complete.into_iter().flatten().max_by_key(|it| it.request);
+        latest.filter(|it| it.term >= start.term && self.start.load(SeqCst) == start.id)
+    }
 }
 
 impl Series {

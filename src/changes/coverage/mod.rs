@@ -19,6 +19,7 @@ use self::group::{GroupCoverage, Progress, Start};
 use self::table::GroupTable;
 use super::{Barrier, Position};
 use crate::ids::{Epoch, GroupId, Millis, Partition, as_millis};
+use crate::statements::revalidation::Checkpoint;
 use crate::topology::model::changes::Following;
 use crate::topology::model::follow::{Consistency, OnBehind};
 use crate::topology::view::View;
@@ -266,6 +267,15 @@ impl Coverage {
     pub fn covers_periodic(&self, scope: &KeyScope, request: u64) -> bool {
         let progress = self.periodic(scope);
         progress.is_some_and(|progress| progress.request >= request)
+    }
+
+    /// A position up to which all of the group's commits are visible, from a barrier for `request` or a later one.
+    pub(crate) fn checkpoint(&self, scope: &KeyScope, request: u64) -> Option<Checkpoint> {
+        let progress = self.read(scope, |group| group.latest_complete(scope.start))?;
+        (progress.request >= request).then_some(Checkpoint {
+            term: progress.term,
+            lsn: progress.position.lsn.0,
+        })
     }
 
     fn periodic(&self, scope: &KeyScope) -> Option<Progress> {

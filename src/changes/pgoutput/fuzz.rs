@@ -79,6 +79,7 @@ fn extractor() -> Extractor {
                 of: DependencyId::Admitted(1),
                 columns: Vec::new(),
                 read: Some(["a".to_owned()].into()),
+                logged: Some(["a".to_owned()].into()),
             },
         ),
         rule(2, RuleAction::Key { columns: number }),

@@ -1,7 +1,7 @@
 //! Turns PostgreSQL's logical replication stream (`pgoutput`, protocol 2 with streaming) into events. Pure.
 //!
 //! `decoder` splits the bytes into messages, `relations` matches tables with the groups' rules, and `keys` builds the
-//! keys of a row.
+//! keys of a row. `logged` writes its values for the row log.
 
 mod decoder;
 mod encoding;
@@ -9,6 +9,7 @@ mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod keys;
+mod logged;
 mod message;
 mod relations;
 mod row;
@@ -28,6 +29,7 @@ pub(crate) use self::encoding::Encoding;
 pub(crate) use self::error::DecodeError;
 use self::message::Message;
 use self::relations::{Plan, Relations, ResetScope, Target};
+use super::row_log::RowLogs;
 use super::rules::TableRule;
 use super::{Event, Lsn, Work};
 use crate::ids::GroupId;
@@ -37,12 +39,14 @@ use crate::topology::model::follow::ResetReason;
 /// Extracts events from the bytes that the server sends after `START_REPLICATION`. Each stream needs its own extractor,
 /// because the server describes each table only once.
 ///
-/// Memory use does not depend on the size of rows or transactions: only some short columns of one row are buffered.
+/// Memory use does not depend on the size of rows or transactions: only some short columns of one row are buffered,
+/// apart from the limited row logs.
 #[derive(Default)]
 pub(crate) struct Extractor {
     decoder: Decoder,
     encoding: Encoding,
     relations: Relations,
+    row_logs: RowLogs,
     /// The top-level transaction whose changes are arriving.
     xid: Option<u32>,
     /// The plan for the row that is being read, if a group follows its table.
@@ -71,6 +75,9 @@ impl Extractor {
     /// Sets the rules of a group. They apply from the next row that starts.
     pub(crate) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
         self.relations.set_group(group, rules);
+        let actions = rules.iter().map(|rule| &rule.action);
+        let logged = actions.filter_map(|it| it.admitted().zip(it.logged_columns()));
+        (self.row_logs).set_group(group, &logged.collect(), self.position);
         self.reset.retain(|scope| scope.group != group);
         self.widened.retain(|scope| scope.group != group);
     }
@@ -78,6 +85,11 @@ impl Extractor {
     /// Ignores a group's tables from the next row that starts.
     pub(crate) fn remove_group(&mut self, group: GroupId) {
         self.set_group(group, &[]);
+    }
+
+    /// Has the rows of every commit whose event was returned.
+    pub(crate) fn row_logs(&self) -> &RowLogs {
+        &self.row_logs
     }
 
     /// Whether the server has accepted `START_REPLICATION`.
@@ -122,24 +134,24 @@ impl Extractor {
             Message::Begin { xid } | Message::StreamStart { xid } => {
                 self.expect_no_transaction()?;
                 self.xid = Some(xid);
+                self.row_logs.begin(xid);
                 self.reset.clear();
                 self.widened.clear();
             }
             Message::Commit { end } => {
                 let xid = self.xid.take().ok_or(NO_TRANSACTION)?;
-                self.advance(end);
-                events.push(Event::Commit { xid, end });
+                events.push(self.commit(xid, end));
             }
             Message::StreamStop => self.xid = None,
             Message::StreamCommit { xid, end } => {
                 self.expect_no_transaction()?;
-                self.advance(end);
-                events.push(Event::Commit { xid, end });
+                events.push(self.commit(xid, end));
             }
             // The keys of an aborted subtransaction stay with their transaction: extra invalidations are harmless.
             Message::StreamAbort { xid, subxid } if xid != subxid => {}
             Message::StreamAbort { xid, .. } => {
                 self.expect_no_transaction()?;
+                self.row_logs.abort(xid);
                 events.push(Event::Abort { xid });
             }
             Message::Relation(mut relation) => {
@@ -179,6 +191,12 @@ impl Extractor {
         }
     }
 
+    fn commit(&mut self, xid: u32, end: Lsn) -> Event {
+        self.advance(end);
+        self.row_logs.commit(xid, end);
+        Event::Commit { xid, end }
+    }
+
     fn advance(&mut self, position: Lsn) -> Lsn {
         self.position = self.position.max(position);
         self.position
@@ -194,6 +212,11 @@ impl Extractor {
                     continue;
                 }
                 Target::Columns(columns) => {
+                    if let Some(id) = scope.dependency {
+                        let (row, logged) = (self.decoder.row(), columns.logged.as_ref());
+                        let versions = || logged::versions(row, plan, logged?, &self.encoding);
+                        self.row_logs.record(xid, (group, id), versions);
+                    }
                     keys::from_row(self.decoder.row(), plan, columns, &self.encoding)
                         .map(|keys| (keys, columns.mapping))
                         .map_err(|keys::Undecodable| ResetReason::UndecodableKey)
@@ -222,6 +245,9 @@ impl Extractor {
 
     fn reset_once(&mut self, xid: u32, scope: ResetScope, reason: ResetReason) -> Option<Event> {
         let group = scope.group;
+        if let Some(id) = scope.dependency {
+            self.row_logs.record(xid, (group, id), || None);
+        }
         let work = match scope.dependency {
             Some(id) => work(
                 group,

@@ -56,6 +56,17 @@ pub(super) struct Columns {
     pub(super) is_identity: bool,
     /// An update that changes none of the columns with these indexes is ignored. `None` if every update counts.
     pub(super) compared: Option<Vec<u16>>,
+    /// `None` unless the rule logs columns, and the stream has them.
+    pub(super) logged: Option<Logged>,
+}
+
+/// The columns for the row log.
+#[derive(Debug)]
+pub(super) struct Logged {
+    /// The index of each, and its name as a JSON string.
+    pub(super) columns: Vec<(u16, String)>,
+    /// Whether all are in the replica identity.
+    pub(super) is_identity: bool,
 }
 
 #[derive(Debug)]
@@ -144,6 +155,8 @@ impl Relations {
             if let Target::Columns(columns) = target {
                 captured.extend(columns.parts.iter().map(|part| part.column));
                 captured.extend(columns.compared.iter().flatten());
+                let logged = columns.logged.iter().flat_map(|it| &it.columns);
+                captured.extend(logged.map(|(index, _)| index));
             }
         }
         captured.sort_unstable();
@@ -214,6 +227,21 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         dependency,
         is_identity,
         compared: compared(action, description),
+        logged: logged(action, description),
+    })
+}
+
+fn logged(action: &RuleAction, description: &[Column]) -> Option<Logged> {
+    let (mut columns, mut is_identity) = (Vec::new(), true);
+    for name in action.logged_columns().filter(|it| !it.is_empty())? {
+        let mut described = (0..=u16::MAX).zip(description);
+        let (index, column) = described.find(|(_, column)| *column.name == *name.as_bytes())?;
+        is_identity &= column.is_identity;
+        columns.push((index, serde_json::to_string(name).ok()?));
+    }
+    Some(Logged {
+        columns,
+        is_identity,
     })
 }
 

@@ -95,6 +95,7 @@ fn an_update_is_ignored_only_if_the_read_columns_are_provably_unchanged() {
             of: DependencyId::Admitted(1),
             columns: Vec::new(),
             read: Some(["a".to_owned()].into()),
+            logged: None,
         };
         !row_events(action, columns, tag, tuples).is_empty()
     };

@@ -153,6 +153,7 @@ pub(crate) const GRPC_METHODS: &[&str] = &[
     "Explain",
     "Followers",
     "Get",
+    "GetChangedRows",
     "GetStatus",
     "GetUsage",
     "HandOver",

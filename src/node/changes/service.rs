@@ -156,6 +156,15 @@ impl Changes for Service {
         response.map(Response::new).map_err(Status::unavailable)
     }
 
+    async fn get_changed_rows(
+        &self,
+        request: Request<wire::ChangedRowsRequest>,
+    ) -> Result<Response<wire::ChangedRowsResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Nodes)?;
+        let response = self.tracker.changed_rows(request.into_inner());
+        Ok(Response::new(response.await))
+    }
+
     async fn add_usage(
         &self,
         request: Request<wire::GroupUsage>,

@@ -11,6 +11,7 @@
 mod call;
 mod finish;
 mod metrics;
+mod revalidate;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 
 use self::call::run;
 use self::metrics::Metrics;
+pub(in crate::node) use self::revalidate::Revalidator;
 use super::fencing::Fencing;
 use crate::cache::{LoadError, LoadErrorKind, LoadPermit};
 use crate::clock::Clock;
@@ -161,6 +163,7 @@ struct LoaderState {
     shutdown: Shutdown,
     /// Used to fetch keys of a recently moved partition from its previous owner.
     moves: Option<Moves>,
+    revalidator: Option<Revalidator>,
 }
 
 impl Loader {
@@ -173,7 +176,7 @@ impl Loader {
         settings: Settings,
         (registry, unsent): (&Registry, Unsent),
         shutdown: Shutdown,
-        moves: Option<Moves>,
+        (moves, revalidator): (Option<Moves>, Option<Revalidator>),
     ) -> Self {
         let shared = LoaderState {
             origin,
@@ -187,6 +190,7 @@ impl Loader {
             unsent,
             shutdown,
             moves,
+            revalidator,
         };
         Self {
             shared: Arc::new(shared),

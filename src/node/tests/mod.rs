@@ -258,7 +258,7 @@ fn node_with_max_age(
         settings,
         (&registry, Unsent::new(1 << 30)),
         Shutdown::new(),
-        None,
+        (None, None),
     );
     let read_settings = read::Settings {
         epoch_wait: Duration::from_millis(200),

@@ -27,6 +27,7 @@ use crate::origin::request::FallbackRequest;
 use crate::origin::timelines::Timelines;
 use crate::origin::{Backend, BoxFuture};
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
@@ -158,6 +159,15 @@ impl Backend for Postgres {
 
     fn execution_time(&self, group: &CacheGroup, key: &[u8]) -> Option<Duration> {
         self.shared.execution_time(group, key)
+    }
+
+    fn is_unaffected<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        key: &'a [u8],
+        test: &'a RowTest,
+    ) -> BoxFuture<'a, Result<bool, LoadError>> {
+        Box::pin(self.shared.is_unaffected(group, key, test).err_into())
     }
 
     fn running_time(&self, group: GroupId, key: &[u8]) -> Option<Duration> {

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use super::wire::changes_client::ChangesClient;
-use super::wire::{DeriveRequest, DeriveResponse, PeekVersionsRequest, PeekVersionsResponse};
+use super::wire::{
+    ChangedRowsRequest, ChangedRowsResponse, DeriveRequest, DeriveResponse, PeekVersionsRequest,
+    PeekVersionsResponse,
+};
 use crate::rpc::connect::Target;
 use crate::rpc::control::{RequestFailure, call_node};
 
@@ -27,6 +30,20 @@ pub(crate) async fn peek_versions(
 ) -> Result<PeekVersionsResponse, RequestFailure> {
     call_node(target, timeout, async |connection| {
         ChangesClient::new(connection).peek_versions(request).await
+    })
+    .await
+}
+
+/// Calls `GetChangedRows`.
+pub(crate) async fn get_changed_rows(
+    target: &Target,
+    request: ChangedRowsRequest,
+    timeout: Duration,
+) -> Result<ChangedRowsResponse, RequestFailure> {
+    call_node(target, timeout, async |connection| {
+        ChangesClient::new(connection)
+            .get_changed_rows(request)
+            .await
     })
     .await
 }

@@ -195,6 +195,7 @@ impl Walker<'_> {
         scope: &Scope<'_>,
     ) -> Result<Categories, Refusal> {
         let (parts, name) = (names(&reference.fields), last_name(&reference.fields));
+        self.note_reference(&parts, scope);
         let found = scope.lookup(&parts);
         found.types.iter().try_for_each(|oid| self.use_type(*oid))?;
         let mut result = found.categories;

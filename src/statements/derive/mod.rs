@@ -3,10 +3,11 @@
 //! Each *occurrence* of a table starts with a table-wide dependency, which is always sound. It is narrowed to
 //! `column = $n` only if removing all other rows from that occurrence cannot change the result. `select` and
 //! `condition` collect such facts, and `narrow` chooses among them. `expression` refuses unknown syntax, and `calls`
-//! refuses code that is not immutable.
+//! refuses code that is not immutable. `conjuncts` collects the conditions with which a result can be revalidated.
 
 mod calls;
 mod condition;
+mod conjuncts;
 mod expression;
 mod fields;
 mod narrow;
@@ -19,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use pg_query::NodeEnum;
 use pg_query::protobuf::{Node, SelectStmt};
 
+pub(crate) use self::conjuncts::Conjunct;
+use self::conjuncts::Reference;
 use self::narrow::Fact;
 pub(crate) use self::narrow::Narrowed;
 use self::scope::{Operand, Scope};
@@ -67,6 +70,7 @@ pub(crate) struct Relation {
 pub(crate) struct Analysis {
     /// One for each occurrence of a table.
     pub(crate) reads: Vec<Narrowed>,
+    pub(crate) conjuncts: Vec<Conjunct>,
     /// The indexes of the relation and the column that the first output column has, if it is a plain column.
     pub(crate) first_column: Option<(usize, usize)>,
     /// The unqualified names that may denote functions, operators or types.
@@ -112,6 +116,7 @@ pub(crate) fn derive(
     Ok(Analysis {
         first_column,
         reads: narrow::solve(&walker.occurrences, &walker.facts, parameters, relations),
+        conjuncts: walker.conjuncts,
         names: walker.names,
         functions: walker.functions,
         parses_dates: walker.parses_dates,
@@ -134,6 +139,13 @@ struct Walker<'c> {
     occurrences: Vec<usize>,
     /// The facts that hold for every row that affects the result.
     facts: Vec<Fact>,
+    conjuncts: Vec<Conjunct>,
+    /// The number of conjuncts that were converted to SQL.
+    printed: usize,
+    /// The depth of each occurrence's query. `None` once its columns may differ from those of its rows.
+    depths: Vec<Option<usize>>,
+    /// The visited column references. `None` stands for a subquery, or for anything else that no conjunct may read.
+    references: Vec<Option<Reference>>,
     names: BTreeSet<String>,
     functions: BTreeMap<u32, bool>,
     parses_dates: bool,

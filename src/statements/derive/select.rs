@@ -45,6 +45,7 @@ impl Walker<'_> {
         scope: &Scope<'t>,
     ) -> Result<Range, Refusal> {
         self.depth += 1;
+        self.references.push(None);
         self.spend(1)?;
         check_read_only(query)?;
         let scope = self.with_ctes(query, scope)?;
@@ -58,8 +59,8 @@ impl Walker<'_> {
             ranges.extend(added);
         }
         let (own, scope) = (first..self.occurrences.len(), scope.with_level(&ranges));
-        let facts = self.condition(child(&query.where_clause), &scope)?;
-        self.restrict(facts, &own);
+        let clause = self.clause(child(&query.where_clause), &scope)?;
+        self.keep(clause, &own);
         let barriers = self.barriers;
         self.visit_all(&query.distinct_clause, &scope)?;
         let targets = self.fields(&query.target_list, &scope)?;
@@ -132,7 +133,9 @@ impl Walker<'_> {
                     let first = query.larg.as_ref().filter(|_| query.with_clause.is_none());
                     let mut fields = self.select(first.unwrap_or(query), &scope)?.fields;
                     self.occurrences.truncate(occurrences);
+                    self.depths.truncate(occurrences);
                     self.facts.truncate(facts);
+                    self.conjuncts.retain(|it| it.occurrence < occurrences);
                     fields.iter_mut().for_each(|it| it.categories &= ANY);
                     if definition.search_clause.is_some() || definition.cycle_clause.is_some() {
                         fields.push(Field::new(WILDCARD, ANY));
@@ -189,6 +192,7 @@ impl Walker<'_> {
         left: &Ranges,
         scope: &Scope<'t>,
     ) -> Result<Ranges, Refusal> {
+        let first = self.occurrences.len();
         let (mut range, alias) = match item {
             Some(NodeEnum::JoinExpr(join)) => return self.join(join, left, scope),
             Some(NodeEnum::RangeVar(table)) => (self.relation(table, scope)?, &table.alias),
@@ -211,6 +215,9 @@ impl Walker<'_> {
             colnames,
         }) = alias
         {
+            if !colnames.is_empty() {
+                self.exclude(first..self.occurrences.len());
+            }
             range = Range {
                 schema: None,
                 name: Some(aliasname.clone()),
@@ -278,6 +285,7 @@ impl Walker<'_> {
         } else {
             let occurrence = self.occurrences.len();
             self.occurrences.push(index);
+            self.depths.push(Some(self.depth));
             let operand = |column| Operand::Column {
                 occurrence,
                 column,
@@ -315,22 +323,24 @@ impl Walker<'_> {
         let right = self.range(child(&join.rarg), &[&lateral[..], &left].concat(), scope)?;
         let end = self.occurrences.len();
         let mut ranges = [&left[..], &right].concat();
-        let mut facts = self.condition(child(&join.quals), &scope.with_level(&ranges))?;
+        let mut clause = self.clause(child(&join.quals), &scope.with_level(&ranges))?;
         for name in names(&join.using_clause) {
             let [first, second] =
                 [&left, &right].map(|side| Scope::default().with_level(side).column(&[name]));
-            facts.extend(self.equality(first, second));
-            facts.extend(self.equality(second, first));
+            clause.facts.extend(self.equality(first, second));
+            clause.facts.extend(self.equality(second, first));
         }
         self.compare_merged(join, [&left, &right])?;
         // An outer join returns the rows of its preserved side whatever the condition.
-        let restricted = match join.jointype() {
-            JoinType::JoinInner => start..end,
-            JoinType::JoinLeft => middle..end,
-            JoinType::JoinRight => start..middle,
-            _ => end..end,
+        let (restricted, nullable) = match join.jointype() {
+            JoinType::JoinInner => (start..end, end..end),
+            JoinType::JoinLeft => (middle..end, middle..end),
+            JoinType::JoinRight => (start..middle, start..middle),
+            _ => (end..end, start..end),
         };
-        self.restrict(facts, &restricted);
+        self.keep(clause, &restricted);
+        // A later condition may accept the NULLs that stand for a missing row.
+        self.exclude(nullable);
         let opaque = |alias: &Option<Alias>| {
             let inner = ranges.iter().filter(|_| alias.is_some());
             let mut fields: Vec<_> = inner.flat_map(|it| it.fields.clone()).collect();

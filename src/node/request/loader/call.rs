@@ -7,12 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::revalidate::ResultLoad;
 use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::ids::GroupId;
 use crate::origin::{FallbackRequest, Row, ValueLimit, incomplete_load};
 use crate::overload::queues::{Class, QueueId};
 use crate::overload::slots::MAX_EXECUTION;
+use crate::task::boxed;
 use crate::topology::model::group::{CacheGroup, OnPrimaryDown};
 use crate::trace::{Span, SpanKind};
 
@@ -22,14 +24,12 @@ const MIN_SILENCE: Duration = Duration::from_millis(100);
 /// How often a load that has outlasted `origin.timeout` checks that it is still needed.
 const EXTENSION: Duration = Duration::from_millis(100);
 
-/// Makes one call to the origin. Each load completes as soon as its row arrives.
+/// Completes a batch, by revalidation or with a call to the origin.
 pub(super) async fn run(
     shared: Arc<LoaderState>,
     (group, class): QueueId,
-    batch: Vec<PendingLoad>,
+    mut batch: Vec<PendingLoad>,
 ) {
-    let started = shared.clock.now();
-    let call_start = Instant::now();
     let view = Arc::clone(&shared.view.borrow());
     let Some(group) = view.cache_group(group).cloned() else {
         return fail_removed(&shared, batch);
@@ -38,13 +38,33 @@ pub(super) async fn run(
         .iter()
         .map(|pending| Bytes::copy_from_slice(pending.lead.key()))
         .collect();
+    // A statement's result is alone in its batch.
+    let mut result = (batch.first()).and_then(|it| ResultLoad::of(&shared, &group, &it.lead));
+    if let Some(result) = result.as_mut().filter(|_| class == Class::Miss)
+        && let Some((entry, record)) = result.predecessor(&batch[0].lead)
+        && boxed(result.revalidate(&keys[0], record)).await
+    {
+        return shared.finish_revalidated(batch.remove(0).lead, &entry);
+    }
+    call_origin(&shared, (&group, class), &keys, batch, result).await;
+}
+
+/// Each load completes as soon as its row arrives.
+async fn call_origin(
+    shared: &LoaderState,
+    (group, class): (&CacheGroup, Class),
+    keys: &[Bytes],
+    batch: Vec<PendingLoad>,
+    result: Option<ResultLoad<'_>>,
+) {
+    let (started, call_start) = (shared.clock.now(), Instant::now());
     let needs = shared
         .fencing
         .needs(batch.iter().map(|pending| &pending.lead));
-    let span = query(&group, &batch);
+    let span = query(group, &batch);
     let max_silence = (group.definition.on_primary_down == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
-    let is_needed = needs_extension(&group, class, &batch);
+    let is_needed = needs_extension(group, class, &batch);
     let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
     let limit = ValueLimit::for_group(&group.definition, shared.settings.transport_bytes);
@@ -54,14 +74,17 @@ pub(super) async fn run(
         };
         let row = check_size(row, limit);
         failed = failed.or(row.as_ref().err().map(|error| error.kind));
-        shared.complete((&group, class), pending, &row, started, fallback);
+        if let (Some(result), Ok(Some(value)), Fallback::None) = (&result, &row, fallback) {
+            result.record(value, call_start.elapsed());
+        }
+        shared.complete((group, class), pending, &row, started, fallback);
     };
     let origin = &shared.origin;
     let load = async {
         if let (Some(needs), Some(max_silence)) = (&needs, max_silence) {
             let load = FallbackRequest {
-                group: &group,
-                keys: &keys,
+                group,
+                keys,
                 needs,
                 max_silence,
             };
@@ -69,29 +92,29 @@ pub(super) async fn run(
         }
         let mut complete = |index: usize, row: Row| complete(index, row, Fallback::None);
         let load = match &needs {
-            Some(needs) => origin.load_fenced(&group, &keys, needs, &mut complete),
-            None => origin.load(&group, &keys, &mut complete),
+            Some(needs) => origin.load_fenced(group, keys, needs, &mut complete),
+            None => origin.load(group, keys, &mut complete),
         };
         load.await
     };
-    let loaded = with_timeout(&shared, pin!(load), is_needed).await;
+    let loaded = with_timeout(shared, pin!(load), is_needed).await;
     drop(span);
     let remaining: Vec<PendingLoad> = batch.into_iter().flatten().collect();
     let error = match loaded {
         Ok(Ok(())) => incomplete_load(keys.len() - remaining.len(), keys.len()),
         Ok(Err(error)) => error,
-        Err(timeout) => shared.explain(&group, timed_out(timeout)),
+        Err(timeout) => shared.explain(group, timed_out(timeout)),
     };
     if !remaining.is_empty() {
         // A batch-level error takes precedence over a row's error.
         failed = Some(error.kind);
     }
-    record_health(&shared, group.id, remaining.is_empty());
+    record_health(shared, group.id, remaining.is_empty());
     let load = (keys.len(), call_start.elapsed());
-    shared.metrics.record_call((&group, class), failed, load);
+    shared.metrics.record_call((group, class), failed, load);
     let error = Err(error);
     for pending in remaining {
-        shared.complete((&group, class), pending, &error, started, Fallback::None);
+        shared.complete((group, class), pending, &error, started, Fallback::None);
     }
 }
 

@@ -87,6 +87,11 @@ impl LoaderState {
         permit.finish_moved(&parts, &fill);
     }
 
+    pub(super) fn finish_revalidated(&self, permit: LoadPermit, earlier: &Entry) {
+        let fill = self.fill(&permit, permit.started());
+        permit.finish_revalidated(earlier, &fill);
+    }
+
     /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
     fn fill(&self, permit: &LoadPermit, started: Millis) -> Fill {
         let view = Arc::clone(&self.view.borrow());

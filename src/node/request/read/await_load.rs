@@ -3,7 +3,7 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::{Caller, Load, ReadPath};
-use crate::cache::{CompletedLoad, Fallback, Kind, LoadOutcome};
+use crate::cache::{CompletedLoad, Fallback, Kind};
 use crate::ids::Epoch;
 use crate::node::request::responses::{self, Provenance, refusal};
 use crate::rpc::pipeline::replica_read;
@@ -75,17 +75,8 @@ impl ReadPath {
             return responses::not_owner(call.id, Epoch(0));
         }
         let is_unfenced = is_unfenced(&completed);
-        let LoadOutcome {
-            entry,
-            stored,
-            peeked,
-            trace: _,
-        } = completed.outcome;
-        provenance.stored = stored;
-        if peeked && provenance.detail == Detail::None {
-            provenance.detail = Detail::Peek;
-        }
-        let mut item = self.serve(call, entry, provenance, now);
+        note_source(&completed, &mut provenance);
+        let mut item = self.serve(call, completed.outcome.entry, provenance, now);
         if is_unfenced && matches!(item.answer.status(), Status::Ok | Status::Absent) {
             replica_read::mark(&mut item.answer);
         }
@@ -105,5 +96,17 @@ impl ReadPath {
             .filter(|member| member.status == MemberStatus::Up)
             .count()
             > tried
+    }
+}
+
+fn note_source(completed: &CompletedLoad, provenance: &mut Provenance) {
+    if completed.is_revalidated {
+        // The database has not run the statement, which is what clients count and frontends weigh.
+        (provenance.via, provenance.collapsed) = (Via::Hit, false);
+        return;
+    }
+    provenance.stored = completed.outcome.stored;
+    if completed.outcome.peeked && provenance.detail == Detail::None {
+        provenance.detail = Detail::Peek;
     }
 }

@@ -3,6 +3,8 @@
 //! They always come from the primary, because a new result key has no fence that a replica could be checked against.
 //! Dropping a load closes its connection, which stops the statement.
 
+mod row_test;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -311,8 +313,16 @@ impl<'a> ResultLoad<'a> {
         };
         // A prepared statement keeps the constants that were parsed in its first time zone.
         let may_prepare = connection.begin.is_none() && self.read.zone.is_none();
+        let mut listed = self.unprepared(columns);
+        if may_prepare {
+            prepare::choose(connection, &self.read, &self.profile, &mut listed).await;
+        }
+        Ok(listed)
+    }
+
+    fn unprepared(&self, columns: Option<Arc<[Column]>>) -> Listed<'_> {
         let arguments = self.read.arguments();
-        let mut listed = Listed {
+        Listed {
             group: self.group,
             sql: self.read.sql.into(),
             zone: self.read.zone.as_deref(),
@@ -327,11 +337,7 @@ impl<'a> ResultLoad<'a> {
             hash: self.hash,
             shared: self.shared,
             share: &self.state.share,
-        };
-        if may_prepare {
-            prepare::choose(connection, &self.read, &self.profile, &mut listed).await;
         }
-        Ok(listed)
     }
 
     fn speed(&self) -> Speed {

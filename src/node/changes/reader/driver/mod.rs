@@ -3,6 +3,7 @@
 
 mod groups;
 mod problems;
+mod rows;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -29,6 +30,7 @@ use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
 use crate::membership::leave::READER_HANDOVER_MS;
+use crate::node::change_tracker::RowRequest;
 use crate::node::changes::hub::{HubSession, NodeEvent};
 use crate::node::changes::roles::Context;
 use crate::node::changes::spare::HeldCopy;
@@ -68,6 +70,7 @@ pub(super) struct Driver {
     start: Lsn,
     nodes: HubSession,
     requests: mpsc::Receiver<Request>,
+    row_requests: mpsc::Receiver<RowRequest>,
     jobs: FuturesUnordered<BoxFuture<'static, Outcome>>,
     starters: FuturesUnordered<BoxFuture<'static, ()>>,
     groups: BTreeMap<GroupId, FollowedGroup>,
@@ -120,6 +123,7 @@ impl Driver {
         let mut nodes = context.hub.open(session.term);
         nodes.announce(session);
         let mut driver = Self {
+            row_requests: context.tracker.accept_row_requests(),
             context,
             shared: Arc::new(shared),
             machine,
@@ -200,6 +204,7 @@ impl Driver {
                 event = self.nodes.recv() => self.handle_node_event(event),
                 Some(outcome) = self.jobs.next() => self.handle_outcome(outcome).await?,
                 Some(request) = self.requests.recv() => self.handle_request(request)?,
+                Some((request, response)) = self.row_requests.recv() => drop(response.send(self.changed_rows(&request))),
                 Some(()) = self.starters.next() => {}
                 Ok(()) = views.changed() => {
                     let view = Arc::clone(&views.borrow_and_update());

@@ -79,6 +79,13 @@ impl StatementGroup {
         self.0.borrow().roster.awaited_relations().is_some()
     }
 
+    /// The analysis of a statement that is admitted under `id`, and the ID of each binding's dependency.
+    pub(super) fn admitted(&self, name: &str, id: u64) -> Option<(Arc<ResolvedGroup>, Vec<u64>)> {
+        let state = self.0.borrow();
+        let (resolved, admission) = state.roster.admitted(name)?;
+        (admission.id == id).then(|| (Arc::clone(resolved), admission.dependencies.clone()))
+    }
+
     /// The statements to compare with the catalog.
     pub(super) fn analyses(&self) -> Vec<(String, Resolved)> {
         let state = self.0.borrow();

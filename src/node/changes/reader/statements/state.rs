@@ -246,6 +246,7 @@ impl State {
     pub(super) fn rules(&self) -> Vec<TableRule> {
         let (mut distinct, mut partitions) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<u32>>::new());
         let mut read_by_id = BTreeMap::<u64, ColumnSet>::new();
+        let mut logged_by_id = BTreeMap::<u64, BTreeSet<String>>::new();
         for (resolved, ids) in self.roster.extracted() {
             for (index, id) in bound_rules(resolved).zip(ids) {
                 let rule = &resolved.rules[index];
@@ -260,15 +261,22 @@ impl State {
                     .as_ref()
                     .zip(rule.action.read_columns())
                     .map(|(all, own)| all | own);
+                if let Some(own) = rule.action.logged_columns() {
+                    logged_by_id.entry(*id).or_default().extend(own.clone());
+                }
             }
         }
         let rules = distinct.into_iter().map(|((id, table, _), rule)| {
             let mut rule = rule.clone();
             // The extractor no longer recognizes a new partition by its shape once any rule names it.
             rule.relations = partitions[&table].iter().copied().collect();
-            if let RuleAction::Version { of, read, .. } = &mut rule.action {
+            if let RuleAction::Version {
+                of, read, logged, ..
+            } = &mut rule.action
+            {
                 *of = DependencyId::Admitted(id);
                 read.clone_from(&read_by_id[&id]);
+                *logged = logged_by_id.get(&id).cloned();
             }
             rule
         });

@@ -14,6 +14,7 @@ use super::mapping::Mapping;
 use super::rules::{Definition, Rules};
 use super::server::Server;
 use super::session::{OnLock, Session};
+use super::statements::filters::TableFilter;
 use super::statements::{self, Batch, ByName, DerivedGroup};
 use super::widening::{self, LoggedColumns};
 use crate::origin::postgres::analysis::describe::without_rows;
@@ -37,6 +38,8 @@ pub(super) struct Analysis {
     pub(super) is_deterministic: bool,
     /// Set for a statement group.
     pub(super) derivation: Option<Arc<Derivation>>,
+    /// Empty unless it is a single statement.
+    pub(super) filters: Vec<TableFilter>,
 }
 
 /// Analyzes a group without running its queries. With `server`, a statement group omits the statements whose tables
@@ -107,6 +110,7 @@ pub(super) async fn analyze(
         relations,
         objects,
         derivation,
+        filters: Vec::new(),
     })
 }
 
@@ -165,6 +169,7 @@ fn analyze_statement(name: &str, sql: &str, derived: DerivedGroup) -> Result<Ana
         is_deterministic: definition.is_deterministic(),
         relations: derived.relations,
         derivation: Some(derived.derivation),
+        filters: derived.filters,
     })
 }
 

@@ -26,9 +26,13 @@ use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
+use crate::statements::row_filter::RowFilter;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
+
+/// For each table of a statement, the index of its logged rule, and its filter unless any row may matter.
+type RuleFilters = Arc<[(usize, Option<RowFilter>)]>;
 
 /// A group whose publication and replica identity prerequisites are met, unless it has a `problem`.
 #[derive(Clone, Debug)]
@@ -42,6 +46,8 @@ pub(crate) struct ResolvedGroup {
     pub(crate) problem: Option<String>,
     /// Set for a statement group. The fingerprint covers it, so a reader that derives another one restarts the group.
     pub(crate) derivation: Option<Arc<Derivation>>,
+    /// Empty unless it is a statement that can be revalidated.
+    pub(crate) filters: RuleFilters,
     mappings: Vec<Mapping>,
     /// For each rule, the OIDs of its table with all descendants and ancestors.
     trees: Vec<Vec<u32>>,
@@ -77,6 +83,7 @@ impl ResolvedGroup {
     fn new(mut analysis: Analysis, catalog: &CatalogState, publication: &str) -> Self {
         let catalog = states_of(&analysis.objects.watched, catalog);
         set_read_columns(&mut analysis);
+        let filters = set_logged_columns(&mut analysis).unwrap_or_default();
         let trees = analysis.rules.needs.iter().map(|need| {
             let tree = analysis.relations.subset(&[need.table], &[]);
             tree.all().map(|relation| relation.oid).collect()
@@ -88,6 +95,7 @@ impl ResolvedGroup {
             problem: None,
             fingerprint: fingerprint::of(&catalog) ^ hash(analysis.derivation.as_deref()),
             derivation: analysis.derivation,
+            filters,
             mappings: analysis.rules.mappings,
             catalog,
             usage: analysis.objects.usage,
@@ -206,6 +214,21 @@ fn set_read_columns(analysis: &mut Analysis) {
     }
 }
 
+/// Makes one rule of each table log its changes, if the statement has a selective filter. Returns their filters.
+fn set_logged_columns(analysis: &mut Analysis) -> Option<RuleFilters> {
+    analysis.filters.iter().find(|it| it.is_selective)?;
+    let rules = &mut analysis.rules;
+    let filters = analysis.filters.drain(..).map(|filter| {
+        let index = rules.needs.iter().position(|it| it.table == filter.table)?;
+        if let RuleAction::Version { logged, .. } = &mut rules.rules[index].action {
+            let columns = filter.rows.iter().flat_map(|it| it.columns.keys().cloned());
+            *logged = Some(columns.collect());
+        }
+        Some((index, filter.rows))
+    });
+    filters.collect()
+}
+
 /// Checks a followed group against the catalog. It uses transactions, so nothing else may use `client` meanwhile.
 ///
 /// # Errors
@@ -293,6 +316,7 @@ pub(crate) async fn resolve_statements(
         is_deterministic: false,
         problem: None,
         derivation: Some(Arc::new(derivation)),
+        filters: Arc::default(),
         mappings: Vec::new(),
         trees: Vec::new(),
         catalog,

@@ -266,6 +266,7 @@ fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> 
         },
         columns: columns.iter().map(column).collect(),
         read: None,
+        logged: None,
     }
 }
 

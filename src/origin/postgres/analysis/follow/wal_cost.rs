@@ -58,7 +58,7 @@ pub(super) struct WalCost {
     /// `None` before the first VACUUM.
     toast_chunks: Option<f64>,
     /// 0 if unknown.
-    rows: f64,
+    pub(super) rows: f64,
     dead_rows: f64,
     /// The average inline size of a row. `None` before the first ANALYZE.
     analyzed_width: Option<f64>,

@@ -12,6 +12,7 @@ mod loads;
 mod plan;
 mod reads;
 mod report;
+mod revalidation;
 mod settings;
 mod tokens;
 mod upgrade;

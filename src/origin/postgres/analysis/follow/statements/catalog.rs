@@ -27,13 +27,18 @@ const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws d
     websearch_to_tsquery = <> < <= > >= + - || @@";
 
 /// The third column is whether a user has defined `=` for domains or built-in types. It might replace the built-in one.
+/// The last is empty on the releases that send NULL for the default of a column that is newer than the old row.
 const DETAILS: &str = "SELECT c.oid, pg_catalog.pg_table_is_visible(c.oid), \
       EXISTS (SELECT FROM pg_catalog.pg_operator o WHERE o.oprname = '=' AND o.oid >= 16384 AND NOT EXISTS ( \
         SELECT FROM pg_catalog.pg_type t WHERE t.oid IN (o.oprleft, o.oprright) AND t.oid >= 16384 AND t.typtype <> 'd')), \
-      coalesce(a.names, '{}'), coalesce(a.types, '{}') \
+      coalesce(a.names, '{}'), coalesce(a.types, '{}'), \
+      coalesce(CASE WHEN NOT '{[150000,150006),[160000,160002)}'::pg_catalog.int4multirange \
+        @> pg_catalog.current_setting('server_version_num')::int THEN a.declarations END, '{}') \
     FROM pg_catalog.pg_class c, LATERAL ( \
-      SELECT pg_catalog.array_agg(attname::text ORDER BY attnum), pg_catalog.array_agg(atttypid ORDER BY attnum) \
-      FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS a (names, types) \
+      SELECT pg_catalog.array_agg(attname::text ORDER BY attnum), pg_catalog.array_agg(atttypid ORDER BY attnum), \
+        pg_catalog.array_agg(pg_catalog.concat_ws(' COLLATE ', pg_catalog.format_type(atttypid, atttypmod), \
+          NULLIF(attcollation, 0)::pg_catalog.regcollation) ORDER BY attnum) \
+      FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS a (names, types, declarations) \
     WHERE c.oid = ANY($1) ORDER BY 1";
 
 /// The relations that some statements read.
@@ -44,6 +49,8 @@ pub(super) struct Catalog {
     pub(super) oids: Vec<u32>,
     /// The views whose definitions could not be read.
     pub(super) skipped: BTreeSet<u32>,
+    /// The SQL for the type and collation of each column, by OID and in the order of `types`.
+    declarations: Arc<BTreeMap<u32, Vec<String>>>,
 }
 
 impl Catalog {
@@ -91,12 +98,24 @@ impl Catalog {
         Ok(Self {
             relations: relations.into(),
             oids,
+            declarations: Arc::new(rows.iter().map(|row| (row.get(0), row.get(5))).collect()),
             skipped: definitions
                 .iter()
                 .filter(|(_, text)| text.is_none())
                 .map(|(oid, _)| *oid)
                 .collect(),
         })
+    }
+
+    pub(super) fn relation(&self, oid: u32) -> Option<&derive::Relation> {
+        self.relations.get(self.oids.binary_search(&oid).ok()?)
+    }
+
+    /// The SQL for a column's type and collation.
+    pub(super) fn declaration(&self, oid: u32, column: &str) -> Option<&str> {
+        let mut types = self.relation(oid)?.types.iter();
+        let index = types.position(|(name, _)| name == column)?;
+        Some(self.declarations.get(&oid)?.get(index)?)
     }
 
     /// Reads the functions, operators and types with these names.

@@ -3,6 +3,7 @@
 pub(super) mod advice;
 mod catalog;
 mod describe;
+pub(super) mod filters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use postgres_types::Type;
 
 use self::catalog::{Catalog, with_large_stack};
 use self::describe::Described;
+use self::filters::TableFilter;
 use super::catalog::{Kind, Relation, Relations};
 use super::identity::IdentityPreference;
 use super::publish::{Missing, RequiredTable};
@@ -40,6 +42,8 @@ pub(super) struct DerivedGroup {
     pub(super) read_oids: Vec<u32>,
     /// The user-defined functions that they may call, also through operators and casts.
     pub(super) functions: Vec<u32>,
+    /// One for each table of each accepted statement.
+    pub(super) filters: Vec<TableFilter>,
 }
 
 impl DerivedGroup {
@@ -165,6 +169,7 @@ impl Batch {
     ) -> DerivedGroup {
         let (mut dependencies, mut read_oids, mut functions) =
             (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut filters = Vec::new();
         let statements = names.iter().map(|name| {
             let checked = self.statements[*name].as_ref();
             let (described, analysis) =
@@ -176,6 +181,10 @@ impl Batch {
             }
             functions.extend(analysis.functions.keys());
             read_oids.extend(&described.read_oids);
+            for own in used.chunk_by(|left, right| left.0 == right.0) {
+                let columns = own.iter().flat_map(|(_, it, _)| &it.columns).collect();
+                filters.push(self.filter(analysis, own[0].0, &columns));
+            }
             let bindings = used
                 .into_iter()
                 .map(|(oid, dependency, parameters)| Binding {
@@ -206,6 +215,7 @@ impl Batch {
             relations: self.relations.subset(&read_oids, &tables),
             read_oids,
             functions,
+            filters,
         }
     }
 }

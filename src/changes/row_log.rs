@@ -1,0 +1,259 @@
+//! The rows that recent commits have changed, for the revalidation of a statement's results. Pure.
+//!
+//! Whatever invalidates a version of a logged dependency is recorded here, as rows or as an unknown change. Every limit
+//! turns rows into an unknown change.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use super::Lsn;
+use crate::ids::GroupId;
+
+/// The limit of one dependency's rows, in committed transactions and in each open one.
+const MAX_LOG_BYTES: usize = 256 << 10;
+
+/// The limit of all committed rows, and again of all uncommitted ones.
+const MAX_TOTAL_BYTES: usize = 16 << 20;
+
+/// What a commit costs in addition to its rows.
+const COMMIT_BYTES: usize = 64;
+
+/// A group, and the ID of one of its admitted dependencies.
+pub(crate) type LogId = (GroupId, u64);
+
+#[derive(Default)]
+pub(crate) struct RowLogs {
+    logs: HashMap<LogId, Log>,
+    open: HashMap<u32, Transaction>,
+    committed_bytes: usize,
+    open_bytes: usize,
+}
+
+struct Log {
+    columns: BTreeSet<String>,
+    /// It has the rows of all commits that end after this position.
+    complete_after: Lsn,
+    /// The end of each commit, and its rows with commas between them.
+    commits: VecDeque<(Lsn, Box<str>)>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Transaction {
+    /// `None` for an unknown change.
+    rows: HashMap<LogId, Option<String>>,
+    /// Whether a log is newer than the transaction, and so may lack its first rows.
+    is_partial: bool,
+}
+
+impl Log {
+    /// Discards the commits up to `position`, and returns their size.
+    fn discard_through(&mut self, position: Lsn) -> usize {
+        let before = self.bytes;
+        while let Some((_, rows)) = self.commits.pop_front_if(|(end, _)| *end <= position) {
+            self.bytes -= rows.len() + COMMIT_BYTES;
+        }
+        self.complete_after = self.complete_after.max(position);
+        if self.commits.is_empty() {
+            self.commits.shrink_to_fit();
+        }
+        before - self.bytes
+    }
+}
+
+impl RowLogs {
+    /// Sets the logged dependencies of a group, with their columns. The stream has reached `position`.
+    pub(crate) fn set_group(
+        &mut self,
+        group: GroupId,
+        wanted: &BTreeMap<u64, &BTreeSet<String>>,
+        position: Lsn,
+    ) {
+        let is_outdated =
+            |id: &LogId, log: &mut Log| id.0 == group && wanted.get(&id.1) != Some(&&log.columns);
+        for (_, log) in self.logs.extract_if(is_outdated) {
+            self.committed_bytes -= log.bytes;
+        }
+        for (id, columns) in wanted {
+            self.logs.entry((group, *id)).or_insert_with(|| {
+                self.open.values_mut().for_each(|it| it.is_partial = true);
+                Log {
+                    columns: (*columns).clone(),
+                    complete_after: position,
+                    commits: VecDeque::new(),
+                    bytes: 0,
+                }
+            });
+        }
+    }
+
+    /// Must precede a transaction's first change. It may be repeated.
+    pub(crate) fn begin(&mut self, xid: u32) {
+        self.open.entry(xid).or_default();
+    }
+
+    /// Records a change. `rows` returns JSON objects with commas between them, or `None` if a value is unknown.
+    pub(crate) fn record(&mut self, xid: u32, id: LogId, rows: impl FnOnce() -> Option<String>) {
+        let Some(transaction) = self
+            .open
+            .get_mut(&xid)
+            .filter(|_| self.logs.contains_key(&id))
+        else {
+            return;
+        };
+        let entry = transaction.rows.entry(id).or_insert(Some(String::new()));
+        let Some(known) = entry else { return };
+        self.open_bytes -= known.len();
+        let room = MAX_LOG_BYTES.min(MAX_TOTAL_BYTES - self.open_bytes);
+        match rows().filter(|rows| known.len() + rows.len() < room) {
+            Some(rows) => {
+                known.extend((!known.is_empty()).then_some(','));
+                known.push_str(&rows);
+                self.open_bytes += known.len();
+            }
+            None => *entry = None,
+        }
+    }
+
+    pub(crate) fn abort(&mut self, xid: u32) {
+        self.finish(xid);
+    }
+
+    pub(crate) fn commit(&mut self, xid: u32, end: Lsn) {
+        let transaction = self.finish(xid);
+        for (id, rows) in transaction.rows {
+            let Some(log) = self.logs.get_mut(&id) else {
+                continue;
+            };
+            let Some(rows) = rows else {
+                self.committed_bytes -= log.discard_through(end);
+                continue;
+            };
+            log.bytes += rows.len() + COMMIT_BYTES;
+            self.committed_bytes += rows.len() + COMMIT_BYTES;
+            log.commits.push_back((end, rows.into()));
+            while log.bytes > MAX_LOG_BYTES
+                && let Some((oldest, _)) = log.commits.front()
+            {
+                self.committed_bytes -= log.discard_through(*oldest);
+            }
+        }
+        while self.committed_bytes > MAX_TOTAL_BYTES
+            && let Some(largest) = self.logs.values_mut().max_by_key(|it| it.bytes)
+        {
+            self.committed_bytes -= largest.discard_through(end);
+        }
+        if transaction.is_partial {
+            for log in self.logs.values_mut() {
+                self.committed_bytes -= log.discard_through(end);
+            }
+        }
+    }
+
+    fn finish(&mut self, xid: u32) -> Transaction {
+        let transaction = self.open.remove(&xid).unwrap_or_default();
+        self.open_bytes -= (transaction.rows.values().flatten())
+            .map(String::len)
+            .sum::<usize>();
+        transaction
+    }
+
+    /// The old and new rows of each commit that ends after `since`. `None` unless the log has them all, with `columns`.
+    pub(crate) fn rows_after<'a>(
+        &self,
+        id: LogId,
+        since: Lsn,
+        mut columns: impl Iterator<Item = &'a String>,
+    ) -> Option<Vec<&str>> {
+        let log = self.logs.get(&id)?;
+        let is_complete = log.complete_after <= since && columns.all(|it| log.columns.contains(it));
+        let commits = log.commits.iter().rev().take_while(|(end, _)| *end > since);
+        is_complete.then(|| commits.map(|(_, rows)| &**rows).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn log_columns(logs: &mut RowLogs, ids: u64, columns: &[&str], position: u64) {
+        let columns = columns.iter().map(|it| (*it).to_owned()).collect();
+        let wanted = (0..ids).map(|id| (id, &columns)).collect();
+        logs.set_group(GROUP, &wanted, Lsn(position));
+    }
+
+    fn write(logs: &mut RowLogs, xid: u32, id: u64, row: Option<&str>) {
+        logs.begin(xid);
+        logs.record(xid, (GROUP, id), || row.map(str::to_owned));
+    }
+
+    fn after(logs: &RowLogs, since: u64) -> Option<String> {
+        let rows = logs.rows_after((GROUP, 0), Lsn(since), ["a".to_owned()].iter());
+        rows.map(|it| it.join(" "))
+    }
+
+    #[test]
+    fn rows_are_returned_only_if_no_later_change_is_unknown() {
+        let mut logs = RowLogs::default();
+        assert_eq!(after(&logs, 10), None);
+        log_columns(&mut logs, 1, &["a"], 10);
+        assert_eq!(
+            (after(&logs, 9), after(&logs, 10).as_deref()),
+            (None, Some(""))
+        );
+        for (xid, row) in [(1, "x"), (2, "aborted"), (1, "y"), (3, "z")] {
+            write(&mut logs, xid, 0, Some(row));
+        }
+        logs.abort(2);
+        logs.commit(3, Lsn(20));
+        logs.commit(1, Lsn(30));
+        assert_eq!(after(&logs, 10).as_deref(), Some("x,y z"));
+        assert_eq!(after(&logs, 20).as_deref(), Some("x,y"));
+        write(&mut logs, 4, 0, None);
+        write(&mut logs, 4, 0, Some("known"));
+        logs.commit(4, Lsn(40));
+        assert_eq!(
+            (after(&logs, 39), after(&logs, 40).as_deref()),
+            (None, Some(""))
+        );
+        log_columns(&mut logs, 1, &["b"], 40);
+        assert_eq!(after(&logs, 40), None);
+    }
+
+    #[test]
+    fn a_transaction_that_is_older_than_a_log_is_an_unknown_change() {
+        let mut logs = RowLogs::default();
+        write(&mut logs, 1, 0, Some("missed"));
+        log_columns(&mut logs, 1, &["a"], 10);
+        logs.commit(1, Lsn(20));
+        assert_eq!(after(&logs, 10), None);
+    }
+
+    #[test]
+    fn limits_drop_rows_only_together_with_their_positions() {
+        const IDS: u64 = 200;
+        let (mut logs, row) = (RowLogs::default(), "x".repeat(MAX_LOG_BYTES / 3));
+        log_columns(&mut logs, IDS, &["a"], 0);
+        for id in 0..IDS {
+            write(&mut logs, 1, id, Some(&row));
+            assert!(logs.open_bytes <= MAX_TOTAL_BYTES);
+        }
+        logs.abort(1);
+        for position in 1..=5 {
+            write(&mut logs, 1, 0, Some(&row));
+            logs.commit(1, Lsn(position));
+        }
+        assert_eq!(after(&logs, 2), None);
+        assert_eq!(after(&logs, 3), Some(format!("{row} {row}")));
+        // Full logs make room for a small one.
+        for (id, position) in (0..IDS).rev().zip(6..) {
+            write(&mut logs, 1, id, Some(if id == 0 { "small" } else { &row }));
+            logs.commit(1, Lsn(position));
+            assert!(logs.committed_bytes <= MAX_TOTAL_BYTES);
+        }
+        assert_eq!(after(&logs, IDS + 4).as_deref(), Some("small"));
+        log_columns(&mut logs, 0, &[], 5);
+        assert_eq!((logs.open_bytes, logs.committed_bytes), (0, 0));
+    }
+}

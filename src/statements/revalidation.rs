@@ -1,0 +1,160 @@
+//! What a node remembers about its slow results, and when it tries to revalidate one. Pure.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crate::hash::KeyHash;
+
+/// A faster load costs little more than a revalidation.
+const MIN_LOAD_TIME: Duration = Duration::from_millis(10);
+
+/// A statement's failed attempts may take as long as this many loads, and then a part of each further load's time.
+const FAILURE_BURST: u32 = 2;
+const FAILURE_DIVISOR: u32 = 20;
+
+/// The range of the timeout for a barrier or the reader. A hook gives up on a load that has not reached the database
+/// after 500 ms.
+const STEP_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(150));
+
+/// The bytes of changed rows per millisecond of a load. Text search needs about a third of that time for them.
+const BYTES_PER_MS: u64 = 2_048;
+
+/// Between this many and twice as many results are remembered.
+const MAX_RECORDS: usize = 32_768;
+
+/// Beyond this many statements with failed attempts, all are forgotten.
+const MAX_DEBTS: usize = 4_096;
+
+/// A position that a barrier of this term's reader has covered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    pub(crate) term: u64,
+    pub(crate) lsn: u64,
+}
+
+/// The latest result of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record {
+    /// The digest in its key.
+    pub(crate) digest: u128,
+    /// The hash of its value. The entry under that key can be another load's.
+    pub(crate) content: u128,
+    /// The value reflects all commits up to here.
+    pub(crate) checkpoint: Checkpoint,
+    pub(crate) load_time: Duration,
+}
+
+impl Record {
+    /// The timeout for the barrier, and again for the reader's response.
+    pub(crate) fn step_timeout(&self) -> Duration {
+        self.load_time.clamp(STEP_TIMEOUTS.0, STEP_TIMEOUTS.1)
+    }
+
+    /// The size of changed rows beyond which a load is cheaper.
+    pub(crate) fn max_bytes(&self) -> u64 {
+        BYTES_PER_MS.saturating_mul(self.load_time.as_millis() as u64)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Records {
+    recent: HashMap<KeyHash, Record>,
+    older: HashMap<KeyHash, Record>,
+    /// By the ID of a statement, the time of failed attempts that nothing has made up for yet.
+    debts: HashMap<u64, Duration>,
+}
+
+impl Records {
+    /// The record of a request, unless attempts for its statement have cost too much.
+    pub(crate) fn candidate(&self, statement: u64, hash: KeyHash) -> Option<Record> {
+        let record = self.recent.get(&hash).or_else(|| self.older.get(&hash))?;
+        let debt = self.debts.get(&statement).copied().unwrap_or_default();
+        (debt < record.load_time * FAILURE_BURST).then_some(*record)
+    }
+
+    pub(crate) fn loaded(&mut self, statement: u64, hash: KeyHash, record: Record) {
+        self.repay(statement, record.load_time / FAILURE_DIVISOR);
+        self.insert(hash, record);
+    }
+
+    pub(crate) fn revalidated(&mut self, statement: u64, hash: KeyHash, record: Record) {
+        self.repay(statement, record.load_time);
+        self.insert(hash, record);
+    }
+
+    /// Counts an attempt that took this long, and was followed by a load.
+    pub(crate) fn failed(&mut self, statement: u64, time: Duration) {
+        if self.debts.len() >= MAX_DEBTS {
+            self.debts.clear();
+        }
+        *self.debts.entry(statement).or_default() += time;
+    }
+
+    fn repay(&mut self, statement: u64, time: Duration) {
+        if let Some(debt) = self.debts.get_mut(&statement) {
+            *debt = debt.saturating_sub(time);
+        }
+    }
+
+    fn insert(&mut self, hash: KeyHash, record: Record) {
+        self.older.remove(&hash);
+        if record.load_time < MIN_LOAD_TIME {
+            self.recent.remove(&hash);
+            return;
+        }
+        if self.recent.len() >= MAX_RECORDS {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.insert(hash, record);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(load_ms: u64) -> Record {
+        Record {
+            digest: 0,
+            content: 0,
+            checkpoint: Checkpoint { term: 1, lsn: 1 },
+            load_time: Duration::from_millis(load_ms),
+        }
+    }
+
+    #[test]
+    fn failed_attempts_add_a_small_part_to_the_time_of_loads() {
+        // Of 1,000 reloads of 20 ms, for ten requests.
+        let attempts = |failure_ms, succeeds: fn(u64) -> bool| {
+            let (mut records, mut attempts) = (Records::default(), 0);
+            for number in 0..1_010 {
+                let hash = KeyHash(number % 10);
+                if let Some(record) = records.candidate(1, hash) {
+                    attempts += 1;
+                    if succeeds(number) {
+                        records.revalidated(1, hash, record);
+                        continue;
+                    }
+                    records.failed(1, Duration::from_millis(failure_ms));
+                }
+                records.loaded(1, hash, record(20));
+            }
+            attempts
+        };
+        assert_eq!(attempts(1, |_| false), 1_000);
+        assert_eq!(attempts(40, |_| false), 26);
+        assert_eq!(attempts(4, |number| number % 4 == 0), 1_000);
+    }
+
+    #[test]
+    fn only_recent_slow_results_are_remembered() {
+        let mut records = Records::default();
+        for hash in 0..=2 * MAX_RECORDS as u64 {
+            records.loaded(1, KeyHash(hash), record(10));
+        }
+        let slow = KeyHash(MAX_RECORDS as u64);
+        assert!(records.candidate(1, KeyHash(0)).is_none() && records.candidate(1, slow).is_some());
+        records.loaded(1, slow, record(9));
+        assert!(records.candidate(1, slow).is_none());
+    }
+}
