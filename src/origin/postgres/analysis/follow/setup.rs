@@ -1,6 +1,6 @@
 //! Determines the database setup that followed groups need, without a cluster. Used by `changes sql` and `group init`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::analyze::{analyze, entries, function_warnings};
@@ -12,6 +12,7 @@ use super::record::Record;
 use super::server::Server;
 use super::session::{OnLock, Session};
 use super::statements::Batch;
+use super::statements::filters::optional_needs;
 use super::undo::{Undo, UndoScript};
 use super::widening::{LoggedColumns, Planner, Stage};
 use super::{functions, owners, script, statements, wal_cost, wal_report};
@@ -87,6 +88,8 @@ struct Needs {
     groups: Vec<Result<Vec<RequiredTable>, String>>,
     /// Those of the table and query groups.
     required: Vec<RequiredTable>,
+    /// By the index of a statement group, what the script adds although the group is ready without it.
+    optional: BTreeMap<usize, Vec<RequiredTable>>,
     warnings: BTreeSet<String>,
     widening_notes: Vec<String>,
 }
@@ -217,6 +220,14 @@ async fn read_needs(
     for (index, batch) in batches {
         let derived = batch.derive(&widening.logged, None);
         needs.warnings.extend(derived.refusals());
+        let optional = optional_needs(
+            session,
+            server,
+            &needs.relations,
+            &derived.filters,
+            preference,
+        );
+        needs.optional.insert(index, boxed(optional).await?);
         needs.groups[index] = Ok(derived.needs);
     }
     needs.widening_notes = widening.notes;
@@ -229,9 +240,9 @@ async fn survey(
     specs: &[&GroupDefinition],
     options: &SetupOptions,
 ) -> Result<Prerequisites, PgError> {
-    let all = boxed(read_needs(session, server, specs, options.identity)).await?;
+    let mut all = boxed(read_needs(session, server, specs, options.identity)).await?;
     let (relations, mut groups, mut needs) = (all.relations, Vec::new(), Vec::new());
-    for group in all.groups {
+    for (index, group) in all.groups.into_iter().enumerate() {
         let own = match group {
             Ok(own) => own,
             Err(reason) => {
@@ -252,6 +263,7 @@ async fn survey(
             Readiness::NeedsScript
         });
         needs.extend(own);
+        needs.extend(all.optional.remove(&index).unwrap_or_default());
     }
     // Groups that share a table need one identity with the columns of all of them.
     let mut missing = Missing::find(server, &relations, &needs, options.identity);

@@ -183,3 +183,44 @@ async fn dependencies_follow_the_identity_and_the_remedy_of_doctor_works() {
     f.get_after("shop", "s/1/1", "now").await.assert_value("[]");
     assert!(doctor().await["warnings"][0].is_null());
 }
+
+#[tokio::test]
+async fn only_a_large_table_with_a_cheap_full_identity_gets_it_for_revalidation() {
+    let (_folder, postgres) = logical_server(&Options {
+        sql: "create table small (id int primary key, body text); \
+            create table large (like small including all); create table keyed (like small including all); \
+            create table wide (like small including all); \
+            create table indexed as select i as id, 'x' as body from generate_series(1, 10000) i; \
+            alter table indexed alter id set not null; create unique index own on indexed (id); \
+            alter table indexed replica identity using index own; \
+            insert into large select i, 'x' from generate_series(1, 10000) i; \
+            insert into keyed table large; insert into small select * from large limit 100; \
+            insert into wide select id, repeat('x', 1000) from large; update wide set body = body where id = 1; analyze;",
+        ..Options::default()
+    });
+    until("the statistics are flushed", async || {
+        let updates = postgres.sql("select pg_stat_get_tuples_updated('wide'::regclass)");
+        (updates == "1").then_some(()).ok_or(updates)
+    })
+    .await;
+    let statements = [
+        ("small", "SELECT id FROM small WHERE body LIKE $1"),
+        ("large", "SELECT id FROM large WHERE body LIKE $1"),
+        (
+            "keyed",
+            "SELECT id FROM keyed WHERE body LIKE $1 AND id = $2",
+        ),
+        ("wide", "SELECT id FROM wide WHERE body LIKE $1"),
+        ("indexed", "SELECT id FROM indexed WHERE body LIKE $1"),
+    ];
+    let groups = group("shop", "", &statements);
+    for (flags, expected) in [
+        (&["--index-identity"][..], ""),
+        (&[], "large"),
+        (&["--full-identity"], "indexed large wide"),
+    ] {
+        postgres.sql(&script(&postgres, &groups, flags).await.0);
+        let full = "select string_agg(relname, ' ' order by relname) from pg_class where relreplident = 'f'";
+        assert_eq!(postgres.sql(full), expected, "{flags:?}");
+    }
+}
