@@ -22,9 +22,11 @@ pub(super) fn explain(
         .unwrap_or_default();
     let narrow = if on.contains("any change") {
         "compare a column of the busiest table that has `any change` with a parameter; if the statement does, \
-         `gcache group plan` says which replica identity that needs"
+         `gcache group plan` says which replica identity that needs; REPLICA IDENTITY FULL also keeps slow results whose \
+         conditions reject the changed rows"
     } else {
-        "if the writes change only columns that it does not read, give the table REPLICA IDENTITY FULL; otherwise none"
+        "if the writes change only columns that it does not read, or it is slow and rejects their rows, give the table \
+         REPLICA IDENTITY FULL; otherwise none"
     };
     let (cause, remedy) = match outcome {
         Outcome::Unmatched => return unmatched(sql, analysis),
