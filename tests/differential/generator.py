@@ -17,8 +17,8 @@ class Generator:
     A scope lists the enclosing queries, innermost first, each as a dictionary of aliases and their columns.
     """
 
-    def __init__(self, seed, bug=None):
-        self.random, self.bug = random.Random(seed), bug
+    def __init__(self, seed, bug=None, has_filters=False):
+        self.random, self.bug, self.has_filters = random.Random(seed), bug, has_filters
         self.parameters, self.tables, self.ctes = [], [], {}
         self.subqueries_left = self.pick(0, 1, 1, 1, 2, 3)
         self.sql = f"{self.with_clause()}{self.select([], 'abc', is_top=True)} ORDER BY 1, 2, 3"
@@ -181,6 +181,10 @@ class Generator:
             conditions.append(f"{self.column(scope)} = {self.column(scope, self.random.randrange(1, len(scope)))}")
         if self.chance(0.9 if is_top and not conditions else 0.25):
             conditions.append(self.condition(scope))
+        # These narrow no dependency, and most accept the NULLs of an outer join.
+        for alias in [it for it in scope[0] if self.has_filters and self.chance(0.7)]:
+            form = self.pick("{} IS DISTINCT FROM 1", "coalesce({}, 0) < 3", "({} > 2) IS NOT FALSE", "{} > 1")
+            conditions.append(form.format(self.column(scope, 0, [alias])))
         values, prefix, suffix = [self.column(scope) for _ in names], "", ""
         if kind == "window":
             values[0] = self.unless("window", f"count(*) OVER ({self.pick('PARTITION', 'ORDER')} BY {values[0]})", "0")

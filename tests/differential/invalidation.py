@@ -29,7 +29,7 @@ def prepare(site, group, statements):
         rows = "concat('[', string_agg(row_to_json(result)::text, ','), ']')"
         site.database.execute(f"PREPARE {name} AS SELECT {rows} FROM ({it.sql}) result")
     mistaken = {f"{name}_{bug}": sql for name, it in statements.items() for bug, sql in it.mistaken.items()}
-    dependencies = site.plan(group, mistaken)
+    dependencies = site.plan(group, mistaken) if mistaken else {}
     dependencies |= site.serve(group, {name: it.sql for name, it in statements.items()})
     for name, statement in statements.items():
         for arguments in statement.arguments:

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Compares statement groups with PostgreSQL. Needs the Python packages of tests/foreign.
 
-invalidation.py reads random statements between random transactions, and spellings.py sends GCACHE.QUERY many spellings
-of listed statements. A seed determines its statements, arguments and transactions. Odd seeds run on three nodes, and
-even seeds on `gcache serve`.
+invalidation.py reads random statements between random transactions, and revalidation.py does so with slow ones.
+spellings.py sends GCACHE.QUERY many spellings of listed statements. A seed determines its statements, arguments and
+transactions. Odd seeds run on three nodes, and even seeds on `gcache serve`.
 """
 
 import argparse
@@ -14,6 +14,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 import invalidation
+import revalidation
 import spellings
 from deployment import Deployment
 from model import BUGS, COLUMN_BUGS
@@ -41,12 +42,17 @@ def main():
             for seed in own_seeds:
                 counts = invalidation.check(site, seed)
                 print(f"seed {seed}, {command}: {invalidation.SUMMARY.format_map(counts)}", flush=True)
-                totals += counts
+                slow_counts = revalidation.check(site, seed)
+                print(f"seed {seed}, {command}: {revalidation.SUMMARY.format_map(slow_counts)}", flush=True)
+                totals += counts + slow_counts
         print(f"total: {invalidation.SUMMARY.format_map(totals)}")
         for bug, description in (BUGS | {bug: it[0] for bug, it in COLUMN_BUGS.items()}).items():
             random, directed = totals[bug, "random"], totals[bug, "directed"]
             print(f"{random:5} random and {directed:2} directed statements expose {description}", flush=True)
             assert random + directed, f"the workload would not notice {description}"
+        for bug in [*revalidation.BUGS, revalidation.OLD_ROW]:
+            print(f"{totals[bug]:5} reads expose {bug}", flush=True)
+            assert totals[bug], f"the workload would not notice {bug}"
         spellings.check(site)
 
 

@@ -20,6 +20,12 @@ CREATE TABLE typed (
     nick text COLLATE caseless, token uuid, born date, seen timestamp
 );
 
+-- Makes only gcache's loads slow. Its argument keeps the planner from evaluating it.
+CREATE FUNCTION delay(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+    PERFORM pg_sleep(0.012) WHERE current_setting('application_name') LIKE 'gcache%';
+    RETURN true;
+END $$;
+
 CREATE VIEW swapped (id, a, b) AS SELECT id, b, a FROM t1 WHERE c IS DISTINCT FROM 1;
 CREATE VIEW joined AS SELECT x.id, x.a, y.b, y.d FROM swapped x LEFT JOIN t2 y ON y.a = x.a;
 CREATE VIEW counted AS SELECT a, count(*) AS b, max(e) AS e FROM t3 GROUP BY a;

@@ -98,6 +98,10 @@ def literal(text):
     return "NULL" if text is None else "'" + text.replace("'", "''") + "'"
 
 
+def update(table, key, values):
+    return f"UPDATE {table} SET {', '.join(f'{name} = {literal(it)}' for name, it in values.items())} WHERE id = {key}"
+
+
 class Writer:
     """Generates transactions. `old` and `new` have the row images of the last one, in the form of model.py."""
 
@@ -117,6 +121,12 @@ class Writer:
         tables = self.random.choices(list(COLUMNS), k=self.random.choice([1, 1, 1, 1, 1, 2, 2, 4]))
         return "; ".join(self.change(table, self.random.choice(IDS)) for table in tables)
 
+    def only_update(self, table, key, values):
+        old = self.rows[table].pop(key)
+        new = self.rows[table][values.get("id", key)] = old | values
+        self.old, self.new, self.updated = [{table, *old.items()}], [{table, *new.items()}], set(values)
+        return update(table, key, values)
+
     def change(self, table, key):
         random, rows = self.random, self.rows[table]
         values = {name: random.choice([None, *choices, *choices]) for name, choices in COLUMNS[table].items()}
@@ -127,8 +137,7 @@ class Writer:
                 return f"DELETE FROM {table} WHERE id = {key}"
             values["id"] = random.choice([it for it in IDS if it not in rows])
             values = dict(random.sample(list(values.items()), random.randint(1, 3)))
-            new, assignments = old | values, ", ".join(f"{name} = {literal(it)}" for name, it in values.items())
-            sql = f"UPDATE {table} SET {assignments} WHERE id = {key}"
+            new, sql = old | values, update(table, key, values)
             if self.updated is not None:
                 self.updated |= {name for name in values if old[name] != new[name]}
         else:
