@@ -1,6 +1,6 @@
 // Removes values from SQL text, for recordings, reports and logs.
+const { FRESH, TOKEN, shorten, symbolOf } = require("./lexer.cjs");
 const { remember } = require("./memo.cjs");
-const { FRESH, TOKEN, shorten, symbolOf } = require("./sql.cjs");
 
 // These match the end of the symbols before a token, of which they need this many.
 const CONTEXT = 8;

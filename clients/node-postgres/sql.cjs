@@ -1,9 +1,9 @@
 // Classifies SQL text by its possible effects.
+const { NESTED_COMMENT, QUOTED, TOKEN, shorten, symbolOf } = require("./lexer.cjs");
+const { parameterize, redact } = require("./literals.cjs");
 const { remember } = require("./memo.cjs");
 
 const MAX_CHARS = 65536;
-// A parameter that has no number yet.
-const FRESH = "$0";
 
 /** Each level may also have the effects of those before it. */
 const Effect = {
@@ -14,32 +14,6 @@ const Effect = {
   DDL: 4,
 };
 
-const PATTERNS = [
-  /(?<space>(?:[ \t-\r]|--[^\r\n]*|\/\*.*?(?:\*\/|$))+)/,
-  /(?<string>[eE]'(?:[^'\\]|\\.|'')*'?|(?:'[^']*'?)+|(?<tag>\$(?!\d)[\w\x80-\uffff]*\$).*?(?:\k<tag>|$))/,
-  /(?<name>(?:"[^"]*"?)+)/,
-  /(?<number>\.?\d[\w.]*)/,
-  /[\w$\x80-\uffff]+|::|(?:-(?!-)|[<>=!~@#&|]){0,3}[<>=]|./,
-];
-const TOKEN = new RegExp(PATTERNS.map((pattern) => pattern.source).join("|"), "gs");
-const NESTED_COMMENT = /\/\*(?:(?!\*\/).)*\/\*/s;
-const PREFIXED = /[eE]'(?:[^'\\]+|\\.|'')*'?|(\$(?!\d)[\w\x80-\uffff]*\$).*?(?:\1|$)/.source;
-const QUOTED = String.raw`/\*|--[^\r\n]*|"[^"]*"?|'[^']*'?|(?<![\w$\x80-\uffff])(?:${PREFIXED})`;
-const LITERAL = /(?:'[^']*')+|(?<![\w$])-?\d+(\.\d+)?/g;
-// gcache matches lists of other types only at their listed length.
-const CAST = "::(?:int[248]?|integer|smallint|bigint|numeric|text|varchar|uuid|date)";
-const VALUE = String.raw`(?:\$\d+|(?:'[^']*')+|-?\d+(?:\.\d+)?)(?:${CAST})?`;
-const ELEMENT = String.raw`(?:${VALUE}|\(\s*${VALUE}\s*\))`;
-const ROW = String.raw`\(\s*${VALUE}(?:\s*,\s*${VALUE})+\s*\)`;
-const COLUMN = String.raw`(?:[\w.]|"[^"]*")+`;
-const LIST = new RegExp(
-  [
-    String.raw`/\*.*?(?:\*/|$)|${QUOTED}`,
-    String.raw`(?<![\w$])(in\s*\()\s*(${ELEMENT})(?:\s*,\s*${ELEMENT})*\s*\)`,
-    String.raw`(\(\s*${COLUMN}(?:\s*,\s*${COLUMN})+\s*\)\s*(?:not\s+)?in\s*\()\s*(${ROW})(?:\s*,\s*${ROW})*\s*\)`,
-  ].join("|"),
-  "gis",
-);
 const DDL = "create|alter|drop|truncate|grant|revoke|reassign|refresh|import|do";
 const CONTROL =
   /^(begin|start|commit|end|rollback|abort)( work| transaction| isolation level read committed| read only| ,)*$/;
@@ -64,23 +38,6 @@ const HARMLESS = new Set(
     /\s+/,
   ),
 );
-
-/** @param {RegExpMatchArray} token */
-function symbolOf({ 0: text, groups = {} }) {
-  return groups.space ? "" : groups.string ? "'" : groups.name ? '"' : groups.number ? "0" : text.toLowerCase();
-}
-
-/**
- * Reduces each list of values to its first element, without its value. Ends before a nested comment.
- * @param {string} text
- */
-function shorten(text) {
-  /** @type {(literal: string, fraction?: string) => string} */
-  const blank = (literal, fraction) => (literal[0] === "'" ? FRESH : fraction ? "0.0" : "0");
-  return text.split(NESTED_COMMENT, 1)[0].replace(LIST, (match, _tag, start, element, rowStart, row) => {
-    return start || rowStart ? `${start ?? rowStart}${(element ?? row).replace(LITERAL, blank)})` : match;
-  });
-}
 
 /**
  * The shortened text as lowercase tokens between spaces, with one character for each literal and quoted name.
@@ -133,4 +90,5 @@ function classifyOne(words) {
   return /\b(insert|update|delete|into|for (key )?share)\b/.test(words) ? Effect.WRITE : Effect.READ;
 }
 
-module.exports = { Effect, FRESH, MAX_CHARS, TOKEN, classify, shorten, symbolOf };
+// Programs written against the first release import the last two from here.
+module.exports = { Effect, MAX_CHARS, classify, parameterize, redact };
