@@ -22,7 +22,7 @@ pub struct Barrier {
     pub term: u64,
     /// The epoch that includes all starts and resets that the barrier relies on.
     pub epoch: Epoch,
-    /// The primary's insert position.
+    /// The primary's insert position, or an earlier one that no visible commit exceeds.
     pub position: Position,
     /// The groups that the barrier covers.
     pub groups: Arc<[GroupStart]>,

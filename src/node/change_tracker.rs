@@ -10,7 +10,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::changes::distrust::{Distrust, Mismatches};
-use crate::changes::{Coverage, GroupStart, KeyScope};
+use crate::changes::{Coverage, GroupStart, KeyScope, Lsn};
 use crate::clock::Clock;
 use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
@@ -38,6 +38,10 @@ struct TrackerState {
     awaited_request: AtomicU64,
     /// The number of the last request that was not periodic.
     last_request: AtomicU64,
+    /// The LSN of the last token that has had its barrier, or 0.
+    waited_token: AtomicU64,
+    /// Whether the next immediate barrier must reach the insert position.
+    needs_position: AtomicBool,
     /// Wakes the subscriber when `awaited_request` rises.
     demand: Notify,
     /// Wakes waiters after a barrier, and when the stream ends.
@@ -69,6 +73,8 @@ impl ChangeTracker {
             coverage: Coverage::new(fastrand::u64(1..1 << 62)),
             awaited_request: AtomicU64::new(0),
             last_request: AtomicU64::new(0),
+            waited_token: AtomicU64::new(0),
+            needs_position: AtomicBool::new(false),
             demand: Notify::new(),
             progress: Notify::new(),
             is_connected: AtomicBool::new(false),
@@ -94,6 +100,24 @@ impl ChangeTracker {
             self.0.demand.notify_one();
         }
         request
+    }
+
+    /// Records that a read with this token has had its barrier.
+    pub(super) fn token_waited(&self, token: Lsn) {
+        self.0.waited_token.store(token.0, Ordering::SeqCst);
+    }
+
+    /// Records that a read with this token needs a barrier. If the token has had one, that barrier ended before
+    /// unflushed WAL. One flush then costs less than a probe for each of a page's reads.
+    pub(super) fn token_uncovered(&self, token: Lsn) {
+        if token.0 <= self.0.waited_token.load(Ordering::SeqCst) {
+            self.0.waited_token.store(0, Ordering::SeqCst);
+            self.0.needs_position.store(true, Ordering::SeqCst);
+        }
+    }
+
+    pub(super) fn take_needs_position(&self) -> bool {
+        self.0.needs_position.swap(false, Ordering::SeqCst)
     }
 
     /// Waits until `condition` holds, rechecking after each barrier. Returns false at `deadline`, or immediately if

@@ -140,9 +140,11 @@ impl GroupCoverage {
 impl Series {
     fn record(&mut self, progress: Progress, pending: &PartitionSet) {
         let request = progress.request;
+        // A request gets further barriers with the positions that other nodes have asked for.
+        let order = |it: Progress| (it.request, it.position.lsn);
         if self
             .complete
-            .is_some_and(|existing| existing.request >= request)
+            .is_some_and(|existing| order(existing) >= order(progress))
         {
             return;
         }

@@ -75,6 +75,19 @@ fn an_immediate_barrier_advances_the_position_but_not_the_time() {
 }
 
 #[test]
+fn a_further_barrier_for_one_request_only_advances_the_position() {
+    let coverage = covered_at(0);
+    let mut shared = barrier(&coverage, 900, &[]);
+    shared.is_periodic = false;
+    for lsn in [900, 950, 920] {
+        shared.position = position(lsn);
+        coverage.record(&shared, APPLIED);
+    }
+    assert!(coverage.covers(&SCOPE, position(950)));
+    assert!(!coverage.covers_request(&SCOPE, coverage.next_request()));
+}
+
+#[test]
 fn a_pending_partition_keeps_its_last_barrier() {
     let coverage = covered_at(0);
     coverage.record(&barrier(&coverage, 250, &[Partition(9)]), APPLIED);

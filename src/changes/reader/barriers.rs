@@ -18,9 +18,6 @@ use crate::ids::Millis;
 /// How long a barrier waits for acknowledgments before it is sent with pending partitions.
 const PARTIAL_DELAY_MS: u64 = 20;
 
-/// How long unflushed WAL may delay an immediate barrier before the reader forces a flush.
-const IMMEDIATE_FLUSH_DELAY_MS: u64 = 5;
-
 /// How long unflushed WAL may delay a periodic barrier. The sum of this delay and the request and check intervals is
 /// below the minimum `max_staleness`.
 const PERIODIC_FLUSH_DELAY_MS: u64 = 300;
@@ -32,7 +29,8 @@ const MAX_ROUNDS: usize = 64;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Probe {
     pub(super) number: u64,
-    pub(super) insert: Lsn,
+    /// Every commit that is visible in the probe's snapshot ends at or before it.
+    pub(super) position: Lsn,
     pub(super) finished_at: Millis,
 }
 
@@ -60,6 +58,8 @@ pub(super) struct RequiredOperations {
 #[derive(Debug)]
 struct Round {
     requests: Requests,
+    /// The nodes that get only the complete barriers, for their position.
+    observers: Requests,
     is_periodic: bool,
     position: Lsn,
     parts: Vec<Part>,
@@ -96,12 +96,20 @@ enum Blocker {
 pub(super) struct Barriers {
     immediate: VecDeque<Round>,
     periodic: VecDeque<Round>,
+    /// The highest position of a round with observers.
+    shared: Lsn,
 }
 
 impl Barriers {
     /// Starts a round for each of the probe's request batches, and extends the horizon of the parts that wait for the
-    /// probe.
-    pub(super) fn probed(&mut self, probe: Probe, batches: Vec<RequestBatch>, groups: &Groups) {
+    /// probe. `insert` is the primary's insert position, which can be beyond that of `probe`.
+    pub(super) fn probed(
+        &mut self,
+        probe: Probe,
+        insert: Lsn,
+        batches: Vec<RequestBatch>,
+        groups: &Groups,
+    ) {
         let rounds = self.immediate.iter_mut().chain(&mut self.periodic);
         for part in rounds.flat_map(|round| &mut round.parts) {
             if part
@@ -113,14 +121,24 @@ impl Barriers {
                 part.extensions += 1;
             }
         }
-        for RequestBatch { requests, verified } in batches {
+        for mut batch in batches {
+            let position = if batch.needs_position {
+                insert
+            } else {
+                probe.position
+            };
+            if position <= self.shared {
+                batch.observers.clear();
+            } else if !batch.observers.is_empty() {
+                self.shared = position;
+            }
             let is_verified = |start: &GroupStart| {
-                let verified = verified.as_ref();
+                let verified = batch.verified.as_ref();
                 verified.is_none_or(|groups| groups.binary_search(&start.group).is_ok())
             };
             let part = Part {
                 groups: groups.covered().filter(is_verified).collect(),
-                horizon: probe,
+                horizon: Probe { position, ..probe },
                 extensions: 0,
                 awaits_probe: None,
                 is_mapped: false,
@@ -128,9 +146,10 @@ impl Barriers {
                 sent: None,
             };
             let round = Round {
-                requests,
-                is_periodic: verified.is_some(),
-                position: probe.insert,
+                requests: batch.requests,
+                observers: batch.observers,
+                is_periodic: batch.verified.is_some(),
+                position,
                 parts: vec![part],
             };
             if round.parts[0].groups.is_empty() {
@@ -149,7 +168,7 @@ impl Barriers {
         let rounds = self.immediate.iter().chain(&self.periodic);
         let parts = rounds.flat_map(|round| &round.parts);
         parts
-            .map(|part| part.horizon.insert)
+            .map(|part| part.horizon.position)
             .max()
             .unwrap_or_default()
     }
@@ -191,7 +210,7 @@ impl Round {
             let mut split_parts = Vec::new();
             let pending = if part.awaits_probe.is_some() {
                 None
-            } else if context.received < part.horizon.insert {
+            } else if context.received < part.horizon.position {
                 required.flush |= part.needs_flush(self.is_periodic, context, output);
                 None
             } else {
@@ -220,6 +239,7 @@ impl Round {
         context: Context,
         output: &mut Output,
     ) {
+        let is_complete = pending.is_empty();
         let template = Barrier {
             request: 0,
             is_periodic: self.is_periodic,
@@ -232,7 +252,8 @@ impl Round {
             groups,
             pending,
         };
-        for (&node, &request) in &self.requests {
+        let observers = self.observers.iter().filter(|_| is_complete);
+        for (&node, &request) in self.requests.iter().chain(observers) {
             let barrier = Barrier {
                 request,
                 ..template.clone()
@@ -243,15 +264,11 @@ impl Round {
 }
 
 impl Part {
-    /// Whether unflushed WAL, such as that of an open transaction, has delayed this part for too long.
+    /// Whether this part waits for unflushed WAL, such as that of an asynchronous commit, and may wait no longer.
     fn needs_flush(&self, is_periodic: bool, context: Context, output: &mut Output) -> bool {
-        let delay_ms = if is_periodic {
-            PERIODIC_FLUSH_DELAY_MS
-        } else {
-            IMMEDIATE_FLUSH_DELAY_MS
-        };
-        context.flushed < self.horizon.insert
-            && output.is_due(self.horizon.finished_at.plus(delay_ms), context.now)
+        let periodic_at = self.horizon.finished_at.plus(PERIODIC_FLUSH_DELAY_MS);
+        context.flushed < self.horizon.position
+            && (!is_periodic || output.is_due(periodic_at, context.now))
     }
 
     /// Advances a part whose horizon the stream has reached. Returns the pending partitions if a barrier is due.
@@ -261,7 +278,7 @@ impl Part {
         split_parts: &mut Vec<Self>,
         output: &mut Output,
     ) -> Option<PartitionSet> {
-        let (now, horizon) = (context.now, self.horizon.insert);
+        let (now, horizon) = (context.now, self.horizon.position);
         let has_keys = context.pending_work.has_keys_before(horizon);
         if has_keys && self.partial_at.is_some_and(|at| !output.is_due(at, now)) {
             return None;
@@ -312,7 +329,7 @@ impl Part {
     }
 
     fn blocker(&self, start: GroupStart, context: Context) -> Option<Blocker> {
-        let (group, horizon) = (context.groups.get(start.group)?, self.horizon.insert);
+        let (group, horizon) = (context.groups.get(start.group)?, self.horizon.position);
         if !self.is_mapped && self.extensions < group.mappings {
             if context.pending_work.has_inputs_before(start.group, horizon) {
                 return Some(Blocker::Mapping);

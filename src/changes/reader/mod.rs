@@ -20,6 +20,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod wal;
 
 use bytes::Bytes;
 
@@ -33,6 +34,7 @@ use self::mappings::Mappings;
 use self::pending_work::{Input, Key, PendingWork, largest_dependency};
 use self::requests::RequestQueue;
 use self::transactions::{CommittedTransaction, Transactions};
+use self::wal::Wal;
 use super::{Event, GroupStart, Lsn, Work};
 use crate::hash::MAX_KEY_BYTES;
 use crate::ids::{Epoch, GroupId, Millis, NodeId};
@@ -43,9 +45,6 @@ const COUNTER_BITS: u32 = 40;
 
 /// Maximum number of commits that wait for a probe. Above it, the reader stops reading the stream.
 const MAX_INVISIBLE_COMMITS: usize = 16_384;
-
-/// The retry delay after a failed flush.
-const FLUSH_RETRY_MS: u64 = 250;
 
 /// The state of one term's reader.
 ///
@@ -68,18 +67,6 @@ pub struct Reader {
     probes_started: u64,
     is_probing: bool,
     deadline: Option<Millis>,
-}
-
-/// The known WAL positions of the server.
-#[derive(Debug, Default)]
-struct Wal {
-    inserted: Lsn,
-    flushed: Lsn,
-    received: Lsn,
-    confirmed: Lsn,
-    /// The LSN that the outstanding flush will make durable.
-    flushing: Option<Lsn>,
-    next_flush_at: Millis,
 }
 
 impl Reader {
@@ -301,6 +288,11 @@ impl Reader {
         self.requests.add(node, request, is_periodic);
     }
 
+    /// Makes the barrier for the queued immediate requests reach the insert position, so that it covers their tokens.
+    pub(crate) fn require_position(&mut self) {
+        self.requests.require_position();
+    }
+
     /// Handles a node's response to a batch. The lists hold indexes into the batch: `failed` keys are resent, `late`
     /// keys will get another response, and all other keys have been invalidated.
     pub fn acknowledged(
@@ -323,18 +315,19 @@ impl Reader {
     /// Completes [`Action::Probe`].
     pub fn probed(&mut self, now: Millis, result: ProbeResult) {
         self.is_probing = false;
-        self.wal.inserted = self.wal.inserted.max(result.insert);
-        self.wal.flushed = self.wal.flushed.max(result.flush);
+        let is_unchanged = self.transactions.is_unchanged(&result.snapshot);
+        let position = self.wal.probed(&result, is_unchanged);
         for visible in self.transactions.take_visible(result.snapshot, now) {
             self.release(visible);
         }
         let probe = Probe {
             number: self.probes_started,
-            insert: result.insert,
+            position,
             finished_at: now,
         };
         let batches = self.requests.probe_finished();
-        self.barriers.probed(probe, batches, &self.groups);
+        self.barriers
+            .probed(probe, result.insert, batches, &self.groups);
     }
 
     /// Completes [`Action::CheckFingerprints`], with the groups that are known to be unchanged.
@@ -344,11 +337,7 @@ impl Reader {
 
     /// Completes [`Action::Flush`].
     pub fn flushed(&mut self, now: Millis, is_ok: bool) {
-        if let Some(position) = self.wal.flushing.take().filter(|_| is_ok) {
-            self.wal.flushed = self.wal.flushed.max(position);
-        } else {
-            self.wal.next_flush_at = now.plus(FLUSH_RETRY_MS);
-        }
+        self.wal.flush_finished(now, is_ok);
     }
 
     /// Completes [`Action::Map`]. A failure resets the group, unless a retry can succeed.
@@ -432,7 +421,8 @@ impl Reader {
         let required = self.barriers.poll(context, &mut output);
         if !self.is_probing {
             let visibility_at = self.transactions.next_probe_at(self.barriers.horizon());
-            if required.probe
+            if std::mem::take(&mut self.wal.needs_probe)
+                || required.probe
                 || self.requests.needs_probe()
                 || visibility_at.is_some_and(|time| output.is_due(time, now))
             {
@@ -444,12 +434,8 @@ impl Reader {
             }
         }
         self.requests.poll(now, &mut output);
-        if required.flush
-            && self.wal.flushing.is_none()
-            && output.is_due(self.wal.next_flush_at, now)
-        {
-            self.wal.flushing = Some(self.wal.inserted);
-            output.actions.push(Action::Flush);
+        if required.flush {
+            self.wal.flush(now, &mut output);
         }
         if let Some(until) = self.congested_until().filter(|until| now < *until) {
             output.wake_at(until);
@@ -490,6 +476,11 @@ impl Reader {
     #[must_use]
     pub fn received(&self) -> Lsn {
         self.wal.received
+    }
+
+    /// The position that the stream must reach to deliver every commit that the last probe has seen.
+    pub(crate) fn visible_end(&self) -> Lsn {
+        self.wal.visible_end
     }
 
     /// The memory used by unfinished work, in bytes. At most `max_pending`.

@@ -11,13 +11,20 @@ use crate::ids::{GroupId, Millis, NodeId};
 /// The shortest time between two fingerprint checks.
 const CHECK_INTERVAL_MS: u64 = 250;
 
+/// A node observes other nodes' barriers until it has sent this many periodic requests without an immediate one.
+const OBSERVED_PERIODS: u8 = 8;
+
 /// The latest request of each node. A barrier for that request also satisfies the node's earlier requests.
 pub(super) type Requests = BTreeMap<NodeId, u64>;
 
 /// Requests that share one probe, and therefore one WAL position.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RequestBatch {
     pub(super) requests: Requests,
+    /// The last immediate requests of other nodes, whose reads are likely to bring the same tokens.
+    pub(super) observers: Requests,
+    /// Whether the barrier must reach the insert position, even if no commit needs that.
+    pub(super) needs_position: bool,
     /// For periodic requests, the groups whose fingerprints were unchanged, in ascending order.
     pub(super) verified: Option<Vec<GroupId>>,
 }
@@ -25,6 +32,9 @@ pub(super) struct RequestBatch {
 #[derive(Debug, Default)]
 pub(super) struct RequestQueue {
     immediate: Requests,
+    needs_position: bool,
+    /// Each node's last immediate request, and the number of periodic ones since.
+    recent: BTreeMap<NodeId, (u64, u8)>,
     periodic: Requests,
     checking: Option<Requests>,
     checked: Option<RequestBatch>,
@@ -41,10 +51,20 @@ impl RequestQueue {
         };
         let latest = requests.entry(node).or_default();
         *latest = request.max(*latest);
+        if !is_periodic {
+            self.recent.insert(node, (*latest, 0));
+        } else if let Some((_, periods)) = self.recent.get_mut(&node) {
+            *periods = periods.saturating_add(1);
+        }
+    }
+
+    pub(super) fn require_position(&mut self) {
+        self.needs_position = true;
     }
 
     pub(super) fn remove_node(&mut self, node: NodeId) {
         self.immediate.remove(&node);
+        self.recent.remove(&node);
         self.periodic.remove(&node);
     }
 
@@ -65,7 +85,11 @@ impl RequestQueue {
             let mut verified = unchanged.to_vec();
             verified.sort_unstable();
             let verified = Some(verified);
-            self.checked = Some(RequestBatch { requests, verified });
+            self.checked = Some(RequestBatch {
+                requests,
+                verified,
+                ..RequestBatch::default()
+            });
         }
     }
 
@@ -76,8 +100,15 @@ impl RequestQueue {
     pub(super) fn probe_started(&mut self) {
         self.probing.extend(self.checked.take());
         if !self.immediate.is_empty() {
+            let observers = self.recent.iter().filter_map(|(node, (request, periods))| {
+                let is_observer = *periods < OBSERVED_PERIODS && !self.immediate.contains_key(node);
+                is_observer.then_some((*node, *request))
+            });
+            let observers = observers.collect();
             self.probing.push(RequestBatch {
+                observers,
                 requests: mem::take(&mut self.immediate),
+                needs_position: mem::take(&mut self.needs_position),
                 verified: None,
             });
         }

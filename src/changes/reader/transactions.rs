@@ -238,6 +238,11 @@ impl Transactions {
         None
     }
 
+    /// Whether no transaction has finished between the last probe and `snapshot`.
+    pub(super) fn is_unchanged(&self, snapshot: &Snapshot) -> bool {
+        self.snapshot.as_ref() == Some(snapshot)
+    }
+
     /// Removes the transactions visible in `snapshot`, in commit order.
     pub(super) fn take_visible(
         &mut self,

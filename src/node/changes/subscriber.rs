@@ -346,6 +346,7 @@ fn request(tracker: &ChangeTracker, is_periodic: bool) -> Upstream {
     Upstream::BarrierRequest(wire::BarrierRequest {
         request: tracker.begin_request(is_periodic),
         is_periodic,
+        needs_position: !is_periodic && tracker.take_needs_position(),
         distrusted: distrusted.into_iter().flatten().map(Into::into).collect(),
     })
 }

@@ -53,6 +53,7 @@ pub(crate) enum NodeMessage {
     BarrierRequest {
         request: u64,
         is_periodic: bool,
+        needs_position: bool,
         distrusted: Vec<Distrust>,
     },
     SpareStatus(SpareStatus),
@@ -112,6 +113,7 @@ impl NodeMessage {
             Upstream::BarrierRequest(request) => Some(Self::BarrierRequest {
                 request: request.request,
                 is_periodic: request.is_periodic,
+                needs_position: request.needs_position,
                 distrusted: request.distrusted.into_iter().map(Into::into).collect(),
             }),
             Upstream::SpareStatus(status) => Some(Self::SpareStatus(status.into())),

@@ -31,6 +31,8 @@ bugs! {
         ConfirmationPastSkippedGroup: confirming_past_a_skipped_group_is_caught,
         /// A probe returns the previous probe's position.
         OldProbe: a_probe_older_than_its_request_is_caught,
+        /// A probe returns the previous probe's snapshot, so that a new commit appears to need no flush.
+        OldSnapshot: a_snapshot_older_than_its_request_is_caught,
         /// A barrier uses the flush position instead of the insert position.
         FlushPosition: a_barrier_at_the_flush_position_is_caught,
         /// A node counts a barrier from its arrival.

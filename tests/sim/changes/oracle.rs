@@ -129,7 +129,7 @@ impl World {
         };
         let reader = &mut session.reader;
         let (confirmed, bytes) = (reader.confirmed(), reader.pending_bytes());
-        if confirmed != self.database.position().lsn || bytes != 0 {
+        if confirmed.0 != self.database.flushed as u64 || bytes != 0 {
             return Err(format!("{bytes} bytes are pending after {confirmed}"));
         }
         for (node, group) in (0..NODES).flat_map(|node| GROUPS.map(|group| (node, group))) {

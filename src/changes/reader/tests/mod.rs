@@ -2,6 +2,7 @@
 
 mod dependencies;
 mod mappings;
+mod positions;
 mod probes;
 
 use super::delivery::{MAX_BATCH_KEYS, MAX_KEYS_IN_FLIGHT};
@@ -251,23 +252,6 @@ fn a_periodic_barrier_covers_only_verified_groups_and_checks_are_spaced() {
     assert_eq!((sent.len(), groups(&sent[0])), (1, vec![MAPPED]));
     assert_eq!(f.run_at_deadline(), [Action::CheckFingerprints]);
     assert_eq!(f.now, Millis(250));
-}
-
-#[test]
-fn unflushed_wal_is_flushed_once_after_5_ms() {
-    let mut f = Fixture::new(1 << 20);
-    f.reader.request_barrier(OWNER, 1, false);
-    assert_eq!(f.reader.poll(f.now), [Action::Probe]);
-    f.probed(2, Lsn(15));
-    assert_eq!(f.run(), []);
-    assert_eq!(
-        (f.run_at_deadline(), f.now),
-        (vec![Action::Flush], Millis(5))
-    );
-    f.reader.flushed(f.now, true);
-    assert_eq!((f.run(), f.reader.deadline()), (vec![], None));
-    f.reader.event(Event::Keepalive { position: Lsn(16) });
-    assert_eq!(barriers(f.run())[0].position.lsn, Lsn(15));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::lookup::{Lookup, Policy};
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Request, Retention, Role};
 use crate::changes::result_plan::plan_for_result;
-use crate::changes::{After, KeyScope, Read, ReadPlan};
+use crate::changes::{After, KeyScope, Lsn, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
 use crate::ownership::read_action::{self, ReadAction};
@@ -42,6 +42,7 @@ pub(super) struct BarrierWait {
     key: Bytes,
     partition: Partition,
     arrived_at: Millis,
+    token: Option<Lsn>,
     /// The number of the barrier request, once there is one.
     request: Option<u64>,
 }
@@ -132,7 +133,7 @@ impl ReadPath {
         match (plan, requirement) {
             (ReadPlan::Behind, _) => self.read_behind(lookup, action, max_staleness_ms),
             (ReadPlan::AwaitBarrier, _) if !self.shared.lagging.declines(group.id) => {
-                self.await_barrier(lookup)
+                self.await_barrier(lookup, requirement)
             }
             (_, Requirement::Waited { arrived_at, .. }) => {
                 self.read_primary(lookup, action, arrived_at)
@@ -192,11 +193,17 @@ impl ReadPath {
         self.respond(lookup, result, detail)
     }
 
-    fn await_barrier(&self, lookup: &Lookup<'_>) -> Dispatch {
+    fn await_barrier(&self, lookup: &Lookup<'_>, requirement: Requirement) -> Dispatch {
+        let mut token = None;
+        if let Requirement::After(After::Position(position)) = requirement {
+            self.context().changes.token_uncovered(position.lsn);
+            token = Some(position.lsn);
+        }
         let wait = WaitReason::Barrier(BarrierWait {
             key: lookup.key.clone(),
             partition: lookup.request.hash.partition(),
             arrived_at: lookup.request.now,
+            token,
             request: None,
         });
         Dispatch::Deferred(self.defer(*lookup.call, self.context().deadline(lookup.call), wait))
@@ -219,6 +226,9 @@ impl ReadPath {
         let is_covered = self
             .is_covered_within(group, wait.partition, request, timeout)
             .await;
+        if let Some(token) = wait.token {
+            changes.token_waited(token);
+        }
         // A caller's short deadline says nothing about the stream.
         if !is_covered && started_at.elapsed() >= self.shared.settings.barrier_wait {
             self.record_lag(group, wait.partition);

@@ -1,6 +1,7 @@
 //! Groups with `follow`: the cache invalidates itself from the WAL.
 
 mod after;
+mod barriers;
 mod behind;
 mod commits;
 mod connections;

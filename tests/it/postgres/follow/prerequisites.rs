@@ -94,6 +94,8 @@ async fn follow_works_without_wal_file_names_and_reports_a_failing_flush() {
     let writer = followed.connect().await;
     writer.batch_execute("begin").await.unwrap();
     until("the status names the function", async || {
+        // Only a new commit makes a barrier wait for the unflushed WAL.
+        followed.sql("select pg_current_xact_id()");
         let write = "update t set v = 'uncommitted'";
         writer.batch_execute(write).await.unwrap();
         followed

@@ -102,6 +102,11 @@ impl World {
                 let before = session.last_probe.replace(result.clone());
                 result.insert = before.map_or(result.insert, |before| before.insert);
             }
+            Some(Bug::OldSnapshot) => {
+                if let Some(before) = session.last_probe.replace(result.clone()) {
+                    result.snapshot = before.snapshot;
+                }
+            }
             _ => {}
         }
         result

@@ -83,7 +83,7 @@ pub(super) struct Driver {
     /// `None` while a query for open transactions is in flight.
     next_blocking_query: Option<Instant>,
     status_sent_at: Instant,
-    /// Measures the time from a probe until the stream reaches the probe's flush position.
+    /// Measures the time from a probe until the stream has delivered the flushed commits that the probe saw.
     lag: Stopwatch,
     /// Measures the time from decoding a commit until it is fully processed.
     commits: Stopwatch,
@@ -312,9 +312,13 @@ impl Driver {
                 NodeMessage::BarrierRequest {
                     request,
                     is_periodic,
+                    needs_position,
                     distrusted,
                 } => {
                     self.machine.request_barrier(node, request, is_periodic);
+                    if needs_position {
+                        self.machine.require_position();
+                    }
                     reports.extend(distrusted);
                 }
                 NodeMessage::SpareStatus(status) => {
@@ -334,13 +338,14 @@ impl Driver {
         match outcome {
             Outcome::Probe(probe) => {
                 let probe = probe?;
-                self.lag.start(probe.flushed);
                 let result = ProbeResult {
                     snapshot: probe.snapshot,
                     insert: probe.position.lsn,
                     flush: probe.flushed,
                 };
                 self.machine.probed(now, result);
+                self.lag
+                    .start(probe.flushed.min(self.machine.visible_end()));
             }
             Outcome::Health(health) => {
                 self.is_checking_health = false;
