@@ -44,6 +44,8 @@ struct TrackerState {
     needs_position: AtomicBool,
     /// Wakes the subscriber when `awaited_request` rises.
     demand: Notify,
+    /// Wakes the subscriber when a task waits for a periodic barrier.
+    periodic_demand: Notify,
     /// Wakes waiters after a barrier, and when the stream ends.
     progress: Notify,
     is_connected: AtomicBool,
@@ -76,6 +78,7 @@ impl ChangeTracker {
             waited_token: AtomicU64::new(0),
             needs_position: AtomicBool::new(false),
             demand: Notify::new(),
+            periodic_demand: Notify::new(),
             progress: Notify::new(),
             is_connected: AtomicBool::new(false),
             last_error: Mutex::default(),
@@ -147,6 +150,7 @@ impl ChangeTracker {
         deadline: Instant,
     ) -> impl Future<Output = bool> {
         let request = self.0.coverage.next_request();
+        self.0.periodic_demand.notify_one();
         self.wait_until(deadline, move |coverage| {
             scope().is_some_and(|scope| coverage.covers_periodic(&scope, request))
         })
@@ -227,6 +231,11 @@ impl ChangeTracker {
         {
             self.0.demand.notified().await;
         }
+    }
+
+    /// Waits until a task needs a periodic barrier. Cancel-safe.
+    pub(super) async fn periodic_demand(&self) {
+        self.0.periodic_demand.notified().await;
     }
 
     /// Records the time of a request that is about to be sent, and returns its number.

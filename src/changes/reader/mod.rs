@@ -293,6 +293,11 @@ impl Reader {
         self.requests.require_position();
     }
 
+    /// Schedules a fingerprint check that no request waits for.
+    pub(crate) fn require_check(&mut self) {
+        self.requests.require_check();
+    }
+
     /// Handles a node's response to a batch. The lists hold indexes into the batch: `failed` keys are resent, `late`
     /// keys will get another response, and all other keys have been invalidated.
     pub fn acknowledged(

@@ -36,6 +36,8 @@ pub(super) struct RequestQueue {
     /// Each node's last immediate request, and the number of periodic ones since.
     recent: BTreeMap<NodeId, (u64, u8)>,
     periodic: Requests,
+    /// Whether a fingerprint check is due even without a request.
+    needs_check: bool,
     checking: Option<Requests>,
     checked: Option<RequestBatch>,
     next_check_at: Millis,
@@ -62,6 +64,10 @@ impl RequestQueue {
         self.needs_position = true;
     }
 
+    pub(super) fn require_check(&mut self) {
+        self.needs_check = true;
+    }
+
     pub(super) fn remove_node(&mut self, node: NodeId) {
         self.immediate.remove(&node);
         self.recent.remove(&node);
@@ -69,11 +75,12 @@ impl RequestQueue {
     }
 
     pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
-        if !self.periodic.is_empty()
+        if (self.needs_check || !self.periodic.is_empty())
             && self.checking.is_none()
             && self.checked.is_none()
             && output.is_due(self.next_check_at, now)
         {
+            self.needs_check = false;
             self.checking = Some(mem::take(&mut self.periodic));
             self.next_check_at = now.plus(CHECK_INTERVAL_MS);
             output.actions.push(Action::CheckFingerprints);
@@ -81,7 +88,7 @@ impl RequestQueue {
     }
 
     pub(super) fn fingerprints_checked(&mut self, unchanged: &[GroupId]) {
-        if let Some(requests) = self.checking.take() {
+        if let Some(requests) = self.checking.take().filter(|it| !it.is_empty()) {
             let mut verified = unchanged.to_vec();
             verified.sort_unstable();
             let verified = Some(verified);

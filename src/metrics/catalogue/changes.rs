@@ -19,7 +19,7 @@ pub(super) const PART: Part = Part {
         gauge(
             "gcache_changes_lag_seconds",
             &[GROUP],
-            "Staleness of a followed group's most delayed partition, as far as the node knows. It is normally below 0.5 s, and \
+            "Staleness of a followed group's most delayed partition, as far as the node knows. It is normally below 1.5 s, and \
              grows while the reader is absent or behind",
         ),
         gauge(

@@ -29,7 +29,7 @@ const MAX_QUEUED_CONNECTIONS: usize = 256;
 /// How long a connection waits for the session of its term. The caller can apply a view before this node does.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node that is silent for this long is frozen or unreachable: it requests a barrier several times a second.
+/// A node that is silent for this long is frozen or unreachable: it requests a barrier at least once a second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects the gRPC service to this node's reader. Cheap to clone.

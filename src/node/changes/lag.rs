@@ -32,7 +32,7 @@ pub(super) struct Lag {
 pub(super) struct GroupLag {
     pub(super) id: GroupId,
     pub(super) name: Arc<str>,
-    max_staleness: Duration,
+    pub(super) max_staleness: Duration,
     /// `None` if a partition has had no barrier since the group was last started.
     pub(super) lag_ms: Option<u64>,
     pub(super) is_current: bool,

@@ -88,6 +88,7 @@ pub(in crate::node) fn start(
         bind_address: context.bind_address,
         tracker: context.tracker.clone(),
         invalidator,
+        lag: lag.clone(),
     };
     let service = Service {
         gate: context.gate,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, SelectAll};
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use super::lag::Lag;
 use crate::changes::{Applied, Barrier, BarrierOutcome};
 use crate::net::{Caller, Expiry, jittered};
 use crate::node::change_tracker::ChangeTracker;
@@ -28,8 +29,13 @@ use crate::rpc::control::renewal;
 use crate::rpc::pipeline::Target;
 use crate::topology::view::View;
 
-/// The interval between periodic barrier requests: a quarter of the lowest `max_staleness`.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval between periodic barrier requests while one is overdue or awaited: a quarter of the lowest
+/// `max_staleness`.
+const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Otherwise the interval is this part of each group's `max_staleness`, up to a limit that the reader's timeout allows.
+const REQUESTS_PER_STALENESS: u32 = 10;
+const MAX_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for connecting, and again for the reader's response. The reader may wait up to a second to apply the view.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,6 +72,7 @@ pub(super) struct Subscriber {
     pub(super) bind_address: Option<SocketAddr>,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
+    pub(super) lag: Lag,
 }
 
 /// The reader of one term.
@@ -157,6 +164,22 @@ impl Subscriber {
         Target::new(address.to_string(), bind_address.port(), self.from.clone())
     }
 
+    /// The time from a periodic request that is sent now to the next one.
+    fn request_interval(&self) -> Duration {
+        let intervals = self.lag.groups().into_iter().map(|group| {
+            let interval = (group.max_staleness / REQUESTS_PER_STALENESS)
+                .clamp(MIN_REQUEST_INTERVAL, MAX_REQUEST_INTERVAL);
+            let lag = group.lag_ms.map(Duration::from_millis);
+            let is_prompt = lag.is_some_and(|lag| lag <= interval + MIN_REQUEST_INTERVAL);
+            if is_prompt {
+                interval
+            } else {
+                MIN_REQUEST_INTERVAL
+            }
+        });
+        intervals.min().unwrap_or(MIN_REQUEST_INTERVAL)
+    }
+
     /// Connects to one reader, and reconnects whenever the stream ends.
     async fn subscribe(&self, assignment: &Assignment) -> Infallible {
         let (mut backoff, mut max_silence) = (MIN_BACKOFF, SILENCE_TIMEOUT);
@@ -222,6 +245,37 @@ async fn send(
     sent.map_err(|_| StreamError::Closed)
 }
 
+/// Expires when the next periodic request is due.
+struct RequestTimer {
+    sleep: Pin<Box<Sleep>>,
+    started_at: Instant,
+}
+
+impl RequestTimer {
+    fn new() -> Self {
+        Self {
+            started_at: Instant::now(),
+            sleep: Box::pin(sleep(Duration::ZERO)),
+        }
+    }
+
+    /// Returns the length of the interval that has ended, without any delay of the timer.
+    fn restart(&mut self, interval: Duration) -> Duration {
+        let ended = self.sleep.deadline() - self.started_at;
+        self.started_at = Instant::now();
+        self.sleep.as_mut().reset(self.started_at + interval);
+        ended
+    }
+
+    fn shorten(&mut self) {
+        let deadline = self
+            .sleep
+            .deadline()
+            .min(self.started_at + MIN_REQUEST_INTERVAL);
+        self.sleep.as_mut().reset(deadline);
+    }
+}
+
 /// An open stream. When it ends, the reader sends the unacknowledged keys again.
 struct Stream<'a> {
     subscriber: &'a Subscriber,
@@ -244,8 +298,7 @@ impl Stream<'_> {
         let mut views = self.subscriber.views.clone();
         let mut spare_reports = tracker.spare_reports();
         spare_reports.mark_changed();
-        let mut ticks = interval(REQUEST_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut timer = RequestTimer::new();
         let expiry = self.expiry.clone();
         let mut renewal = pin!(expiry.due());
         // Counted in ticks, so that a pause of this process does not cause a false timeout.
@@ -269,15 +322,21 @@ impl Stream<'_> {
                 }
                 Some(acknowledge) = self.batches.next() => Upstream::Acknowledge(acknowledge),
                 () = tracker.demand(), if outstanding < MAX_PENDING_REQUESTS => request(tracker, false),
-                _ = ticks.tick() => {
-                    silence += REQUEST_INTERVAL;
+                () = tracker.periodic_demand() => {
+                    timer.shorten();
+                    continue;
+                }
+                () = &mut timer.sleep => {
+                    silence += timer.restart(self.subscriber.request_interval());
                     if silence > *max_silence {
                         let doubled = MAX_SILENCE_TIMEOUT.min(*max_silence * 2);
                         return Err(StreamError::Timeout(std::mem::replace(max_silence, doubled)));
                     }
                     request(tracker, true)
                 }
-                Ok(()) = views.changed(), if !self.early.is_empty() => {
+                Ok(()) = views.changed() => {
+                    // It may start a group, which is behind until its first barrier.
+                    timer.shorten();
                     for barrier in std::mem::take(&mut self.early) {
                         self.record(barrier);
                     }

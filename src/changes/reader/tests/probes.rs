@@ -33,6 +33,18 @@ fn steady_commits_share_probes_and_a_commit_after_a_pause_gets_one_at_once() {
 }
 
 #[test]
+fn a_check_without_a_request_needs_no_probe_and_is_rate_limited() {
+    let mut f = Fixture::new(1 << 20);
+    f.reader.require_check();
+    assert_eq!(f.reader.poll(f.now), [Action::CheckFingerprints]);
+    f.reader.fingerprints_checked(&[GROUP]);
+    assert_eq!((f.reader.poll(f.now), f.reader.deadline()), (vec![], None));
+    f.reader.require_check();
+    assert_eq!(f.reader.poll(f.now), []);
+    assert_eq!(f.reader.deadline(), Some(Millis(250)));
+}
+
+#[test]
 fn a_waiting_read_is_not_delayed_by_the_rate_limit() {
     let mut f = Fixture::new(1 << 20);
     write_steadily(&mut f, 20);

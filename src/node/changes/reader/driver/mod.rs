@@ -2,11 +2,13 @@
 //! its actions.
 
 mod groups;
+mod health;
 mod problems;
 mod rows;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,42 +16,33 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use self::groups::FollowedGroup;
+use self::health::Schedule;
 use self::problems::Problems;
+use super::SpareReports;
 use super::commit::Committer;
 use super::context::{Request, StreamContext};
-use super::error::{ReaderError, check_health};
+use super::error::ReaderError;
 use super::jobs::{Job, Mapping, Outcome};
-use super::progress::{Stopwatch, publish_blocking};
+use super::progress::Stopwatch;
 use super::setup::OpenedStream;
-use super::{SpareReports, has_spare, is_settled, spare_status};
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
 use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
-use crate::membership::leave::READER_HANDOVER_MS;
 use crate::node::change_tracker::RowRequest;
 use crate::node::changes::hub::{HubSession, NodeEvent};
 use crate::node::changes::roles::Context;
 use crate::node::changes::spare::HeldCopy;
 use crate::node::changes::status::Phase;
 use crate::origin::changes::{ChangeErrorKind, ReplicationStream};
-use crate::rpc::changes::{ChangedKey, NodeMessage, ReaderMessage, SpareStatus};
+use crate::rpc::changes::{ChangedKey, NodeMessage, ReaderMessage};
 use crate::topology::model::databases::Databases;
-
-/// Interval between health checks. Each successful check is followed by a status update to the server.
-const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Minimum interval between status updates. A server that is shutting down requests them continuously.
 const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Interval between queries for open transactions, while they may be delaying a group's start or retaining WAL.
-const BLOCKING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A slot on a busy server normally retains less WAL than this.
-const NORMAL_RETAINED_BYTES: u64 = 64 << 20;
 
 /// Timeout for the nodes to connect. It exceeds their maximum reconnect backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -79,6 +72,7 @@ pub(super) struct Driver {
     problems: Problems,
     /// When a group first requested a new stream.
     distrusted_at: Option<Instant>,
+    schedule: Schedule,
     is_checking_health: bool,
     /// `None` while a query for open transactions is in flight.
     next_blocking_query: Option<Instant>,
@@ -138,6 +132,7 @@ impl Driver {
             known_databases: opened.known_databases,
             problems: Problems::default(),
             distrusted_at: None,
+            schedule: Schedule::new(Instant::now()),
             is_checking_health: false,
             next_blocking_query: Some(Instant::now()),
             status_sent_at: Instant::now(),
@@ -186,8 +181,7 @@ impl Driver {
     async fn stream_changes(&mut self) -> Result<Infallible, ReaderError> {
         let mut views = self.context.views();
         views.mark_changed();
-        let mut ticks = interval(HEALTH_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = pin!(sleep_until(self.schedule.next_tick()));
         let mut events = Vec::new();
         loop {
             let now = self.context.clock.now();
@@ -195,6 +189,9 @@ impl Driver {
                 self.execute(action);
             }
             self.record_latency();
+            if tick.deadline() != self.schedule.next_tick() {
+                tick.as_mut().reset(self.schedule.next_tick());
+            }
             let (wake_at, is_congested) = (self.wake_at(now), self.machine.is_congested(now));
             tokio::select! {
                 read = self.stream.next(&mut events), if !is_congested => {
@@ -203,14 +200,18 @@ impl Driver {
                 }
                 event = self.nodes.recv() => self.handle_node_event(event),
                 Some(outcome) = self.jobs.next() => self.handle_outcome(outcome).await?,
-                Some(request) = self.requests.recv() => self.handle_request(request)?,
+                Some(request) = self.requests.recv() => {
+                    self.schedule.record_activity();
+                    self.handle_request(request)?;
+                }
                 Some((request, response)) = self.row_requests.recv() => drop(response.send(self.changed_rows(&request))),
                 Some(()) = self.starters.next() => {}
                 Ok(()) = views.changed() => {
                     let view = Arc::clone(&views.borrow_and_update());
                     self.apply_view(&view);
+                    self.schedule.record_activity();
                 }
-                _ = ticks.tick() => self.tick()?,
+                () = &mut tick => self.tick()?,
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
             }
             if self.reply_at().is_some_and(|due| due <= Instant::now()) {
@@ -281,18 +282,22 @@ impl Driver {
     }
 
     fn handle_stream_events(&mut self, events: &mut Vec<Event>) {
+        let before = self.machine.received();
         for event in events.drain(..) {
             if let Event::Commit { end, .. } = &event {
                 self.commits.start(*end);
             }
             self.machine.event(event);
         }
+        if self.machine.received() > before {
+            self.schedule.record_activity();
+        }
     }
 
     /// Handles a node event and further events that are already queued.
     fn handle_node_event(&mut self, first: NodeEvent) {
         let now = self.context.clock.now();
-        let mut reports = Vec::new();
+        let (mut reports, mut is_spare_changed) = (Vec::new(), false);
         let ready = std::iter::from_fn(|| self.nodes.try_recv()).take(MAX_BURST);
         for NodeEvent { node, message } in std::iter::once(first).chain(ready) {
             match message {
@@ -304,7 +309,8 @@ impl Driver {
                 }
                 NodeMessage::Disconnected => {
                     self.machine.disconnected(node);
-                    (self.spare).send_if_modified(|reports| reports.remove(&node).is_some());
+                    is_spare_changed |=
+                        (self.spare).send_if_modified(|it| it.remove(&node).is_some());
                 }
                 NodeMessage::Acknowledge(ack) => {
                     (self.machine).acknowledged(now, node, ack.batch, &ack.failed, &ack.late);
@@ -325,11 +331,16 @@ impl Driver {
                     self.spare.send_modify(|reports| {
                         reports.insert(node, status);
                     });
+                    is_spare_changed = true;
                 }
             }
         }
         for distrust in reports {
             self.distrust(distrust);
+            self.schedule.record_activity();
+        }
+        if is_spare_changed {
+            self.publish_spare();
         }
     }
 
@@ -338,27 +349,21 @@ impl Driver {
         match outcome {
             Outcome::Probe(probe) => {
                 let probe = probe?;
+                self.check_database()?;
                 let result = ProbeResult {
                     snapshot: probe.snapshot,
                     insert: probe.position.lsn,
                     flush: probe.flushed,
                 };
                 self.machine.probed(now, result);
-                self.lag
-                    .start(probe.flushed.min(self.machine.visible_end()));
+                let awaited = probe.flushed.min(self.machine.visible_end());
+                self.lag.start(awaited);
+                if self.machine.received() < awaited {
+                    self.schedule.record_activity();
+                }
             }
-            Outcome::Health(health) => {
-                self.is_checking_health = false;
-                let retained = check_health(health?, self.context.max_retained_bytes)?;
-                // A WAL sender that is busy with unpublished changes reports its position only on request.
-                self.send_status(true).await?;
-                self.publish_status(retained);
-                self.list_blocking(retained);
-            }
-            Outcome::ListBlocking(transactions) => {
-                self.next_blocking_query = Some(Instant::now() + BLOCKING_INTERVAL);
-                publish_blocking(&self.context.hub, transactions);
-            }
+            Outcome::Health(health) => self.health_checked(health?).await?,
+            Outcome::ListBlocking(transactions) => self.blocking_listed(transactions),
             Outcome::Flush(result) => {
                 self.machine.flushed(now, result.is_ok());
                 self.problems.record_flush(result.err());
@@ -382,78 +387,9 @@ impl Driver {
         Ok(())
     }
 
-    fn tick(&mut self) -> Result<(), ReaderError> {
-        self.check_database()?;
-        if self.distrusted_at.is_some_and(|at| !self.awaits_spare(at)) {
-            return Err(ReaderError::Distrusted);
-        }
-        if !self.is_checking_health {
-            self.is_checking_health = true;
-            self.start_job(Job::Health);
-        }
-        Ok(())
-    }
-
-    /// Whether a spare may still get a copy of the slot, which saves the other groups from a gap.
-    fn awaits_spare(&self, since: Instant) -> bool {
-        let view = self.context.view();
-        has_spare(&view)
-            && !is_settled(&spare_status(&self.spare.borrow(), &view))
-            && since.elapsed() < Duration::from_millis(READER_HANDOVER_MS)
-    }
-
-    /// Fails if the database is superseded. Such a database receives no writes, and would appear current forever.
-    fn check_database(&self) -> Result<(), ReaderError> {
-        let (state, history) = (self.context.proposer.state(), self.shared.database.history);
-        if state.is_some_and(|state| state.databases().supersedes(&self.known_databases, history))
-            || self.shared.database.is_superseded()
-        {
-            return Err(ReaderError::Superseded);
-        }
-        Ok(())
-    }
-
     fn record_latency(&mut self) {
         self.lag.stop(self.machine.received(), drop);
         let histogram = &self.context.metrics.invalidation;
         (self.commits).stop(self.machine.confirmed(), |time| histogram.record(time));
-    }
-
-    fn publish_status(&mut self, retained: u64) {
-        let (context, pending) = (&self.context, self.machine.pending_bytes());
-        let spare = spare_status(&self.spare.borrow(), &context.view());
-        let is_ready = matches!(spare, SpareStatus::Ready { .. });
-        context.metrics.spare_ready.set(u8::from(is_ready));
-        context.metrics.retained_bytes.set(retained as f64);
-        context.metrics.pending_bytes.set(pending as f64);
-        let (received, confirmed) = (self.machine.received(), self.machine.confirmed());
-        let lag = self.lag.max_elapsed();
-        context.hub.update_status(|status| {
-            status.received = (received.0 > 0).then_some(received);
-            status.confirmed = (confirmed.0 > 0).then_some(confirmed);
-            status.lag = Some(lag);
-            status.retained_bytes = Some(retained);
-            status.pending_bytes = pending as u64;
-            status.spare = spare;
-            status.problem = self.problems.current();
-        });
-    }
-
-    /// Lists the oldest write transactions while a group is not covered or the slot retains more WAL than usual.
-    fn list_blocking(&mut self, retained: u64) {
-        let threshold = NORMAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
-        let is_covered = self.groups.keys().all(|id| {
-            self.machine.is_covered(*id)
-                && self.statements(*id).is_none_or(|it| !it.awaits_writers())
-        });
-        if is_covered && retained <= threshold {
-            publish_blocking(&self.context.hub, Vec::new());
-        } else if (self
-            .next_blocking_query
-            .take_if(|due| *due <= Instant::now()))
-        .is_some()
-        {
-            self.start_job(Job::ListBlocking);
-        }
     }
 }
