@@ -12,7 +12,8 @@ use std::time::Duration;
 use metrics::{Counter, Gauge};
 use procfs::process::{LimitValue, Process};
 use procfs::{Current, Meminfo, WithCurrentSystemInfo};
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep_until};
 
 use self::cgroup::Cgroup;
 use self::heap::Heap;
@@ -23,6 +24,10 @@ use crate::shutdown::Shutdown;
 
 /// The interval of the timer that measures scheduling delay.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The same on a runtime that is busy for less than [`IDLE_UTILIZATION`] of the time.
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_UTILIZATION: f64 = 0.02;
 
 /// Registers the process and cgroup metrics, and measures timer lag on each of `runtimes` until shutdown.
 pub fn watch(registry: &Registry, runtimes: &[Shutdown]) {
@@ -47,13 +52,23 @@ fn register(registry: &Registry) {
 /// Records timer lag, which indicates CPU starvation that also delays responses.
 async fn watch_timers(registry: Registry, shutdown: Shutdown) {
     let lag: Histogram = registry.histogram("gcache_process_late_wake_seconds", &[]);
-    let mut ticks = interval_at(Instant::now() + PROBE_INTERVAL, PROBE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (runtime, mut interval) = (Handle::current().metrics(), PROBE_INTERVAL);
     loop {
+        let (due, before) = (
+            Instant::now() + interval,
+            runtime.worker_total_busy_duration(0),
+        );
         tokio::select! {
-            due = ticks.tick() => lag.record(due.elapsed()),
+            () = sleep_until(due) => lag.record(due.elapsed()),
             () = shutdown.begun() => return,
         }
+        let busy = runtime.worker_total_busy_duration(0).saturating_sub(before);
+        let is_idle = busy.div_duration_f64(interval) < IDLE_UTILIZATION;
+        interval = if is_idle {
+            IDLE_PROBE_INTERVAL
+        } else {
+            PROBE_INTERVAL
+        };
     }
 }
 

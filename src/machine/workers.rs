@@ -7,10 +7,14 @@ use procfs::process::Process;
 use procfs::{CurrentSI, KernelStats};
 use tokio::time::{Instant, sleep};
 
+use super::IDLE_UTILIZATION;
 use super::scaling::{Cpus, SAMPLE_INTERVAL, Sample, Scaler};
 use crate::metrics::Registry;
 use crate::net::{Core, Cores, Placement, THREAD_PREFIX};
 use crate::shutdown::Shutdown;
+
+/// The time between two samples while the only active worker is idle.
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The environment variable that varies the active worker count regardless of load, to test connection migration.
 const ROTATE_VARIABLE: &str = "GCACHE_TEST_ROTATE_WORKERS";
@@ -71,10 +75,18 @@ async fn scale(cores: &Cores, placement: &Placement) {
     let mut scaler = Scaler::new(cores.count());
     let allowed = allowed_cpus();
     let mut previous = Reading::take(cores, &allowed);
+    let mut interval = SAMPLE_INTERVAL;
     loop {
-        sleep(SAMPLE_INTERVAL).await;
+        sleep(interval).await;
         let (reading, before) = (Reading::take(cores, &allowed), placement.active());
-        if let Some(active) = scaler.observe(&reading.since(&previous, before)) {
+        let sample = reading.since(&previous, before);
+        let is_idle = matches!(sample.utilization[..], [busy] if busy < IDLE_UTILIZATION);
+        interval = if is_idle {
+            IDLE_SAMPLE_INTERVAL
+        } else {
+            SAMPLE_INTERVAL
+        };
+        if let Some(active) = scaler.observe(&sample) {
             placement.redistribute(active);
             tracing::debug!(before, active, "redistributing connections over workers");
         }

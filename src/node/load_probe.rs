@@ -88,6 +88,14 @@ async fn run(renewer: Arc<Renewer>, mut views: watch::Receiver<Arc<View>>, cores
     views.mark_changed();
     let mut tests_work = false;
     for number in 0_u64.. {
+        // A single member has no peer that could take its partitions.
+        let has_peers = |view: &Arc<View>| view.members().len() > 1;
+        if !has_peers(&views.borrow()) {
+            if views.wait_for(has_peers).await.is_err() {
+                return std::future::pending().await;
+            }
+            views.mark_changed();
+        }
         let (stall, busy_percent) = sample(&cores).await;
         stalls.push(millis(stall));
         utilization.push(busy_percent);

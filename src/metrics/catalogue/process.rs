@@ -58,8 +58,8 @@ pub(super) const PART: Part = Part {
         latency(
             "gcache_process_late_wake_seconds",
             &[],
-            "Scheduling delay of a timer that fires every 100 ms. More than a few milliseconds indicates CPU \
-             starvation",
+            "Scheduling delay of a timer that fires every 100 ms on busy threads. More than a few milliseconds \
+             indicates CPU starvation",
         ),
         metric(
             Kind::Seconds,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Gauge;
+use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use crate::changes::KeyScope;
 use crate::clock::Clock;
@@ -16,9 +16,6 @@ use crate::metrics::Registry;
 use crate::node::change_tracker::ChangeTracker;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
-
-/// The interval between updates of the gauges.
-const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Measures the invalidation lag of followed groups. Cheap to clone.
 #[derive(Clone)]
@@ -57,6 +54,10 @@ impl Lag {
     /// The followed groups of the current view.
     pub(super) fn groups(&self) -> Vec<GroupLag> {
         let view = Arc::clone(&self.views.borrow());
+        self.groups_of(&view)
+    }
+
+    fn groups_of(&self, view: &View) -> Vec<GroupLag> {
         let (coverage, now) = (self.tracker.coverage(), self.clock.now());
         let lag = |group: &Arc<CacheGroup>| {
             let following = view.following(group.id)?;
@@ -72,35 +73,64 @@ impl Lag {
         view.cache_groups().filter_map(lag).collect()
     }
 
-    /// Updates the gauges until cancelled. Sets no timer while no group is followed.
+    /// Updates the gauges at each scrape, until cancelled.
     pub(super) async fn export(&self, registry: &Registry) -> Infallible {
+        let exporter = Arc::new(Mutex::new(Exporter {
+            lag: self.clone(),
+            registry: registry.clone(),
+            view: Arc::clone(&self.views.borrow()),
+            gauges: HashMap::new(),
+        }));
+        let scraped = Arc::downgrade(&exporter);
+        registry.on_scrape(move || scraped.upgrade().map(|it| it.lock().update()).is_some());
         let mut views = self.views.clone();
-        let mut exported: HashMap<Arc<str>, Gauges> = HashMap::new();
-        loop {
-            views.mark_unchanged();
-            let (groups, now) = (self.groups(), self.clock.now());
-            exported.retain(|name, _| groups.iter().any(|group| group.name == *name));
-            for group in groups {
-                let labels = [("group", &*group.name)];
-                let register = || Gauges {
-                    lag: registry.gauge("gcache_changes_lag_seconds", &labels),
-                    max_staleness: registry.gauge("gcache_changes_max_staleness_seconds", &labels),
-                    covered_at: now,
-                };
-                let gauges = exported.entry(Arc::clone(&group.name));
-                let gauges = gauges.or_insert_with(register);
-                if let Some(lag_ms) = group.lag_ms {
-                    gauges.covered_at = Millis(now.0.saturating_sub(lag_ms));
-                }
-                let lag = Duration::from_millis(now.since(gauges.covered_at));
-                gauges.lag.set(lag);
-                gauges.max_staleness.set(group.max_staleness);
+        views.mark_changed();
+        while views.changed().await.is_ok() {
+            exporter.lock().update();
+        }
+        std::future::pending().await
+    }
+}
+
+struct Exporter {
+    lag: Lag,
+    registry: Registry,
+    /// The view of the last update.
+    view: Arc<View>,
+    gauges: HashMap<Arc<str>, Gauges>,
+}
+
+impl Exporter {
+    fn update(&mut self) {
+        let latest = Arc::clone(&self.lag.views.borrow());
+        // Only the previous view tells how far a group was covered before its restart.
+        if !Arc::ptr_eq(&latest, &self.view) {
+            self.set_gauges();
+            self.view = latest;
+        }
+        self.set_gauges();
+    }
+
+    fn set_gauges(&mut self) {
+        let (groups, now) = (self.lag.groups_of(&self.view), self.lag.clock.now());
+        let registry = &self.registry;
+        self.gauges
+            .retain(|name, _| groups.iter().any(|group| group.name == *name));
+        for group in groups {
+            let labels = [("group", &*group.name)];
+            let register = || Gauges {
+                lag: registry.gauge("gcache_changes_lag_seconds", &labels),
+                max_staleness: registry.gauge("gcache_changes_max_staleness_seconds", &labels),
+                covered_at: now,
+            };
+            let gauges = self.gauges.entry(Arc::clone(&group.name));
+            let gauges = gauges.or_insert_with(register);
+            if let Some(lag_ms) = group.lag_ms {
+                gauges.covered_at = Millis(now.0.saturating_sub(lag_ms));
             }
-            if !exported.is_empty() {
-                sleep(UPDATE_INTERVAL).await;
-            } else if views.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+            let lag = Duration::from_millis(now.since(gauges.covered_at));
+            gauges.lag.set(lag);
+            gauges.max_staleness.set(group.max_staleness);
         }
     }
 }

@@ -22,8 +22,9 @@ use crate::topology::view::View;
 /// A group is swept whenever it has stored 1/N of its memory limit, so a load costs about N checks.
 const SWEEPS_PER_TURNOVER: u64 = 8;
 
-/// The interval at which that is checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which that is checked. It doubles while nothing is stored.
+const MIN_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A sweep is followed by a pause of this many times its duration, which limits its CPU usage.
 const PAUSE_FACTOR: u32 = 4;
@@ -54,11 +55,18 @@ async fn sweep_when_due(versions: &VersionLookup) {
     let (mut views, cache) = (versions.view.clone(), &versions.cache);
     // The bytes that each group had stored at its last sweep.
     let mut swept_at = BTreeMap::<GroupId, u64>::new();
+    let (mut interval, mut last_total) = (MIN_INTERVAL, 0);
     let is_used = |view: &Arc<View>| statement_groups(view).next().is_some();
     while views.wait_for(is_used).await.is_ok() {
         let (view, started_at) = (Arc::clone(&views.borrow()), Instant::now());
         swept_at.retain(|id, _| view.cache_group(*id).is_some());
         let groups: Vec<_> = statement_groups(&view).cloned().collect();
+        let total: u64 = groups.iter().map(|it| cache.stored_bytes(it.id)).sum();
+        interval = if std::mem::replace(&mut last_total, total) == total {
+            MAX_INTERVAL.min(2 * interval)
+        } else {
+            MIN_INTERVAL
+        };
         for group in groups {
             let (stored, last) = (
                 cache.stored_bytes(group.id),
@@ -72,7 +80,7 @@ async fn sweep_when_due(versions: &VersionLookup) {
                 tracing::debug!(group = %group.name, error, "failed to remove obsolete results");
             }
         }
-        sleep((PAUSE_FACTOR * started_at.elapsed()).clamp(POLL_INTERVAL, MAX_PAUSE)).await;
+        sleep((PAUSE_FACTOR * started_at.elapsed()).clamp(interval, MAX_PAUSE)).await;
     }
 }
 
