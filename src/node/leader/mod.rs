@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use self::handle::{LeaderHandle, LeaderRequest};
 use self::step_down::transfer_leadership;
@@ -91,9 +91,13 @@ impl Leader {
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut statuses = self.raft.standing();
+        let mut looked_at = Instant::now();
         loop {
+            // A follower has nothing to plan. A single member has no peer to time, and plans on Raft's ticks.
+            let is_alone = self.raft.state().borrow().members().count() == 1;
+            let needs_timer = self.leader_term.is_some() && !is_alone;
             let event = tokio::select! {
-                _ = ticks.tick() => Event::Look(self.unlisted()),
+                _ = ticks.tick(), if needs_timer => Event::Look(self.unlisted()),
                 Some(request) = self.requests.recv() => self.register(request),
                 Some(event) = self.in_flight.next() => event,
                 changed = statuses.changed() => match changed {
@@ -111,6 +115,10 @@ impl Leader {
             }
             for event in self.cancelled_removals().into_iter().chain([event]) {
                 self.handle_event(event, &status);
+            }
+            if is_alone && looked_at.elapsed() >= TICK_INTERVAL / 2 {
+                looked_at = Instant::now();
+                self.handle_event(Event::Look(self.unlisted()), &status);
             }
         }
     }

@@ -57,6 +57,11 @@ const MAX_TURN_EVENTS: usize = 512;
 /// leader's heartbeats are still in its inbox.
 const MAX_CATCH_UP_TICKS: u32 = ELECTION_TICKS as u32 / 2;
 
+/// The only member of a cluster sends no heartbeats. Once its log has not changed for [`IDLE_AFTER`], a turn catches up on
+/// this many ticks.
+const IDLE_TICKS: u32 = MAX_CATCH_UP_TICKS - 1;
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+
 /// Starts the thread of `driver`, whose messages go to `post`.
 ///
 /// # Errors
@@ -91,6 +96,7 @@ fn start_with_stall_timeout<D: Disk + 'static>(
         state_tx,
         status_tx,
         watchdog: watchdog.clone(),
+        active_at: Instant::now(),
     };
     let handle = Handle::new(inbox, state, standing, end);
     std::thread::Builder::new()
@@ -126,6 +132,8 @@ struct Thread<D: Disk> {
     state_tx: watch::Sender<Arc<State>>,
     status_tx: watch::Sender<DriverStatus>,
     watchdog: Arc<Watchdog>,
+    /// When this node last applied an entry, had a peer or was not the leader.
+    active_at: Instant,
 }
 
 impl<D: Disk> Thread<D> {
@@ -133,7 +141,9 @@ impl<D: Disk> Thread<D> {
     fn run(mut self, inbox: Receiver<Input>) -> ExitReason {
         let mut last_tick = Instant::now();
         loop {
-            let timeout = (last_tick + TICK).saturating_duration_since(Instant::now());
+            let is_idle = self.active_at.elapsed() >= IDLE_AFTER;
+            let ticks = if is_idle { IDLE_TICKS } else { 1 };
+            let timeout = (last_tick + TICK * ticks).saturating_duration_since(Instant::now());
             let first = match inbox.recv_timeout(timeout) {
                 Ok(input) => Some(input),
                 Err(RecvTimeoutError::Timeout) => None,
@@ -244,8 +254,16 @@ impl<D: Disk> Thread<D> {
         Ok(())
     }
 
-    fn publish(&self) {
-        self.status_tx.send_replace(self.driver.standing());
+    fn publish(&mut self) {
+        let (status, state) = (self.driver.standing(), self.driver.state());
+        let quorum = state.quorum();
+        let is_alone =
+            quorum.voters.len() + quorum.learners.len() == 1 && state.members().count() == 1;
+        if !(is_alone && status.role.is_leader) || status.applied != self.status_tx.borrow().applied
+        {
+            self.active_at = Instant::now();
+        }
+        self.status_tx.send_replace(status);
     }
 }
 

@@ -15,9 +15,6 @@ use super::exit_reason::ExitReason;
 /// Duration of a turn after which a warning is logged: one election timeout.
 pub const STALL_NOTICED: Duration = Duration::from_secs(1);
 
-/// The watchdog's polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// The value of `started_at` while no turn is in progress.
 const IDLE: u64 = u64::MAX;
 
@@ -55,7 +52,8 @@ impl Watchdog {
     fn watch(&self, end_tx: &watch::Sender<Option<ExitReason>>) {
         let mut warned_for = IDLE;
         while !self.is_stopped.load(Ordering::Acquire) {
-            std::thread::park_timeout(POLL_INTERVAL);
+            let started_at = self.started_at.load(Ordering::Acquire);
+            std::thread::park_timeout(until_next_check(started_at, self.now(), self.max));
             let started_at = self.started_at.load(Ordering::Acquire);
             let health = classify(started_at, self.now(), self.max);
             if health != TurnHealth::Healthy && warned_for != started_at {
@@ -114,10 +112,25 @@ fn classify(started_at: u64, now: u64, max: Duration) -> TurnHealth {
     }
 }
 
+/// The time before which neither the current turn nor a new one can change its health.
+fn until_next_check(started_at: u64, now: u64, max: Duration) -> Duration {
+    let duration = Duration::from_millis(now.saturating_sub(started_at));
+    let slow = STALL_NOTICED.min(max);
+    let limit = if duration < slow { slow } else { max };
+    limit.saturating_sub(duration).min(slow)
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::exit_reason::STALL_MAX;
     use super::*;
+
+    #[test]
+    fn the_watchdog_sleeps_until_a_turn_could_cross_a_limit() {
+        let checks = [(IDLE, 7), (0, 300), (0, 1_000), (0, 29_900)];
+        let sleeps = checks.map(|(start, now)| until_next_check(start, now, STALL_MAX).as_millis());
+        assert_eq!(sleeps, [1_000, 700, 1_000, 100]);
+    }
 
     #[test]
     fn a_turn_is_noticed_after_a_second_and_given_up_after_thirty() {
