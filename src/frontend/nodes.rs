@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use metrics::Gauge;
 use tokio::sync::watch;
 
@@ -85,6 +87,18 @@ impl Routing {
             }
         }
         reachability
+    }
+
+    /// Completes when this core's pipeline to a member that is not down is unreachable. Cancel-safe.
+    pub(super) async fn any_unreachable(&self) {
+        let members = self.view.members().iter().zip(&self.pipelines);
+        let mut waits = FuturesUnordered::new();
+        for (member, pipeline) in members {
+            if member.status != MemberStatus::Down {
+                waits.push(pipeline.unreachable());
+            }
+        }
+        waits.next().await;
     }
 
     pub(super) fn reachable_members(&self) -> impl Iterator<Item = &Member> {

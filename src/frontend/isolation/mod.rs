@@ -22,7 +22,7 @@ use crate::rpc::control::probe::{ORIGIN_TIMEOUT, reaches_origin};
 use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;
 
-/// How often the pipelines are inspected.
+/// How often the pipelines are inspected while one of them is unreachable.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often the origin is probed while most nodes are unreachable.
@@ -96,7 +96,10 @@ impl Isolation {
                 let targets = members.map(|member| Target::of(member, caller)).collect();
                 reaches_origin = probe(targets).await;
             }
-            let detector = self.observe(current().live_reachability(), reaches_origin);
+            let mut routings = routing.clone();
+            let observed = Arc::clone(&routings.borrow_and_update());
+            let reachability = observed.live_reachability();
+            let detector = self.observe(reachability, reaches_origin);
             match reaches_origin {
                 // A refused probe fails immediately, so back-to-back probes would not be independent samples.
                 Some(_) if detector.is_undecided() => {
@@ -104,6 +107,12 @@ impl Isolation {
                 }
                 Some(_) => sleep(PROBE_INTERVAL).await,
                 None => sleep(CHECK_INTERVAL).await,
+            }
+            if reachability.reachable == reachability.members && !detector.is_partitioned() {
+                tokio::select! {
+                    () = observed.any_unreachable() => {}
+                    _ = routings.changed() => {}
+                }
             }
         }
     }

@@ -95,6 +95,17 @@ impl FailureDetector {
         self.ping_sent.is_none() && (has_pending_calls || self.ticks >= IDLE_PING_TICKS)
     }
 
+    /// The time until the next ping, if none is outstanding. Without a call, the ticks before it can be skipped.
+    pub(in crate::rpc) fn idle_time(&self) -> Option<Duration> {
+        let ticks = IDLE_PING_TICKS.saturating_sub(self.ticks);
+        self.ping_sent.is_none().then(|| self.interval * ticks)
+    }
+
+    /// Records that the [idle time](Self::idle_time) has passed.
+    pub(in crate::rpc) fn end_idle_time(&mut self) {
+        self.ticks = IDLE_PING_TICKS;
+    }
+
     /// Records that a ping is being sent, and returns its sequence number.
     pub(in crate::rpc) fn ping_sent(&mut self) -> u64 {
         self.ping_sent = Some(Instant::now());

@@ -118,6 +118,11 @@ impl Pipeline {
         self.shared.pending.is_open()
     }
 
+    /// Completes when the node is unreachable. Cancel-safe.
+    pub(crate) async fn unreachable(&self) {
+        self.shared.pending.closed().await;
+    }
+
     /// Whether the node is unreachable because pings or connection attempts time out.
     pub(crate) fn is_silent(&self) -> bool {
         !self.is_reachable() && self.shared.is_silent.load(Ordering::Relaxed)

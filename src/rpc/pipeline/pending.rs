@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::inbox::{CallError, Delivery, Inbox};
@@ -50,6 +50,8 @@ struct Table {
     /// Total calls registered. `len` counts those still pending.
     total_calls: u64,
     len: usize,
+    /// Dropped by the next call, which wakes the connection task.
+    idle: Option<oneshot::Sender<()>>,
     shares: Shares,
     waiting: HashMap<u64, PendingEntry, BuildHasherDefault<NumberHasher>>,
 }
@@ -119,6 +121,7 @@ impl Table {
         const EVERY_SIXTEENTH: Mask = Mask::MAX / ((1 << LATENCY_SAMPLE_INTERVAL) - 1);
         let (entry, outstanding) = (self.next_entry, first_calls(count));
         let timed = EVERY_SIXTEENTH << (self.total_calls.wrapping_neg() % LATENCY_SAMPLE_INTERVAL);
+        self.idle = None;
         self.next_entry += 1;
         self.total_calls += count as u64;
         self.len += count;
@@ -204,6 +207,7 @@ pub(in crate::rpc) struct Closed {
 pub(in crate::rpc) struct Pending {
     /// A lock-free copy of `Table::open`, which every request reads.
     is_open: AtomicBool,
+    closed: Notify,
     table: Mutex<Table>,
 }
 
@@ -232,11 +236,13 @@ impl Pending {
             next_entry: 0,
             total_calls: 0,
             len: 0,
+            idle: None,
             shares: Shares::new(limits),
             waiting: HashMap::default(),
         };
         Self {
             is_open: AtomicBool::new(false),
+            closed: Notify::new(),
             table: Mutex::new(table),
         }
     }
@@ -318,6 +324,7 @@ impl Pending {
         let mut table = self.table.lock();
         table.is_probed = true;
         self.is_open.store(false, Ordering::Release);
+        self.closed.notify_waiters();
         table.open = false;
     }
 
@@ -326,6 +333,7 @@ impl Pending {
         let mut table = self.table.lock();
         table.is_probed = true;
         self.is_open.store(false, Ordering::Release);
+        self.closed.notify_waiters();
         let was_open = std::mem::take(&mut table.open);
         let closed = Closed {
             was_open,
@@ -341,6 +349,22 @@ impl Pending {
             waiting.fail(CallError::Lost);
         }
         closed
+    }
+
+    /// Completes when the node is unreachable. Cancel-safe.
+    pub(in crate::rpc) async fn closed(&self) {
+        let closed = self.closed.notified();
+        if self.is_open() {
+            closed.await;
+        }
+    }
+
+    /// If no call is pending, returns a receiver that completes with the next one.
+    pub(in crate::rpc) fn next_call(&self) -> Option<oneshot::Receiver<()>> {
+        let (sender, receiver) = oneshot::channel();
+        let mut table = self.table.lock();
+        table.idle = Some(sender);
+        (table.len == 0).then_some(receiver)
     }
 
     pub(in crate::rpc) fn is_open(&self) -> bool {

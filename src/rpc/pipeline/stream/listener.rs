@@ -2,8 +2,10 @@
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::oneshot;
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::{PipelineState, fail, open, when_woken};
 use crate::hash::KeyHash;
@@ -33,6 +35,25 @@ pub(super) struct Listener<'a> {
     outbox: Outbox<PipelineRequest>,
 }
 
+/// A period without ticks, which ends early with a call.
+struct Idle {
+    next_call: oneshot::Receiver<()>,
+    time: Duration,
+}
+
+/// Returns whether a whole idle period has passed. A call gets its first tick after one interval.
+async fn next_tick(ticks: &mut Interval, idle: Option<Idle>) -> bool {
+    if let Some(idle) = idle {
+        let is_over = timeout(idle.time, idle.next_call).await.is_err();
+        ticks.reset();
+        if is_over {
+            return true;
+        }
+    }
+    ticks.tick().await;
+    false
+}
+
 impl<'a> Listener<'a> {
     pub(super) fn new(
         shared: &'a PipelineState,
@@ -55,14 +76,21 @@ impl<'a> Listener<'a> {
     pub(super) async fn run(mut self, mut inbound: Replies) -> String {
         let mut ticks = interval(self.shared.settings.ping_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The first tick sends the ping whose response opens the pipeline.
+        let mut idle = None;
         loop {
-            let mut tick = pin!(when_woken(ticks.tick()));
+            let mut tick = pin!(when_woken(next_tick(&mut ticks, idle)));
             loop {
                 let result = tokio::select! {
                     // Poll responses first, so that a late tick does not time out a response that has arrived.
                     biased;
                     received = inbound.next() => received.and_then(|received| self.receive(received)),
-                    _ = &mut tick => break,
+                    is_ping_due = &mut tick => {
+                        if is_ping_due {
+                            self.detector.end_idle_time();
+                        }
+                        break;
+                    }
                 };
                 if let Err(reason) = result {
                     return reason;
@@ -71,7 +99,24 @@ impl<'a> Listener<'a> {
             if let Err(reason) = self.tick() {
                 return reason;
             }
+            idle = self.idle();
         }
+    }
+
+    /// `None` if every tick is needed. The node of this process cannot become unreachable while idle.
+    fn idle(&self) -> Option<Idle> {
+        if self.is_draining || self.outbox.is_closed() {
+            return None;
+        }
+        let time = self.detector.idle_time()?;
+        Some(Idle {
+            next_call: self.shared.pending.next_call()?,
+            time: if self.shared.local.is_some() {
+                Duration::MAX
+            } else {
+                time
+            },
+        })
     }
 
     fn receive(&mut self, received: &mut Received) -> Result<(), String> {
