@@ -1,6 +1,9 @@
 //! Finds the listed statement and the arguments that a client's SQL amounts to. Pure.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::arguments::array_literal;
 use super::derivation::{Derivation, Derived, ParameterType, ValueType};
@@ -9,6 +12,9 @@ use super::shape::{Form, Hole, Item, NumberType, Shape, Value, repeats_parameter
 
 /// An integer of up to this many digits is exact in every numeric type, including `real`.
 const EXACT_DIGITS: usize = 7;
+
+/// The memory limit for the remembered texts of one group.
+const MAX_REMEMBERED_BYTES: usize = 8 << 20;
 
 /// A client's SQL, with what else determines its result.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +28,27 @@ pub(crate) struct TextRead<'a> {
 
 /// The names and holes of a group's statements, by shape.
 #[derive(Debug)]
-pub(super) struct ShapeIndex(HashMap<String, Vec<(String, Vec<Hole>)>>);
+pub(super) struct ShapeIndex {
+    by_shape: HashMap<String, Candidates>,
+    remembered: RwLock<Remembered>,
+}
+
+/// The names and holes of the statements with one shape.
+type Candidates = Arc<[(String, Vec<Hole>)]>;
+
+/// A client's text whose shape is listed.
+#[derive(Debug)]
+struct KnownText {
+    holes: Vec<Hole>,
+    candidates: Candidates,
+}
+
+/// Saves lexing the same text for each read. It starts afresh when it is full.
+#[derive(Debug, Default)]
+struct Remembered {
+    texts: HashMap<Box<str>, Arc<KnownText>>,
+    bytes: usize,
+}
 
 impl ShapeIndex {
     pub(super) fn new(texts: &BTreeMap<String, String>) -> Self {
@@ -44,20 +70,48 @@ impl ShapeIndex {
                     .count()
             });
         }
-        Self(index)
+        Self {
+            by_shape: index
+                .into_iter()
+                .map(|(shape, it)| (shape, it.into()))
+                .collect(),
+            remembered: RwLock::default(),
+        }
+    }
+
+    fn find(&self, sql: &str) -> Option<Arc<KnownText>> {
+        if let Some(known) = self.remembered.read().texts.get(sql) {
+            return Some(Arc::clone(known));
+        }
+        let Shape { text, holes } = Shape::of(sql)?;
+        let candidates = Arc::clone(self.by_shape.get(&text)?);
+        let items: usize = holes.iter().map(|it| it.items.capacity()).sum();
+        // The items also hold copies of the text's literals.
+        let bytes = 2 * sql.len()
+            + items * size_of::<Item>()
+            + holes.capacity() * size_of::<Hole>()
+            + size_of::<[KnownText; 3]>();
+        let known = Arc::new(KnownText { holes, candidates });
+        let mut remembered = self.remembered.write();
+        if remembered.bytes + bytes > MAX_REMEMBERED_BYTES {
+            *remembered = Remembered::default();
+        }
+        remembered.bytes += bytes;
+        remembered.texts.insert(sql.into(), Arc::clone(&known));
+        Some(known)
     }
 
     /// The first statement with the shape of `sql`, whatever its values.
     pub(super) fn name_of(&self, sql: &str) -> Option<&str> {
-        Some(&self.0.get(&Shape::of(sql)?.text)?.first()?.0)
+        Some(&self.by_shape.get(&Shape::of(sql)?.text)?.first()?.0)
     }
 
     pub(super) fn key_of(&self, derivation: &Derivation, read: TextRead<'_>) -> Option<String> {
-        let shape = Shape::of(read.sql)?;
-        let candidates = self.0.get(&shape.text)?;
+        let known = self.find(read.sql)?;
+        let candidates = &known.candidates;
         let unify = |(name, holes): &(String, Vec<Hole>), may_convert: bool| {
             let derived = derivation.statements.get(name)?.as_ref().ok()?;
-            let pairs = || holes.iter().zip(&shape.holes);
+            let pairs = || holes.iter().zip(&known.holes);
             let first_uses = pairs().filter(|(_, sent)| !matches!(sent.form, Form::Repeat(_)));
             let mut unifier = Unifier {
                 derived,
@@ -285,6 +339,20 @@ mod tests {
             Some("b/40000"),
             "refused as a smallint"
         );
+    }
+
+    #[test]
+    fn only_listed_texts_are_remembered_within_a_limit() {
+        let index = ShapeIndex::new(&[("a".to_owned(), "t = $1".to_owned())].into());
+        let count = || index.remembered.read().texts.len();
+        assert!(index.find("u = $1").is_none() && count() == 0);
+        let first = index.find("t = 1").unwrap();
+        assert!(Arc::ptr_eq(&first, &index.find("t = 1").unwrap()));
+        let padding = " ".repeat(60 << 10);
+        for number in 0..100 {
+            assert!(index.find(&format!("t = {number}{padding}")).is_some());
+        }
+        assert!(count() < 100 && index.remembered.read().bytes <= MAX_REMEMBERED_BYTES);
     }
 
     #[test]
