@@ -13,6 +13,7 @@ use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::MAX_KEY_BYTES;
 use crate::metrics::{ByGroup, Registry};
 use crate::rpc::pipeline::kinds::Mark;
+use crate::rpc::pipeline::local::{StatementEntry, into_reply};
 use crate::rpc::proto::{Answer, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::statements::TextRead;
@@ -221,13 +222,7 @@ impl StatementRead<'_> {
             let is_refused = self.format == Format::Table && request.id().is_some();
             return Ok(is_refused.then(|| local(Status::BadKey, String::new())));
         };
-        let replies = match &keys[..] {
-            [key] => vec![self.entry(self.mode, key).await?],
-            keys => {
-                let reads: Vec<_> = keys.iter().map(|key| self.entry(self.mode, key)).collect();
-                try_join_all(reads).await?
-            }
-        };
+        let replies = self.versions(&keys).await?;
         let (mut versions, mut mark) = (Versions::default(), Mark::None);
         for routed in replies {
             let response = &routed.reply.answer;
@@ -288,6 +283,40 @@ impl StatementRead<'_> {
         Ok(Some(result))
     }
 
+    /// Reads the versions in order. Those that this process has need no future.
+    async fn versions(&self, keys: &[Bytes]) -> Result<Vec<Routed>, RouteError> {
+        let mut replies = Vec::with_capacity(keys.len());
+        replies.extend(keys.iter().map_while(|key| self.local_hit(self.mode, key)));
+        match &keys[replies.len()..] {
+            [] => {}
+            [key] => replies.push(self.entry(self.mode, key).await?),
+            keys => {
+                let reads: Vec<_> = keys.iter().map(|key| self.entry(self.mode, key)).collect();
+                replies.extend(try_join_all(reads).await?);
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Reads an entry from the node of this process, without a message. A traced read needs the node's span.
+    fn local_hit(&self, mode: ReadMode, key: &[u8]) -> Option<Routed> {
+        let after = match mode {
+            _ if self.ctx.1.is_traced() => return None,
+            ReadMode::Normal | ReadMode::Unmarked | ReadMode::CachedOnly => None,
+            ReadMode::After { after, .. } => Some(after),
+            ReadMode::Behind | ReadMode::Reload | ReadMode::Bypass { .. } => return None,
+        };
+        let routing = self.router.routing();
+        let hit = routing.local()?.1.serve_statement_hit(StatementEntry {
+            cluster: routing.view.cluster(),
+            epoch: routing.view.epoch(),
+            group: self.group.id,
+            key,
+            after,
+        })?;
+        Some(Routed::new(into_reply(hit), Role::Owner))
+    }
+
     /// The derivation and version keys of a request, if this read and the cluster can use them.
     fn version_keys(&self, request: &Request<'_>) -> Option<(u64, Vec<Bytes>)> {
         let versions = request.version_keys()?;
@@ -316,13 +345,16 @@ impl StatementRead<'_> {
         self.entry_until(mode, key, self.ctx.0)
     }
 
-    /// Reads a version or a result, from the near cache or with failover.
+    /// Reads a version or a result, from this process, from the near cache or with failover.
     async fn entry_until(
         &self,
         mode: ReadMode,
         key: &Bytes,
         deadline: Instant,
     ) -> Result<Routed, RouteError> {
+        if let Some(routed) = self.local_hit(mode, key) {
+            return Ok(routed);
+        }
         let (router, group) = (self.router, self.group);
         let (hash, now, mut fill_mode) = (
             cached_hash(group.id, key),

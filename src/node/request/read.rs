@@ -12,6 +12,7 @@ mod hits;
 mod lag;
 mod lookup;
 mod reload;
+mod statement_hit;
 mod statements;
 
 use std::sync::Arc;

@@ -12,7 +12,9 @@ use tonic::Status;
 
 use super::outbox::OutboxStream;
 use crate::cache::Entry;
+use crate::changes::After;
 use crate::hash::KeyHash;
+use crate::ids::{Epoch, GroupId};
 use crate::rpc::proto::{Call, PipelineReply, PipelineRequest};
 use crate::rpc::wire::{Reply, ResponseItem};
 
@@ -32,6 +34,21 @@ pub(crate) trait LocalService: Send + Sync {
     /// Passes the [tag](LocalRead::tag) and response of each ordinary hit to `on_hit`. The other reads have no effect,
     /// and must be sent on a pipeline.
     fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem));
+
+    /// Returns a version or result of a statement group, if it is an ordinary hit that needs no barrier. Otherwise the
+    /// read has no effect, and must be sent on a pipeline.
+    fn serve_statement_hit(&self, read: StatementEntry<'_>) -> Option<ResponseItem>;
+}
+
+/// The read of a statement group's version or result.
+#[derive(Clone, Copy)]
+pub(crate) struct StatementEntry<'a> {
+    /// The cluster and epoch of the caller's view.
+    pub(crate) cluster: &'a str,
+    pub(crate) epoch: Epoch,
+    pub(crate) group: GroupId,
+    pub(crate) key: &'a [u8],
+    pub(crate) after: Option<After>,
 }
 
 /// The node of this process.

@@ -7,7 +7,7 @@ use tonic::Status;
 use super::{Features, Service};
 use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::read::Caller;
-use crate::rpc::pipeline::local::{LocalReads, LocalService};
+use crate::rpc::pipeline::local::{LocalReads, LocalService, StatementEntry};
 use crate::rpc::pipeline::outbox::OutboxStream;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::ResponseItem;
@@ -36,6 +36,10 @@ impl LocalService for Service {
             drop(self.shutdown.spawn(session.run(requests.map(Ok))));
             Ok(responses)
         })
+    }
+
+    fn serve_statement_hit(&self, read: StatementEntry<'_>) -> Option<ResponseItem> {
+        self.path.statement_hit(read)
     }
 
     fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem)) {
