@@ -95,9 +95,59 @@ pub(crate) fn all() -> Vec<Case> {
     ]
 }
 
+/// The cases of `--only hits` that run only if `--case` names them.
+pub(crate) fn optional() -> Vec<Case> {
+    let http = |id, title, connections| {
+        Case::new(
+            id,
+            title,
+            Load {
+                connections,
+                ..HTTP
+            },
+        )
+        .pair(Gcache, FixedWorkers, Throughput)
+    };
+    let scale = |id, title, load| {
+        Case::new(id, title, load).pair_all(&[ThreeNodes, TwelveNodes], &[Gcache], ServerCpu)
+    };
+    let near = |id, title, load, peer| {
+        Case::new(id, title, load).pair_all(&[NearCache], &[ThreeNodes, peer], ServerCpu)
+    };
+    let large = |keys| Load {
+        dataset: Dataset {
+            keys,
+            value_bytes: 256 << 10,
+            ..SMALL
+        },
+        ..HTTP
+    };
+    // The traffic of a Node.js client, which multiplexes one connection.
+    let multiplexed = Load {
+        connections: 1,
+        depth: 32,
+        ..GET
+    };
+    vec![
+        http("http-1", "HTTP GET, 1 connection", 1),
+        http("http-16", "HTTP GET, 16 connections", 16),
+        Case::new("nodejs", "One connection, 32 in flight", multiplexed)
+            .pair(Gcache, Postgres, ServerCpu),
+        scale("scale-get", "GET by cluster size", GET),
+        scale("scale-pipelined", "Depth 16 by cluster size", PIPELINED),
+        Case::new("node", "Node alone, 50 × 16", LOOKUPS).pair(FixedNode, Redis, ServerCpu),
+        near("near-http", "HTTP GET, near cache", HTTP, Nginx),
+        near("near-get", "GET, near cache", GET, Valkey),
+        near("near-pipelined", "Depth 16, near cache", PIPELINED, Valkey),
+        near("near-mget", "MGET of 100, near cache", MGET, Valkey),
+        Case::new("large", "256 KiB values", large(256)).pair(Gcache, Nginx, ServerCpu),
+        near("near-large", "256 KiB values, near cache", large(32), Nginx),
+    ]
+}
+
 /// Every name that `--case` accepts with `--only hits`.
 pub(crate) fn ids() -> Vec<&'static str> {
-    let cases = all().into_iter().map(|case| case.id);
+    let cases = all().into_iter().chain(optional()).map(|case| case.id);
     cases.chain([INVALIDATION, MEMORY]).collect()
 }
 

@@ -102,7 +102,11 @@ pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
         ..Results::default()
     };
     let failures = &mut results.failures;
-    for case in cases::all().into_iter().filter(|it| options.wants(it.id)) {
+    let mut selected = cases::all();
+    if !options.cases.is_empty() {
+        selected.extend(cases::optional());
+    }
+    for case in selected.into_iter().filter(|it| options.wants(it.id)) {
         let id = case.id;
         let rounds = options.scale.repeats..=MAX_ROUNDS_FACTOR * options.scale.repeats;
         let comparing = compare(&mut systems, case, rounds, options);
