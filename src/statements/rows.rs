@@ -1,11 +1,16 @@
 //! Writes and compares the JSON of a statement's result. Pure.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::keys::Format;
 use super::versions::{RESULT_HEADER_BYTES, result_header};
 use crate::ids::Generation;
+
+/// What separates a table's columns from its rows. Inside a JSON string, the quotes would be escaped.
+const ROWS_FIELD: &[u8] = b"],\"rows\":";
 
 /// A result column, as PostgreSQL describes it to a driver.
 #[derive(Clone, Debug, Serialize)]
@@ -32,7 +37,7 @@ impl ResultWriter {
         if let Some(columns) = columns {
             bytes.extend_from_slice(b"{\"columns\":");
             serde_json::to_writer(&mut bytes, columns).expect("columns are serializable");
-            bytes.extend_from_slice(b",\"rows\":");
+            bytes.extend_from_slice(&ROWS_FIELD[1..]);
         }
         bytes.push(b'[');
         Self {
@@ -111,6 +116,15 @@ fn fields(record: &str, width: usize) -> Option<Vec<Option<String>>> {
     (fields.len() == width).then_some(fields)
 }
 
+/// The position of the array of rows in the JSON of a table.
+pub(crate) fn rows_range(table: &[u8]) -> Option<Range<usize>> {
+    let at =
+        (0..table.len()).find(|at| table[*at] == b']' && table[*at..].starts_with(ROWS_FIELD))?;
+    table
+        .ends_with(b"]}")
+        .then(|| at + ROWS_FIELD.len()..table.len() - 1)
+}
+
 /// The rows of a cached result, for a comparison in any order.
 pub(crate) fn sorted_rows(format: Format, result: &[u8]) -> Option<Vec<&str>> {
     #[derive(Deserialize)]
@@ -152,6 +166,17 @@ mod tests {
             [fields("()", 0), fields("()", 1), fields("()", 2)],
             [Some(vec![]), Some(vec![None]), None]
         );
+    }
+
+    #[test]
+    fn a_column_name_cannot_pass_for_the_start_of_the_rows() {
+        let name = r#"],"rows":"#.to_owned();
+        let columns = [Column { name, type_oid: 25 }];
+        let mut writer = ResultWriter::new(Generation(1), Some(&columns), 999);
+        writer.push("(7)").unwrap();
+        let table = writer.finish().unwrap();
+        assert_eq!(&table[rows_range(&table).unwrap()], br#"[["7"]]"#);
+        assert_eq!(rows_range(b""), None);
     }
 
     #[test]

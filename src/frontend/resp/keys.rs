@@ -10,7 +10,7 @@ use http::StatusCode;
 
 use super::command::{KeyCommand, Verb, split_key};
 use super::errors::{ErrorReply, excerpt};
-use super::query::{Query, require_statements};
+use super::query::{ColumnsId, Query, require_statements};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
 use crate::topology::model::group::CacheGroup;
@@ -38,6 +38,8 @@ pub(super) struct ResolvedCommand<'a> {
     pub(super) mode: ReadMode,
     /// A query's `WAIT`.
     pub(super) wait_ms: Option<NonZeroU16>,
+    /// A query's `COLUMNS`.
+    pub(super) known_columns: Option<ColumnsId>,
     /// The name of the token, if one was needed.
     pub(super) token: Option<&'a str>,
     /// The error of the first key that an invalidation has skipped.
@@ -143,6 +145,7 @@ fn visit<'a>(
     Ok(ResolvedCommand {
         mode,
         wait_ms: None,
+        known_columns: None,
         token,
         skipped,
     })
@@ -194,6 +197,7 @@ fn visit_query<'a>(
     Ok(ResolvedCommand {
         mode: mode.after(after),
         wait_ms: query.wait_ms,
+        known_columns: query.known_columns,
         token: core.guard.name(grant),
         skipped: None,
     })

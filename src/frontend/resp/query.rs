@@ -1,9 +1,10 @@
 //! `GCACHE.QUERY` and `GCACHE.SESSION`, with which driver hooks read statement groups.
 
-use std::num::NonZeroU16;
+use std::num::{NonZeroU16, NonZeroU64};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::errors::ErrorReply;
 use super::parser::Args;
@@ -13,11 +14,43 @@ use crate::ids::as_millis;
 use crate::origin::OUTPUT_SETTINGS;
 use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
 use crate::statements::keys::MAX_LONG_REQUEST_BYTES;
+use crate::statements::rows::rows_range;
 use crate::statements::{SESSION_SETTINGS, TextRead};
 use crate::topology::model::group::CacheGroup;
 
 /// The longest `WAIT`. A larger one counts as this.
 const MAX_WAIT_MS: u16 = 60_000;
+
+/// The hash of a result's column names and types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ColumnsId(NonZeroU64);
+
+impl ColumnsId {
+    fn new(hash: u64) -> Self {
+        Self(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MAX))
+    }
+
+    fn parse(text: &[u8]) -> Result<Self, ErrorReply> {
+        let hash = str::from_utf8(text).ok().and_then(|it| it.parse().ok());
+        let error = || {
+            ErrorReply::generic("COLUMNS must be 0, or the columns parameter of an earlier status")
+        };
+        hash.map(Self::new).ok_or_else(error)
+    }
+
+    /// Adds the ID of the result's columns to its status. If it is this one, only the rows remain of the result.
+    pub(super) fn omit_from(self, result: &mut Bytes, status: &mut BytesMut) {
+        let Some(rows) = rows_range(result) else {
+            return;
+        };
+        let id = Self::new(xxh3_64(&result[..rows.start]));
+        status.extend_from_slice(b"; columns=");
+        status.extend_from_slice(itoa::Buffer::new().format(id.0.get()).as_bytes());
+        if id == self {
+            *result = result.slice(rows);
+        }
+    }
+}
 
 /// The arguments of `GCACHE.QUERY`.
 pub(super) struct Query<'a> {
@@ -27,6 +60,7 @@ pub(super) struct Query<'a> {
     pub(super) has_status: bool,
     pub(super) is_cached_only: bool,
     pub(super) wait_ms: Option<NonZeroU16>,
+    pub(super) known_columns: Option<ColumnsId>,
     zone: Option<&'a [u8]>,
     /// The zero-based positions of the arguments that are NULL, in ascending order.
     nulls: Vec<usize>,
@@ -54,11 +88,12 @@ impl<'a> Query<'a> {
             next += 2 * usize::from(value.is_some());
             value
         };
+        let columns = has_status.then(|| option("columns")).flatten();
         let (zone, nulls) = (option("zone"), option("nulls"));
         if is_at(next, "args") {
             next += 1;
         } else if next != args.len() {
-            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [ZONE name] [NULLS n,...] [ARGS value ...]";
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [COLUMNS id] [ZONE name] [NULLS n,...] [ARGS value ...]";
             return Err(ErrorReply::generic(usage));
         }
         Ok(Self {
@@ -68,6 +103,7 @@ impl<'a> Query<'a> {
             has_status,
             is_cached_only,
             wait_ms,
+            known_columns: columns.map(ColumnsId::parse).transpose()?,
             zone,
             nulls: nulls.map_or(Ok(Vec::new()), |it| parse_nulls(it, args.len() - next))?,
             arguments: args.slice(next..args.len()),
@@ -168,7 +204,7 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
     });
     if routing.view.allows_any_arguments() {
         session["max_argument_bytes"] = MAX_LONG_REQUEST_BYTES.into();
-        session["features"] = json!(["nulls", "report", "zone"]);
+        session["features"] = json!(["columns", "nulls", "report", "zone"]);
     }
     Some(session.to_string())
 }

@@ -10,7 +10,7 @@ use super::command::Verb;
 use super::errors::ErrorReply;
 use super::order::Ticket;
 use super::output::{self, Output, Version};
-use super::query::append_advice;
+use super::query::{ColumnsId, append_advice};
 use crate::frontend::request::{Op, Outcome, ReadMode, cache_status};
 use crate::frontend::route::Routed;
 use crate::rpc::proto::{Status, Via};
@@ -90,6 +90,8 @@ pub(super) struct Progress {
     pub(super) mode: ReadMode,
     /// A query's `WAIT`.
     pub(super) wait_ms: Option<NonZeroU16>,
+    /// A query's `COLUMNS`.
+    pub(super) known_columns: Option<ColumnsId>,
     /// The connection's version when the command arrived.
     pub(super) version: Version,
     pub(super) keys: usize,
@@ -108,6 +110,7 @@ impl Progress {
             verb,
             mode,
             wait_ms: None,
+            known_columns: None,
             version,
             keys,
             pending: keys,
@@ -157,6 +160,9 @@ impl Progress {
                 let mut status = slot.cache_status();
                 if let Some(routed) = response.filter(|_| self.wait_ms.is_some()) {
                     append_advice(routed.advice, &mut status);
+                }
+                if let (Some(known), Some(routed)) = (self.known_columns, &mut slot.response) {
+                    known.omit_from(&mut routed.reply.value, &mut status);
                 }
                 output::array(output.tail(), 3);
                 slot.take_value(self.version, output);

@@ -232,6 +232,7 @@ impl<'a> Schedule<'a> {
             Ok(resolved) => {
                 let mut progress = Progress::new(command.verb, resolved.mode, version, valid_keys);
                 progress.wait_ms = resolved.wait_ms;
+                progress.known_columns = resolved.known_columns;
                 if let Some(error) = resolved.skipped {
                     progress.outcome = error.outcome();
                     progress.failure = Some(error.with_prefix_for(self.core));

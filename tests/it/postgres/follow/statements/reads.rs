@@ -246,6 +246,32 @@ async fn sql_text_is_served_through_a_pooler_only_if_it_is_listed() {
 }
 
 #[tokio::test]
+async fn known_columns_are_omitted_until_they_change() {
+    const ALL: &str = "SELECT * FROM users";
+    let f = start(1, "", &group("shop", "", &[("all", ALL)])).await;
+    let read = async |known: &str| match query(&f, &[ALL, "STATUS", "COLUMNS", known]).await {
+        Reply::Array(parts) if parts[0] != Reply::Null => {
+            let status = parts[1].text();
+            let id = status.split_once("; columns=").expect("it has an ID").1;
+            Ok((parts[0].text(), id.to_owned()))
+        }
+        other => Err(other),
+    };
+    let (table, id) = until("the statement is served", async || read("0").await).await;
+    assert!(table.starts_with(r#"{"columns":[{"name":"id""#), "{table}");
+    let rows = r#"[["1","Ann","x"]]"#.to_owned();
+    assert_eq!(read(&id).await, Ok((rows, id.clone())));
+    f.sql("alter table users rename name to label");
+    until("the new columns are sent", async || match read(&id).await {
+        Ok((table, new)) if new != id && table.contains("label") => Ok(()),
+        other => Err(other),
+    })
+    .await;
+    let invalid = query(&f, &[ALL, "STATUS", "COLUMNS", "x"]).await;
+    invalid.assert_error("ERR", "COLUMNS must be");
+}
+
+#[tokio::test]
 async fn a_result_replaces_its_obsolete_predecessor() {
     let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
     for round in 0..5 {
