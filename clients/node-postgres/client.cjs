@@ -10,6 +10,7 @@ const RETRY_MS = 1000;
 // For how long WAIT is omitted after a frontend has rejected it.
 const OLD_FRONTEND_MS = 10000;
 const MAX_UNMATCHED = 2048;
+const MAX_KNOWN_COLUMNS = 2048;
 // Errors of one statement, which say nothing about gcache's health.
 const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
 const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
@@ -59,6 +60,8 @@ function adviceOf(status) {
 class Gcache {
   /** @type {Set<number>} The keys of texts, which can be long. A collision only sends a read to the database. */
   unmatched = new Set();
+  /** @type {Map<number, {id: string, columns: Answer["columns"]}>} After a collision, gcache sends the columns again. */
+  #columns = new Map();
   #pool;
   /** @type {Promise<unknown> | null} */
   #refresh = null;
@@ -129,14 +132,21 @@ class Gcache {
     const limitMs = mayWait ? Math.min(this.#session?.maxWaitMs ?? 0, waiter.statementTimeoutMs + timeoutMs) : 0;
     const option = limitMs ? ["WAIT", String(Math.ceil(limitMs))] : [];
     const wait = new Wait(waiter ?? SLEEPER, () => this.#findLoad(statement, option), timeoutMs, limitMs);
+    const known = this.#columns.get(statement.textKey);
+    // Only with WAIT, so that both are omitted after an older frontend has rejected either.
+    const columns = limitMs && this.#session?.features.includes("columns") ? ["COLUMNS", known?.id ?? "0"] : [];
     try {
-      const reply = await this.#pool.send(this.#command(statement, "AFTER", after, "STATUS", ...option), wait);
+      const command = this.#command(statement, "AFTER", after, "STATUS", ...option, ...columns);
+      const reply = await this.#pool.send(command, wait);
       this.#setMatched(statement, Array.isArray(reply));
       if (!Array.isArray(reply)) return decline("arguments", "unmatched");
       const { skip, loadMs } = adviceOf(reply[1]);
       if (!reply[0]) return decline(skip || "briefly", skip === "briefly" ? "unavailable" : "declined");
       const outcome = reply[1].includes("; hit") ? "hit" : reply[1].includes("; reload") ? "invalidated" : "miss";
-      return { answer: { ...JSON.parse(reply[0]), isHit: outcome === "hit" }, skip, loadMs, outcome };
+      let table = JSON.parse(reply[0]);
+      if (known && Array.isArray(table)) table = { columns: known.columns, rows: table };
+      else this.#rememberColumns(statement, table.columns, reply[1]);
+      return { answer: { columns: table.columns, rows: table.rows, isHit: outcome === "hit" }, skip, loadMs, outcome };
     } catch (error) {
       if (error instanceof WaiterError) throw error;
       if (!limitMs || !rejectsWait(error)) return this.#fail(statement, error);
@@ -166,6 +176,17 @@ class Gcache {
     const nulls = values.includes(null) && values.flatMap((it, index) => (it === null ? index + 1 : []));
     if (nulls) options.push("NULLS", nulls.join());
     return ["GCACHE.QUERY", this.options.group, text, ...options, "ARGS"].concat(values.map((it) => it ?? ""));
+  }
+
+  /**
+   * @param {Statement} statement
+   * @param {Answer["columns"]} columns
+   * @param {string} status
+   */
+  #rememberColumns({ textKey }, columns, status) {
+    const id = /; columns=(\d+)/.exec(status)?.[1];
+    if (this.#columns.size >= MAX_KNOWN_COLUMNS) this.#columns.clear();
+    if (id && columns) this.#columns.set(textKey, { id, columns });
   }
 
   /**

@@ -23,6 +23,7 @@ RETRY_SECONDS = 1
 # For how long WAIT is omitted after a frontend has rejected it.
 OLD_FRONTEND_SECONDS = 10
 MAX_UNMATCHED = 2048
+MAX_KNOWN_COLUMNS = 2048
 FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeError)
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
@@ -59,6 +60,16 @@ class Answer(NamedTuple):
     database_seconds: float = 0
 
 
+class Columns(NamedTuple):
+    # For COLUMNS. gcache omits the columns if they have this ID.
+    id: bytes
+    names: tuple[str, ...]
+    types: tuple[int, ...]
+
+
+UNKNOWN_COLUMNS = Columns(b"0", (), ())
+
+
 @dataclass(frozen=True)
 class Decline:
     """No answer. `skip` is that of gcache's status, or `stalled` if the reply was overdue."""
@@ -78,6 +89,8 @@ class Client:
         self.options, self.usage = options, Usage(options)
         # The hashes of texts, which can be long. A collision only sends a read to the database.
         self._unmatched: set[int] = set()
+        # By the hash of a text. After a collision, gcache sends the columns again.
+        self._columns: dict[int, Columns] = {}
         self._pool = RespPool(options.url, options.timeout)
         self._session: Expected | None = None
         self._session_expires_at = self._retry_at = self._omit_wait_until = 0.0
@@ -124,14 +137,19 @@ class Client:
         if waiter and session and self.options.mode == "serve" and time.monotonic() >= self._omit_wait_until:
             limit = min(session.max_wait, waiter.statement_timeout + timeout)
         option = ("WAIT", str(math.ceil(limit * 1000))) if limit else ()
-        commands = [self._command(first, "AFTER", after, "STATUS", *option)]
-        commands += [self._command(it, "AFTER", after, "STATUS", "CACHED", *option) for it in statements[1:]]
+        known, commands = [self._columns.get(hash(it.text), UNKNOWN_COLUMNS) for it in statements], list[Command]()
+        for statement, columns in zip(statements, known, strict=True):
+            options: Command = ("AFTER", after, "STATUS", "CACHED") if commands else ("AFTER", after, "STATUS")
+            # Only with WAIT, so that both are omitted after an older frontend has rejected either.
+            sends_columns = limit and session and "columns" in session.features
+            options += (*option, "COLUMNS", columns.id) if sends_columns else option
+            commands.append(self._command(statement, *options))
         wait = Wait(waiter or SLEEPER, partial(self._find_load, first, option), timeout, limit)
         try:
             sent_at, replies = time.monotonic(), self._pool.send_all(commands, wait)
             seconds = time.monotonic() - sent_at
             self._set_matched(first, replies[0] is not None)
-            answers = list(map(_decode, statements, replies))
+            answers = list(map(self._decode, statements, known, replies))
             if (answer := answers[0]) and not answer.is_hit:
                 answers[0] = answer._replace(database_seconds=self.usage.beyond_hit(after, seconds))
             elif answer and len(answers) == 1:
@@ -155,7 +173,7 @@ class Client:
         """Whether the last reply for this text was that nothing matches."""
         return hash(statement.text) in self._unmatched
 
-    def _command(self, statement: Statement, *options: str) -> Command:
+    def _command(self, statement: Statement, *options: str | bytes) -> Command:
         if statement.zone:
             options += ("ZONE", statement.zone)
         arguments: Any = statement.arguments
@@ -163,6 +181,29 @@ class Client:
             options += ("NULLS", ",".join(str(index + 1) for index, it in enumerate(arguments) if it is None))
             arguments = [it or b"" for it in arguments]
         return ("GCACHE.QUERY", self.options.group, statement.text, *options, "ARGS", *arguments)
+
+    def _decode(self, statement: Statement, columns: Columns, reply: Any) -> Answer | Decline:
+        """`columns` are those whose ID was sent."""
+        if not reply or isinstance(reply, ReplyError):
+            return Decline("arguments", "unmatched")
+        result, status = reply[0], reply[1]
+        skip, load_seconds = _advice(status)
+        if not result:
+            return Decline(skip or "briefly", "unavailable" if skip == "briefly" else "declined")
+        rows = result.decode()
+        if rows[0] != "[" or columns is UNKNOWN_COLUMNS:
+            # Inside a JSON string, these quotes would be escaped.
+            header, _, rows = rows[:-1].partition(',"rows":')
+            columns = Columns(status.partition(b"; columns=")[2].partition(b";")[0], *_columns(header))
+            if len(self._columns) >= MAX_KNOWN_COLUMNS:
+                self._columns.clear()
+            if columns.id:
+                self._columns[hash(statement.text)] = columns
+        _, names, types = columns
+        if not statement.added_types.isdisjoint(names):
+            return Decline("arguments", "arguments")
+        outcome = "hit" if b"; hit" in status else "invalidated" if b"; reload" in status else "miss"
+        return Answer(names, types, json.loads(rows), outcome == "hit", len(result), skip, load_seconds, outcome)
 
     def _set_matched(self, statement: Statement, is_matched: bool) -> None:
         if is_matched:
@@ -244,21 +285,6 @@ def _rejects_wait(error: Exception) -> bool:
 def _advice(status: bytes) -> tuple[str, float | None]:
     load_ms = status.partition(b"; load=")[2].partition(b";")[0]
     return status.partition(b"; skip=")[2].partition(b";")[0].decode(), int(load_ms) / 1000 if load_ms else None
-
-
-def _decode(statement: Statement, reply: Any) -> Answer | Decline:
-    if not reply or isinstance(reply, ReplyError):
-        return Decline("arguments", "unmatched")
-    skip, load_seconds = _advice(reply[1])
-    if not reply[0]:
-        return Decline(skip or "briefly", "unavailable" if skip == "briefly" else "declined")
-    # Inside a JSON string, these quotes would be escaped.
-    header, _, rows = reply[0].decode().partition(',"rows":')
-    names, types = _columns(header)
-    if not statement.added_types.isdisjoint(names):
-        return Decline("arguments", "arguments")
-    outcome = "hit" if b"; hit" in reply[1] else "invalidated" if b"; reload" in reply[1] else "miss"
-    return Answer(names, types, json.loads(rows[:-1]), outcome == "hit", len(reply[0]), skip, load_seconds, outcome)
 
 
 @lru_cache(2048)

@@ -35,6 +35,14 @@ def results_are_those_of_the_driver(app):
     app.call("scoped", "edge_cases")
 
 
+@scenario()
+def known_columns_are_not_sent_again(app):
+    replies = []
+    app.relay.tamper = queries_only(lambda reply: replies.append(reply) or reply)
+    served(app)
+    assert b'\r\n[["one"]]\r\n' in replies[-1]
+
+
 @scenario(basic=True)
 def errors_are_those_of_the_database(app):
     app.sql(DIVIDE, 1, error="22012")
