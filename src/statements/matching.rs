@@ -1,6 +1,7 @@
 //! Finds the listed statement and the arguments that a client's SQL amounts to. Pure.
 
 use std::collections::{BTreeMap, HashMap};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -30,7 +31,8 @@ pub(crate) struct TextRead<'a> {
 #[derive(Debug)]
 pub(super) struct ShapeIndex {
     by_shape: HashMap<String, Candidates>,
-    remembered: RwLock<Remembered>,
+    /// Released types contain this one, and must stay unwind safe.
+    remembered: AssertUnwindSafe<RwLock<Remembered>>,
 }
 
 /// The names and holes of the statements with one shape.
@@ -75,7 +77,7 @@ impl ShapeIndex {
                 .into_iter()
                 .map(|(shape, it)| (shape, it.into()))
                 .collect(),
-            remembered: RwLock::default(),
+            remembered: AssertUnwindSafe::default(),
         }
     }
 
