@@ -31,7 +31,8 @@ def start(supervisor: Supervisor, executable: Path, database: Postgres, recordin
     statements, groups = supervisor.directory / f"{GROUP}.sql", supervisor.directory / "groups.toml"
     shutil.copy(recording, statements)
     (token := supervisor.directory / f"{GROUP}.token").write_text(TOKEN)
-    flags = [f"--statements={statements}", f"--token-file={token}", "--include-secrets"]
+    # Eight sides take turns, so the default of an hour would expire results after a few minutes of a side's traffic.
+    flags = [f"--statements={statements}", f"--token-file={token}", "--include-secrets", "--ttl=8h"]
     done = supervisor.run(executable, "group", "init", origin, *flags)
     groups.write_text(done.stdout)
     supervisor.log("group-init").write_text(done.stderr)
