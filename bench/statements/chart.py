@@ -1,4 +1,4 @@
-"""Draws the README's chart from the django-oscar section of a report. To redraw it, run this file."""
+"""Draws the README's chart from the applications' sections of a report. To redraw it, run this file."""
 
 import re
 from pathlib import Path
@@ -7,70 +7,71 @@ ROOT = Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "bench/results/statements.md"
 CHART = ROOT / "docs/images/database-load.svg"
 
-# The rows of the report's table with their titles in the chart, grouped by the scale that they share.
-SCALES = [
-    {"PostgreSQL CPU in total, ms": "PostgreSQL CPU, ms", "gcache CPU, ms": "gcache CPU, ms"},
-    {"Statements in total": "SQL statements"},
-    {"Median latency, ms": "Median latency, ms"},
-]
+# The columns of the report's tables, each with its label and style in the chart.
+SIDES = {
+    "No cache": ("No cache", "other"),
+    "django-cachalot": ("django-cachalot", "other"),
+    "`serve`": ("gcache", "cached"),
+    "Prepared": ("Prepared statements", "other"),
+    "`serve`, prepared": ("Prepared, with gcache", "cached"),
+}
 
-WIDTH, MARGIN, TOP, ROW_HEIGHT = 720, 16, 70, 52
-BAR_X, BAR_WIDTH, BAR_HEIGHT = 180, 400, 18
+WIDTH, MARGIN, TOP, ROW_HEIGHT = 720, 16, 44, 20
+LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT = 156, 324, 320, 16
 
 # The chart has its own background, so it is legible whatever the theme of the page around it.
 STYLE = """\
 text{font:14px sans-serif;fill:#1f2328}.head{font-weight:bold}.note{font-size:12px;fill:#59636e}
-.page{fill:#fff}.direct{fill:#afb8c1}.cached{fill:#0969da}
+.page{fill:#fff}.other{fill:#afb8c1}.cached{fill:#0969da}
 @media(prefers-color-scheme:dark){text{fill:#e6edf3}.note{fill:#9198a1}
-.page{fill:#0d1117}.direct{fill:#656c76}.cached{fill:#58a6ff}}"""
+.page{fill:#0d1117}.other{fill:#656c76}.cached{fill:#58a6ff}}"""
 
 
-def find(pattern: str, report: str) -> tuple[str, ...]:
-    match = re.search(pattern, report)
+def cells(title: str, section: str) -> list[str]:
+    match = re.search(rf"^\| {title} \| (.*) \|$", section, re.MULTILINE)
     if not match:
-        raise ValueError(f"the report has no match for {pattern}")
-    return match.groups()
+        raise ValueError(f"the report has no row {title}")
+    return match[1].split(" | ")
 
 
 def text(x: float, y: int, content: str, style: str = "label") -> str:
     return f'<text class="{style}" x="{x:.0f}" y="{y}">{content}</text>'
 
 
-def bar(x: int, y: int, width: float, style: str, label: str) -> str:
-    shape = f'<rect class="{style}" x="{x}" y="{y}" width="{width:.1f}" height="{BAR_HEIGHT}"/>'
-    return shape + text(x + width + 6, y + 14, label)
+def shares(section: str) -> dict[str, float]:
+    """Each side's CPU, relative to the run without a cache in the same table."""
+    result: dict[str, float] = {}
+    for table in section.split("\n\n"):
+        if table.startswith("| Per request |"):
+            times = [float(it) for it in cells("PostgreSQL CPU, ms", table)]
+            result |= {side: ms / times[0] for side, ms in zip(cells("Per request", table), times, strict=True)}
+    return result
+
+
+def draw_application(section: str, y: int) -> list[str]:
+    """One line of SVG for each side. Bars start at zero."""
+    measured = shares(section)
+    rows: list[str] = []
+    for side in filter(measured.__contains__, SIDES):
+        (label, style), width, top = SIDES[side], BAR_WIDTH * measured[side], y + len(rows) * ROW_HEIGHT
+        bar = f'<rect class="{style}" x="{BAR_X}" y="{top}" width="{width:.1f}" height="{BAR_HEIGHT}"/>'
+        rows.append(text(LABEL_X, top + 13, label) + bar + text(BAR_X + width + 6, top + 13, f"{measured[side]:.0%}"))
+    return rows
 
 
 def draw(report: str) -> str:
-    """Bars start at zero, and the longest of each scale has the full width."""
-    (rate,) = find(r"Each side served ([\d.]+) pages/s", report)
-    measured, pages = find(r"The last (\d+) of (\d+) pages", report)
-    (cores,) = find(r"Hardware: (\d+) cores", report)
-    title = "Cost of one page of an unmodified django-oscar shop"
-    parts = [
-        text(MARGIN, 26, title, "head"),
-        bar(BAR_X, 40, BAR_HEIGHT, "direct", "Without gcache"),
-        bar(BAR_X + 160, 40, BAR_HEIGHT, "cached", "With gcache"),
+    title = "PostgreSQL's CPU per request of unmodified applications, relative to no cache"
+    parts, y = [text(MARGIN, 26, title, "head")], TOP
+    for section in report.split("\n## ")[1:]:
+        if "| Per request |" in section:
+            rows = draw_application(section, y)
+            parts += [text(MARGIN, y + 13, section.split()[0], "head"), *rows]
+            y += len(rows) * ROW_HEIGHT + MARGIN
+    notes = [
+        "gcache serve with default settings; four clients, 5% writes and a background writer.",
+        "All processes share one machine, without TLS or fsync. Shorter is better.",
     ]
-    y = TOP
-    for rows in SCALES:
-        pairs = {name: find(rf"\| {row} \| ([\d.]+) \| ([\d.]+) \|", report) for row, name in rows.items()}
-        scale = BAR_WIDTH / max(float(figure) for pair in pairs.values() for figure in pair)
-        for name, pair in pairs.items():
-            direct, cached = map(float, pair)
-            change = f" ({cached / direct - 1:+.0%})".replace("-", "−") if direct else ""
-            parts += [
-                text(MARGIN, y + 24, name),
-                bar(BAR_X, y, direct * scale, "direct", f"{direct}"),
-                bar(BAR_X, y + BAR_HEIGHT + 2, cached * scale, "cached", f"{cached}{change}"),
-            ]
-            y += ROW_HEIGHT
-    conditions = f"The last {measured} of {pages} pages after a cold start, at {rate} pages/s with 5% writes."
-    machine = f"Three nodes without TLS and a lightly loaded PostgreSQL without fsync share {cores} cores."
-    parts += [
-        text(MARGIN, y + 6, f"{conditions} The CPU rows share a scale.", "note"),
-        text(MARGIN, y + 22, machine, "note"),
-    ]
+    parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
     height = y + 36
     return "\n".join(
         [
@@ -85,9 +86,5 @@ def draw(report: str) -> str:
     )
 
 
-def update() -> None:
-    CHART.write_text(draw(RESULTS.read_text()))
-
-
 if __name__ == "__main__":
-    update()
+    CHART.write_text(draw(RESULTS.read_text()))
