@@ -140,7 +140,7 @@ impl GroupCoverage {
 impl Series {
     fn record(&mut self, progress: Progress, pending: &PartitionSet) {
         let request = progress.request;
-        // A request gets further barriers with the positions that other nodes have asked for.
+        // A shared barrier repeats the request number with a higher position.
         let order = |it: Progress| (it.request, it.position.lsn);
         if self
             .complete
