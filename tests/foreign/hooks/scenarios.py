@@ -34,6 +34,8 @@ UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 
 SCENARIOS = []
+# The WAL position after the commit of each name from `rename_elsewhere`.
+RENAMED_AT = {}
 
 
 @dataclasses.dataclass
@@ -83,7 +85,8 @@ def bypassed(app, expected="one", key=1):
 def reflects(app, expected):
     """The stream is usually fast enough to hide an old token, so this also checks the token itself."""
     database, start = app.site.database, len(app.relay.afters)
-    [position] = database.execute("SELECT pg_current_wal_insert_lsn()").fetchone()
+    # A token from before this call can be valid, although something else has written WAL since.
+    position = RENAMED_AT.pop(expected, None) or wal_position(app)
     assert name(app, 2) == expected
     for after in set(app.relay.afters[start:]) - {"now"}:
         assert database.execute("SELECT %s::pg_lsn >= %s::pg_lsn", [after[9:], position]).fetchone()[0], after
@@ -91,7 +94,12 @@ def reflects(app, expected):
 
 def rename_elsewhere(app):
     app.site.database.execute(RENAME, [value := uuid.uuid4().hex])
+    RENAMED_AT[value] = wal_position(app)
     return value
+
+
+def wal_position(app):
+    return app.site.database.execute("SELECT pg_current_wal_insert_lsn()").fetchone()[0]
 
 
 def database_statements(app, like="%"):
