@@ -259,9 +259,10 @@ impl Router {
         let mut fill_mode = FillMode::None;
         if self.uses_near_cache(mode, group) {
             let key = near_cache_key(group, key, hash);
-            let loan =
-                |fill_mode| self.read_loan(&self.routing.borrow(), &key, started_at, fill_mode);
-            match self.read_locally(&key, started_at).or_else(loan) {
+            let loan = |fill_mode| {
+                self.read_loan((mode, &self.routing.borrow()), &key, started_at, fill_mode)
+            };
+            match self.read_locally(mode, &key, started_at).or_else(loan) {
                 Ok(routed) => {
                     self.count_local_hits(1);
                     return Ok(routed);

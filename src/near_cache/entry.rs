@@ -1,12 +1,14 @@
 //! An entry of the near cache: its metadata, its key and a small value in one allocation. Pure.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use branches::prefetch_read_data;
+use parking_lot::RwLock;
 use triomphe::ThinArc;
 
-use super::{Key, Loan};
+use super::{Covered, Key, Loan};
 use crate::ids::{GroupId, Millis};
 
 /// Hash table overhead per entry, at the average load factor of 50%.
@@ -20,21 +22,32 @@ const CACHE_LINE_BYTES: usize = 64;
 /// Covers the header, a key and a value of about 150 bytes together.
 const PREFETCHED_LINES: usize = 4;
 
-/// A stream's lease expiry for one group, on the frontend's clock.
+/// A stream's lease for one group.
 #[derive(Debug)]
-pub(super) struct Lease(AtomicU64);
+pub(super) struct Lease {
+    /// The expiry, on the frontend's clock.
+    until: AtomicU64,
+    covered: AssertUnwindSafe<RwLock<Covered>>,
+}
 
 impl Lease {
     pub(super) fn new(until: Millis) -> Arc<Self> {
-        Arc::new(Self(AtomicU64::new(until.0)))
+        Arc::new(Self {
+            until: AtomicU64::new(until.0),
+            covered: AssertUnwindSafe::default(),
+        })
     }
 
     pub(super) fn set(&self, until: Millis) {
-        self.0.store(until.0, Ordering::SeqCst);
+        self.until.store(until.0, Ordering::SeqCst);
+    }
+
+    pub(super) fn cover(&self, covered: Covered) {
+        *self.covered.write() = covered;
     }
 
     fn until(&self) -> Millis {
-        Millis(self.0.load(Ordering::SeqCst))
+        Millis(self.until.load(Ordering::SeqCst))
     }
 }
 
@@ -106,6 +119,11 @@ impl<V> Entry<V> {
             && header.group == key.group
             && self.0.slice[..header.key_len as usize] == *key.key;
         is_valid.then(|| now.since(header.filled_at))
+    }
+
+    /// Whether the entry reflects all commits up to a read's token. Call it under the shard's lock too.
+    pub(crate) fn reflects(&self, read: Covered) -> bool {
+        self.header().lease.covered.read().includes(read)
     }
 
     /// Prefetches the entry into the CPU cache.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::entry::{Entry, Lease};
 use super::store::{Key, Store};
-use super::{Grant, Update};
+use super::{Covered, Grant, Update};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::permits::NumberHasher;
@@ -87,16 +87,23 @@ impl Holder {
         else {
             return false;
         };
-        let grant = self.grant.as_ref();
-        let lease = self
-            .leases
-            .entry(key.group)
-            .or_insert_with(|| Lease::new(grant.map_or(Millis(0), |grant| grant.until(key.group))));
+        let lease = Arc::clone(self.lease(key.group));
         let fresh_until = fill.sent_at.plus(response.ttl_ms);
         self.needed_until = self.needed_until.max(fresh_until);
-        let entry = Entry::new(key, response, fill.sent_at, Arc::clone(lease));
+        let entry = Entry::new(key, response, fill.sent_at, lease);
         store.insert(key.hash, entry);
         true
+    }
+
+    fn lease(&mut self, group: GroupId) -> &Arc<Lease> {
+        let grant = self.grant.as_ref();
+        let new = || Lease::new(grant.map_or(Millis(0), |grant| grant.until(group)));
+        self.leases.entry(group).or_insert_with(new)
+    }
+
+    /// Records an announced position, once the update of its message has been [applied](Self::apply).
+    pub(crate) fn cover(&mut self, group: GroupId, covered: Covered) {
+        self.lease(group).cover(covered);
     }
 
     /// Drops the entries of the groups that a message recalls. Its update must be [applied](Self::apply) next.

@@ -12,7 +12,9 @@
 //!   and an invalidation waits only for the confirmation or for the end of the lease granted before it.
 //! - A new view recalls all keys that it can affect (`Recall`), and the node reports that view as applied only
 //!   afterwards. A grant lasts at most half of the node's own lease, so it expires before a failover.
+//! - A read with a token also needs an announced position, which travels behind its recalls.
 
+mod covered;
 mod entry;
 mod holder;
 mod recall;
@@ -22,14 +24,16 @@ mod table;
 mod tests;
 mod tracker;
 
+pub(crate) use self::covered::{Announcements, Covered};
 pub use self::entry::Entry;
 pub use self::holder::{Fill, Holder, Loan};
 pub(crate) use self::recall::Recall;
 pub(crate) use self::store::LookupResult;
 pub use self::store::{Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
+use crate::changes::Position;
 use crate::hash::KeyHash;
-use crate::ids::{GroupId, Millis};
+use crate::ids::{Epoch, GroupId, Millis};
 
 // Released names.
 #[cfg(feature = "simulation")]

@@ -256,12 +256,26 @@ impl Tracker {
 
     /// Returns the next message, if any. Messages must arrive in this order.
     pub fn take_update(&mut self) -> Option<Update> {
-        let next = Update {
+        let has_content = self.unsent != self.empty_update() || !self.unsent_groups.is_empty();
+        has_content.then(|| self.force_update())
+    }
+
+    /// Returns the next message, even if it is empty.
+    pub(crate) fn force_update(&mut self) -> Update {
+        let next = self.empty_update();
+        std::mem::replace(&mut self.unsent, next)
+    }
+
+    fn empty_update(&self) -> Update {
+        Update {
             recalls: self.unsent.recalls,
             ..Update::default()
-        };
-        let has_content = self.unsent != next || !self.unsent_groups.is_empty();
-        has_content.then(|| std::mem::replace(&mut self.unsent, next))
+        }
+    }
+
+    /// The epoch of the last view whose recall has been issued.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
     }
 
     /// Returns the groups that the update just taken recalls. They travel in the same message.

@@ -391,10 +391,12 @@ fn lease_request(input: &[u8]) {
 fn lease_update(input: &[u8]) {
     if let Ok(message) = LeaseUpdate::decode(input) {
         let groups = message.groups.clone();
+        let covered = message.covered.iter().map(|it| it.parts().into());
         let converted = LeaseUpdate::from(Update::from(message.clone()));
         assert_eq!(
             LeaseUpdate {
                 groups,
+                covered: covered.collect(),
                 ..converted
             },
             message

@@ -128,12 +128,12 @@ impl GroupCoverage {
         [&barriers.periodic, &barriers.immediate].map(|series| series.latest(start, partition))
     }
 
-    /// The latest barrier without pending partitions.
-    pub(super) fn latest_complete(&self, start: Start) -> Option<Progress> {
+    /// The latest periodic and the latest immediate barrier without pending partitions.
+    pub(super) fn complete(&self, start: Start) -> impl Iterator<Item = Progress> + use<> {
         let barriers = self.barriers.read();
+        let is_current = self.start.load(SeqCst) == start.id;
         let complete = [barriers.periodic.complete, barriers.immediate.complete];
-        let latest = complete.into_iter().flatten().max_by_key(|it| it.request);
-        latest.filter(|it| it.term >= start.term && self.start.load(SeqCst) == start.id)
+        (complete.into_iter().flatten()).filter(move |it| is_current && it.term >= start.term)
     }
 }
 

@@ -256,6 +256,14 @@ impl Coverage {
         self.any(scope, |progress| progress.position.includes(token))
     }
 
+    /// The highest position that [`covers`](Self::covers) every key of the scope's group.
+    pub(crate) fn complete_position(&self, scope: &KeyScope) -> Option<Position> {
+        self.read(scope, |group| {
+            let positions = group.complete(scope.start).map(|it| it.position);
+            positions.max_by_key(|it| it.lsn)
+        })
+    }
+
     /// Whether the key reflects the row changes of every commit that returned before `request` was allocated.
     #[must_use]
     pub fn covers_request(&self, scope: &KeyScope, request: u64) -> bool {
@@ -271,7 +279,9 @@ impl Coverage {
 
     /// A position up to which all of the group's commits are visible, from a barrier for `request` or a later one.
     pub(crate) fn checkpoint(&self, scope: &KeyScope, request: u64) -> Option<Checkpoint> {
-        let progress = self.read(scope, |group| group.latest_complete(scope.start))?;
+        let progress = self.read(scope, |group| {
+            group.complete(scope.start).max_by_key(|it| it.request)
+        })?;
         (progress.request >= request).then_some(Checkpoint {
             term: progress.term,
             lsn: progress.position.lsn.0,

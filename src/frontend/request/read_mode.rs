@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::changes::After;
+use crate::changes::{After, Position};
 use crate::ids::NodeId;
 use crate::rpc::pipeline::kinds::{Mark, Operation};
 use crate::rpc::pipeline::{after, replica_read};
@@ -21,7 +21,7 @@ pub(in crate::frontend) enum ReadMode {
     Behind,
     /// From the cache only.
     CachedOnly,
-    /// Like the modes above, but the value must reflect the given commits. Enforced by the node.
+    /// Like the modes above, but the value must reflect the given commits.
     After { after: After, cached_only: bool },
     /// After an acknowledged invalidation, which only an active owner is guaranteed to have applied.
     Reload,
@@ -73,7 +73,19 @@ impl ReadMode {
 
     /// Whether the near cache may serve the read, or be filled by it.
     pub(in crate::frontend) fn allows_near_cache(self) -> bool {
-        matches!(self, Self::Normal | Self::Unmarked | Self::CachedOnly)
+        matches!(self, Self::Normal | Self::Unmarked | Self::CachedOnly) || self.token().is_some()
+    }
+
+    /// The position that a near-cache entry must reflect.
+    #[inline]
+    pub(in crate::frontend) fn token(self) -> Option<Position> {
+        match self {
+            Self::After {
+                after: After::Position(token),
+                ..
+            } => Some(token),
+            _ => None,
+        }
     }
 
     /// Lets the owner wait for a reload if the key is behind and the client would not notice.

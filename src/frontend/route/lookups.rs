@@ -269,8 +269,13 @@ impl<'a> Lookups<'a> {
             class.remaining -= 1;
             if router.uses_near_cache(class.mode, &class.group) {
                 let key = near_cache_key(&class.group, &keys[read.key.clone()], read.hash);
-                let loan = |fill_mode| router.read_loan(routing, &key, started_at, fill_mode);
-                match router.read_locally(&key, started_at).or_else(loan) {
+                let loan = |fill_mode| {
+                    router.read_loan((class.mode, routing), &key, started_at, fill_mode)
+                };
+                match router
+                    .read_locally(class.mode, &key, started_at)
+                    .or_else(loan)
+                {
                     Ok(routed) => {
                         hits += 1;
                         self.finished.push((read.tag, Ok(routed)));

@@ -6,7 +6,7 @@ use crate::frontend::payoff::Advice;
 use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::near_cache::{Key, LookupResult, Prefetch};
+use crate::near_cache::{Covered, Key, LookupResult, Prefetch};
 use crate::ownership::loan_cache::{self, LoanLookup};
 use crate::rpc::near_cache::lease::{Fill, LocalHit, Stored};
 use crate::rpc::near_cache::loans;
@@ -15,6 +15,7 @@ use crate::rpc::proto::{Call, Role};
 use crate::rpc::wire::Reply;
 use crate::topology::model::follow::Consistency;
 use crate::topology::model::group::CacheGroup;
+use crate::topology::view::View;
 
 /// How a read fills the near cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +74,7 @@ impl LocalReads<'_> {
         accept: impl FnOnce(usize) -> bool,
     ) -> Option<Routed> {
         let router = self.router;
-        if !router.uses_near_cache(mode, group) {
+        if !router.uses_near_cache(mode, group) || mode.token().is_some() {
             return None;
         }
         let now = *self.now.get_or_insert_with(|| router.clock.now());
@@ -160,24 +161,36 @@ impl Router {
     /// Returns the local response to a read that [uses the near cache](Self::uses_near_cache), or how to
     /// fill it. The caller counts a hit.
     #[inline]
-    pub(super) fn read_locally(&self, key: &Key<'_>, now: Millis) -> Result<Routed, FillMode> {
-        match self.near_cache.get(key, now) {
+    pub(super) fn read_locally(
+        &self,
+        mode: ReadMode,
+        key: &Key<'_>,
+        now: Millis,
+    ) -> Result<Routed, FillMode> {
+        let result = match mode.token() {
+            None => self.near_cache.get(key, now),
+            Some(position) => {
+                let epoch = self.with_view(View::epoch);
+                (self.near_cache).get_after(key, now, Covered { epoch, position })
+            }
+        };
+        match result {
             LookupResult::Hit(hit) => Ok(hit.into()),
             LookupResult::Wanted => Err(FillMode::Lease),
             LookupResult::Unwanted => Err(FillMode::None),
         }
     }
 
-    /// After a near-cache miss, checks the per-key loans if the owner runs an older release.
+    /// After a near-cache miss, checks the per-key loans if the owner runs an older release. They satisfy no token.
     #[inline]
     pub(super) fn read_loan(
         &self,
-        routing: &Routing,
+        (mode, routing): (ReadMode, &Routing),
         key: &Key<'_>,
         now: Millis,
         fill_mode: FillMode,
     ) -> Result<Routed, FillMode> {
-        if !self.near_cache.covers_all_groups() {
+        if !self.near_cache.covers_all_groups() || mode.token().is_some() {
             return Err(fill_mode);
         }
         let owner = routing.view.route(key.hash).owner;

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::{FillMode, RequestContext, Routed, Router, near_cache_key};
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{ReadMode, RouteError};
-use crate::hash::MAX_KEY_BYTES;
+use crate::hash::{KeyHash, MAX_KEY_BYTES};
+use crate::ids::Millis;
 use crate::metrics::{ByGroup, Registry};
 use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::local::{StatementEntry, into_reply};
@@ -317,6 +318,21 @@ impl StatementRead<'_> {
         Some(Routed::new(into_reply(hit), Role::Owner))
     }
 
+    /// Reads an entry from the near cache, or returns how to fill it. A result needs the token too, because its owner may
+    /// have withdrawn the statement.
+    fn near_hit(
+        &self,
+        mode: ReadMode,
+        key: &[u8],
+        hash: KeyHash,
+        now: Millis,
+    ) -> Result<Routed, FillMode> {
+        if !self.router.caches_entries(mode, self.group) || key.len() > MAX_KEY_BYTES {
+            return Err(FillMode::None);
+        }
+        (self.router).read_locally(mode, &near_cache_key(self.group, key, hash), now)
+    }
+
     /// The derivation and version keys of a request, if this read and the cluster can use them.
     fn version_keys(&self, request: &Request<'_>) -> Option<(u64, Vec<Bytes>)> {
         let versions = request.version_keys()?;
@@ -356,17 +372,11 @@ impl StatementRead<'_> {
             return Ok(routed);
         }
         let (router, group) = (self.router, self.group);
-        let (hash, now, mut fill_mode) = (
-            cached_hash(group.id, key),
-            router.clock.now(),
-            FillMode::None,
-        );
-        if router.caches_entries(mode, group) && key.len() <= MAX_KEY_BYTES {
-            match router.read_locally(&near_cache_key(group, key, hash), now) {
-                Ok(routed) => return Ok(routed),
-                Err(on_miss) => fill_mode = on_miss,
-            }
-        }
+        let (hash, now) = (cached_hash(group.id, key), router.clock.now());
+        let fill_mode = match self.near_hit(mode, key, hash, now) {
+            Ok(routed) => return Ok(routed),
+            Err(fill_mode) => fill_mode,
+        };
         router.budget.first_attempt(now);
         let find = || {
             router.find(

@@ -171,7 +171,12 @@ impl Node {
             ..call(Op::Cached, Role::Owner)
         };
         let (path, key) = (&self.test_node.path, Bytes::copy_from_slice(key.as_bytes()));
-        let term_ms = path.track(&call, &key, &path.view(), pipeline.stream());
+        let term_ms = path.track(
+            &call,
+            &key,
+            &path.view(),
+            pipeline.stream().map(Arc::as_ref),
+        );
         let Dispatch::Now(mut item) = path.begin(call, key, &path.view(), Span::default()) else {
             return false;
         };

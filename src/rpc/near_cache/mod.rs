@@ -16,9 +16,10 @@ pub(crate) mod wire {
 
 use tonic::metadata::MetadataMap;
 
+use crate::changes::{Lsn, Position};
 use crate::hash::KeyHash;
-use crate::ids::{GroupId, Millis};
-use crate::near_cache::{Grant, Renewal, Update};
+use crate::ids::{Epoch, GroupId, Millis};
+use crate::near_cache::{Covered, Grant, Renewal, Update};
 
 /// The `borrow_ms` value that requests a near-cache fill. Send it only to a node that has made an [`Offer`].
 pub(crate) const FILL: u32 = u32::MAX;
@@ -83,7 +84,7 @@ impl wire::LeaseRequest {
             sent_at_ms: renewal.map_or(0, |renewal| renewal.sent_at.0),
             term_ms: renewal.map_or(0, |renewal| renewal.term_ms),
             confirmed,
-            hot_keys: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -105,6 +106,28 @@ impl wire::LeaseRequest {
     }
 }
 
+impl From<(GroupId, Covered)> for wire::Covered {
+    fn from((group, covered): (GroupId, Covered)) -> Self {
+        Self {
+            group: group.0,
+            epoch: covered.epoch.0,
+            timeline: covered.position.timeline,
+            lsn: covered.position.lsn.0,
+        }
+    }
+}
+
+impl wire::Covered {
+    pub(crate) fn parts(self) -> (GroupId, Covered) {
+        let position = Position {
+            timeline: self.timeline,
+            lsn: Lsn(self.lsn),
+        };
+        let epoch = Epoch(self.epoch);
+        (GroupId(self.group), Covered { epoch, position })
+    }
+}
+
 impl From<Update> for wire::LeaseUpdate {
     fn from(update: Update) -> Self {
         let group_term = |(GroupId(group), term_ms)| wire::GroupTerm { group, term_ms };
@@ -113,6 +136,7 @@ impl From<Update> for wire::LeaseUpdate {
             is_reset: update.is_reset,
             keys: update.keys.into_iter().map(|hash| hash.0).collect(),
             groups: Vec::new(),
+            covered: Vec::new(),
             grant: update.grant.map(|grant| wire::Grant {
                 sent_at_ms: grant.sent_at.0,
                 term_ms: grant.term_ms,

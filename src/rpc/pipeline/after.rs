@@ -5,6 +5,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::etag;
 use super::kinds::Operation;
 use crate::changes::{After, Lsn, Position};
 use crate::rpc::proto::{Call, Op};
@@ -48,11 +49,13 @@ pub(crate) fn parse<'a>(
 
 /// Adds `after` to a read, and returns the bytes to send as its key.
 pub(crate) fn attach(after: After, call: &mut Call, key: &[u8]) -> Bytes {
-    call.op = if call.operation() == Operation::Cached {
+    let flags = etag::take_flags(call);
+    let operation = if call.operation() == Operation::Cached {
         Operation::CachedAfter
     } else {
         Operation::GetAfter
-    } as i32;
+    };
+    call.op = operation as i32 | flags;
     let position = match after {
         After::Now => Position::default(),
         After::Position(position) => position,
@@ -71,6 +74,11 @@ pub(crate) fn is_attached(call: &Call) -> bool {
         call.operation(),
         Operation::GetAfter | Operation::CachedAfter
     )
+}
+
+/// The key of a call to which [`attach`] was applied. Empty if the suffix is incomplete.
+pub(crate) fn bare_key(key: &[u8]) -> &[u8] {
+    &key[..key.len().saturating_sub(SUFFIX_BYTES)]
 }
 
 /// Reverses [`attach`]. If the suffix is incomplete, the key becomes empty and thus invalid.
@@ -105,6 +113,18 @@ mod tests {
                 assert_eq!((call.op, &key[..]), (op.into(), &b"Tom"[..]));
             }
         }
+    }
+
+    #[test]
+    fn a_fill_that_must_not_load_keeps_its_operation_and_its_flags() {
+        let mut call = Call::default();
+        call.set_op(Op::Cached);
+        etag::request_hash(&mut call);
+        let key = attach(After::Now, &mut call, b"Tom");
+        let validator = etag::Validator::detach(&mut call, &mut &key[..]);
+        assert_eq!(validator, etag::Validator::Hash);
+        assert_eq!(call.operation(), Operation::CachedAfter);
+        assert_eq!(bare_key(&key), b"Tom");
     }
 
     #[test]

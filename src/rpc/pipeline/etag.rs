@@ -63,11 +63,10 @@ impl Validator {
     /// Reverses [`attach`](Self::attach). If the suffix is incomplete, the key becomes empty and thus invalid.
     #[inline]
     pub(crate) fn detach(call: &mut Call, key: &mut &[u8]) -> Self {
-        let flags = call.op & OP_FLAGS;
+        let flags = take_flags(call);
         if flags == 0 {
             return Self::None;
         }
-        call.op &= !OP_FLAGS;
         if flags & OP_IF_NONE_MATCH == 0 {
             return Self::Hash;
         }
@@ -97,6 +96,14 @@ impl Validator {
 #[inline]
 pub(crate) fn request_hash(call: &mut Call) {
     call.op |= OP_WANTS_HASH;
+}
+
+/// Removes the flags from a call's operation, and returns them.
+#[inline]
+pub(super) fn take_flags(call: &mut Call) -> i32 {
+    let flags = call.op & OP_FLAGS;
+    call.op &= !OP_FLAGS;
+    flags
 }
 
 /// Returns the content hash of a response, if the node sent one.

@@ -50,6 +50,7 @@ async fn local_hits_of_a_followed_group_keep_its_guarantees() {
     claims!(f;
         commits_reach_the_near_cache,
         consistent_reads_bypass_the_near_cache,
+        a_token_is_served_locally_once_its_commits_have_arrived,
         only_keys_that_are_hot_at_the_frontend_are_reloaded,
         a_frozen_frontend_does_not_cause_a_reset,
         the_bound_holds_while_the_reader_is_frozen,
@@ -97,7 +98,7 @@ async fn consistent_reads_bypass_the_near_cache(f: &Followed) {
         f.cached("strict", "2", previous).await;
         let frontend = f.cluster.http(0);
         key("tolerant", 2).until_local(frontend, previous).await;
-        let response = f.get_after("tolerant", "2", &f.token()).await;
+        let response = f.get_after("tolerant", "2", "now").await;
         assert!(!is_local(&response), "{response:?}");
         let update = format!("update t set v = '{read}' where k = 2");
         writer.batch_execute(&update).await.unwrap();
@@ -111,6 +112,35 @@ async fn consistent_reads_bypass_the_near_cache(f: &Followed) {
         }
         previous = read;
     }
+}
+
+async fn a_token_is_served_locally_once_its_commits_have_arrived(f: &Followed) {
+    let writer = f.connect().await;
+    let asynchronous = "set synchronous_commit = off";
+    writer.batch_execute(asynchronous).await.unwrap();
+    let mut client = Client::connect(f.cluster.resp(0)).await;
+    for round in 0..6 {
+        let value = round.to_string();
+        let write = if round == 3 {
+            format!("truncate truncated; insert into truncated values (3, '{value}')")
+        } else {
+            format!("delete from truncated; insert into truncated values (3, '{value}')")
+        };
+        writer.batch_execute(&write).await.unwrap();
+        let token = f.token();
+        let command = format!("GCACHE.GET truncated:3 AFTER {token}");
+        until("the token is served locally", async || {
+            let reply = client.call(&command).await;
+            assert_eq!(reply.elements()[0], Reply::bulk(&value));
+            let response = f.get_after("truncated", "3", &token).await;
+            response.assert_value(&value);
+            is_local(&response).then_some(()).ok_or(response)
+        })
+        .await;
+    }
+    // No position of this timeline says anything about a promoted server's.
+    let response = f.get_after("truncated", "3", "00000002:0/1").await;
+    assert!(!is_local(&response), "{response:?}");
 }
 
 async fn only_keys_that_are_hot_at_the_frontend_are_reloaded(f: &Followed) {

@@ -57,6 +57,12 @@ bugs! {
         GrantIgnoresCoverage: a_grant_that_ignores_coverage_is_caught,
         /// A stream lease rests on the coverage of a view for which the stream has not been reset.
         GrantBeforeReset: a_grant_before_the_reset_for_its_view_is_caught,
+        /// A position overtakes the recalls that were queued before it.
+        AnnouncementBeforeRecalls: announcing_before_the_recalls_is_caught,
+        /// A node announces a barrier that has pending partitions.
+        PartialBarrierAnnounced: announcing_a_partial_barrier_is_caught,
+        /// A node announces a barrier of a view for which the stream has not been reset.
+        AnnouncementBeforeReset: announcing_before_the_reset_for_its_view_is_caught,
         /// A read from the primary joins a flight that began before it.
         OlderFlight: joining_an_older_flight_is_caught,
         /// A group starts without waiting for the writers of its tables.
@@ -81,7 +87,7 @@ bugs! {
         VersionsWithoutToken: reading_versions_without_the_token_is_caught,
         /// Only the versions are read with `Gcache-After`.
         ResultWithoutToken: reading_a_result_without_the_token_is_caught,
-        /// The near cache serves the lookups of a read with `Gcache-After`.
+        /// The near cache serves a read with `Gcache-After`, whatever position has been announced.
         NearCacheForToken: a_near_cache_version_for_a_token_is_caught,
         /// A result from before a gap is served to a read with `Gcache-After`.
         RetainedResultForAfter: a_retained_result_for_a_strict_read_is_caught,

@@ -30,7 +30,7 @@ use crate::queue::MILLISECOND;
 const HISTORIES: u64 = 300;
 
 /// What a batch of histories must contain to prove anything.
-const EXPECTED: [&str; 19] = [
+const EXPECTED: [&str; 20] = [
     "plain hit",
     "token hit",
     "hit after barrier",
@@ -38,6 +38,7 @@ const EXPECTED: [&str; 19] = [
     "retained hit",
     "loan hit",
     "near-cache hit",
+    "near-cache token hit",
     "renewed near-cache hit",
     "primary read",
     "partial barrier",

@@ -1,14 +1,25 @@
 //! A frontend's near cache with stream leases, on the production `Tracker`, `Holder` and `Store`.
 //!
-//! No invalidation waits for its recall here, so the staleness bound rests on the grants alone. A move or a restart ends
-//! the former owner's lease at once, because the ownership simulation shows that its successor waits for that.
+//! No invalidation waits for its recall here, so the staleness bound rests on the grants alone, and a token on the
+//! announced positions. A move or a restart ends the former owner's lease at once, because the ownership simulation shows
+//! that its successor waits for that.
 
+#[path = "../../../src/near_cache/covered.rs"]
+#[expect(dead_code, reason = "the simulator sends each announcement at once")]
+mod covered;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use gcache::changes::{After, PartitionSet, Position};
 use gcache::hash::{KeyHash, PARTITIONS};
-use gcache::ids::{Epoch, Millis, Partition};
+use gcache::ids::{Epoch, GroupId, Millis, Partition};
 use gcache::near_cache::{self, Found, Holder, Loan, Renewal, Store, Tracker, Validity};
 use gcache::ownership::LeaseState;
 use gcache::ownership::loans::LOAN_MAX_MS;
 
+use self::covered::{Announcements, Covered};
 use super::bugs::Bug;
 use super::database::ROWS;
 use super::oracle::Expectation;
@@ -28,16 +39,24 @@ pub(super) struct NearCache {
     dice: Dice,
     /// The rate of the frontend's clock, in thousandths.
     clock_rate: u64,
-    store: Store<Payload>,
+    store: Store<Stored>,
     /// By node.
     streams: Vec<Stream>,
+    /// The partitions that any barrier has left out. They stand for all in the search for a complete barrier.
+    were_pending: BTreeSet<Partition>,
 }
+
+/// An entry, and the position that has been announced for its lease.
+struct Stored(Payload, Rc<Cell<Covered>>);
 
 struct Stream {
     tracker: Tracker,
     /// The epoch of the tracker's last reset.
     epoch: Epoch,
+    announcements: Announcements,
     holder: Holder,
+    /// Shared with the entries since the holder's last reset.
+    covered: BTreeMap<GroupId, Rc<Cell<Covered>>>,
     /// When the last update arrives. Later ones stay behind it.
     busy_until: Micros,
     /// Until when the task that resets the tracker is held up.
@@ -49,7 +68,9 @@ impl Stream {
         Self {
             tracker: Tracker::new(epoch),
             epoch,
+            announcements: Announcements::default(),
             holder: Holder::default(),
+            covered: BTreeMap::new(),
             busy_until: 0,
             reset_stalled_until: 0,
         }
@@ -64,12 +85,21 @@ impl NearCache {
             dice,
             store: Store::new(1 << 16, 0),
             streams: (0..NODES).map(|_| Stream::new(epoch)).collect(),
+            were_pending: [Partition(0)].into(),
         }
+    }
+
+    pub(super) fn record_pending(&mut self, pending: &PartitionSet) {
+        let bytes = (0..).step_by(8).zip(pending.as_bytes());
+        let firsts = bytes.filter_map(|(first, byte)| (*byte != 0).then_some(first));
+        let candidates = firsts.flat_map(|first| (first..first + 8).map(Partition));
+        (self.were_pending).extend(candidates.filter(|it| pending.contains(*it)));
     }
 
     /// Ends the lease of a node that has lost a shard.
     pub(super) fn end_lease(&mut self, node: usize) {
         self.streams[node].holder.reset();
+        self.streams[node].covered.clear();
     }
 
     /// Replaces the stream of a node that has restarted.
@@ -107,30 +137,83 @@ impl World {
         Millis(self.now() * self.near.clock_rate / 1000 / MILLISECOND)
     }
 
-    /// Looks a plain read up in the near cache. The thread may be descheduled after it has read the clock.
-    pub(super) fn read_near_cache(&mut self, key: Key, expected: Expectation) {
+    /// Looks a read up in the near cache. The thread may be descheduled after it has read the clock.
+    pub(super) fn read_near_cache(
+        &mut self,
+        key: Key,
+        after: Option<After>,
+        expected: Expectation,
+    ) {
         let (now, delay) = (self.frontend_clock(), self.near.delay(100));
+        let node = self.near.dice.within(0..NODES as u64) as usize;
+        let epoch = self.nodes[node].applied.view.epoch();
         self.later(delay, move |world| {
-            let store = &world.near.store;
             let found = with_key(key, None, |key| {
-                store.get(key, now, |entry, age| (*entry.value(), age))
+                world.near.store.get(key, now, |entry, age| {
+                    let is_usable = world.satisfies(entry.value(), epoch, after);
+                    is_usable.then_some((entry.value().0, age))
+                })
             });
-            if let Found::Hit((Payload::Row(value), age_ms)) = found {
+            if let Found::Hit(Some((Payload::Row(value), age_ms))) = found {
                 world.count("near-cache hit");
                 if age_ms > LOAN_MAX_MS {
                     world.count("renewed near-cache hit");
+                }
+                if after.is_some() {
+                    world.count("near-cache token hit");
                 }
                 world.oracle.check(value, expected, false);
             }
         });
     }
 
-    /// Looks up a version or a result.
-    pub(super) fn find_in_near_cache(&self, key: Key, digest: Option<u128>) -> Option<Payload> {
+    /// Looks up a version or a result, for a frontend with the view of `epoch`.
+    pub(super) fn find_in_near_cache(
+        &self,
+        (key, digest): (Key, Option<u128>),
+        epoch: Epoch,
+        after: Option<After>,
+    ) -> Option<Payload> {
         let (store, now) = (&self.near.store, self.frontend_clock());
         with_key(key, digest, |key| {
-            store.peek(key, now, |entry, _| *entry.value())
+            store.peek(key, now, |entry, _| {
+                (self.satisfies(entry.value(), epoch, after)).then_some(entry.value().0)
+            })?
         })
+    }
+
+    fn satisfies(&self, stored: &Stored, epoch: Epoch, after: Option<After>) -> bool {
+        match after {
+            _ if self.has(Bug::NearCacheForToken) => true,
+            None => true,
+            Some(After::Now) => false,
+            Some(After::Position(position)) => stored.1.get().includes(Covered { epoch, position }),
+        }
+    }
+
+    /// Announces the node's position after it has served a read with a token.
+    pub(super) fn announce(&mut self, node: usize, group: GroupId) {
+        let coverage = &self.nodes[node].coverage;
+        let Some(position) = coverage.highest() else {
+            return;
+        };
+        let covers =
+            |partition: &Partition| coverage.covers(&self.scope(node, group, *partition), position);
+        let is_complete = if self.has(Bug::PartialBarrierAnnounced) {
+            covers(&Partition(0))
+        } else {
+            self.near.were_pending.iter().all(covers)
+        };
+        let mut epoch = self.nodes[node].applied.view.epoch();
+        if self.has(Bug::AnnouncementBeforeReset) {
+            epoch = self.near.streams[node].epoch;
+        }
+        let stream = &mut self.near.streams[node];
+        if is_complete
+            && (stream.announcements).offer(group, Covered { epoch, position }, stream.epoch)
+        {
+            self.send_update(node, !self.has(Bug::AnnouncementBeforeRecalls));
+        }
     }
 
     /// Lends an unmarked hit, if the frontend wants it.
@@ -142,13 +225,16 @@ impl World {
         let epoch = self.nodes[node].applied.view.epoch();
         let NearCache { store, streams, .. } = &mut self.near;
         let Stream {
-            tracker, holder, ..
+            tracker,
+            holder,
+            covered,
+            ..
         } = &mut streams[node];
         with_key(key, value.digest(), |key| {
             if store.get(key, sent_at, |_, _| ()) == Found::Wanted {
                 let fill = holder.begin_fill(key.hash, sent_at);
                 let loan = tracker.lend(key.hash, epoch, 100, now).then_some(Loan {
-                    value,
+                    value: Stored(value, Rc::clone(covered.entry(key.group).or_default())),
                     inline: &[],
                     bytes: 0,
                     ttl_ms: TTL_MS,
@@ -158,7 +244,7 @@ impl World {
         });
     }
 
-    /// Queues a recall, which travels with the next grant.
+    /// Queues a recall, which travels with the next grant or announcement.
     pub(super) fn recall(&mut self, node: usize, key: Key) {
         let now = self.clock(node);
         let tracker = &mut self.near.streams[node].tracker;
@@ -198,19 +284,41 @@ impl World {
 
     fn grant_lease(&mut self, node: usize, renewal: Renewal) {
         let (validity, now) = (self.validity(node), self.clock(node));
-        let (process, sent) = (self.nodes[node].process, self.now());
-        let arrival = sent + self.near.delay(1000);
         let stream = &mut self.near.streams[node];
         stream.tracker.renew(renewal, &validity, now);
-        let Some(update) = stream.tracker.take_update() else {
-            return;
+        stream.announcements.forget_sent();
+        self.send_update(node, true);
+    }
+
+    fn send_update(&mut self, node: usize, has_recalls: bool) {
+        let (process, sent) = (self.nodes[node].process, self.now());
+        let longest_ms = if self.near.streams[node].tracker.is_update_due() {
+            1000
+        } else {
+            20
         };
+        let arrival = sent + self.near.delay(longest_ms);
+        let stream = &mut self.near.streams[node];
+        let update = has_recalls.then(|| stream.tracker.take_update()).flatten();
+        let announced = stream.announcements.take(stream.epoch);
+        if update.is_none() && announced.is_empty() {
+            return;
+        }
         stream.busy_until = stream.busy_until.max(arrival);
         let delay = stream.busy_until - sent;
         self.later(delay, move |world| {
-            if world.nodes[node].process == process {
-                let NearCache { store, streams, .. } = &mut world.near;
-                streams[node].holder.apply(update, store);
+            if world.nodes[node].process != process {
+                return;
+            }
+            let stream = &mut world.near.streams[node];
+            if let Some(update) = update {
+                if update.is_reset {
+                    stream.covered.clear();
+                }
+                stream.holder.apply(update, &world.near.store);
+            }
+            for (group, covered) in announced {
+                stream.covered.entry(group).or_default().set(covered);
             }
         });
     }

@@ -290,7 +290,10 @@ impl World {
             applied.epoch = Epoch(u64::MAX);
         }
         match self.nodes[node].coverage.record(&barrier, applied) {
-            Recorded::Counted => self.wake_reads(node),
+            Recorded::Counted => {
+                self.near.record_pending(&barrier.pending);
+                self.wake_reads(node);
+            }
             Recorded::Void => self.count("void barrier"),
             Recorded::Early => {
                 self.count("early barrier");

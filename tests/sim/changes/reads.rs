@@ -93,6 +93,12 @@ pub(super) struct Client {
     pub(super) step: Option<Step>,
 }
 
+impl Client {
+    pub(super) fn has_token(&self) -> bool {
+        matches!(self.after, Some(After::Position(_)))
+    }
+}
+
 struct Flight {
     generation: Generation,
     clients: Vec<Client>,
@@ -152,8 +158,8 @@ impl World {
         if self.statements.is_enabled {
             return self.read_statement(key, after, expected);
         }
-        if expected.rows_until.is_none() {
-            self.read_near_cache(key, expected);
+        if !is_strict {
+            self.read_near_cache(key, after, expected);
         }
         if let Some(&(until, value)) = self.cache.loans.get(&key)
             && now < until
@@ -180,6 +186,9 @@ impl World {
 
     fn serve(&mut self, node: usize, mut client: Client) {
         let key = client.key;
+        if client.has_token() {
+            self.announce(node, key.group);
+        }
         let is_owner = self.acts_as_owner(node, key);
         // Any other node marks its response, which exempts it from the bound.
         if !is_owner && client.expected.rows_until.is_none() {
@@ -225,6 +234,9 @@ impl World {
     }
 
     fn finish_wait(&mut self, node: usize, request: u64, client: Client) {
+        if client.has_token() {
+            self.announce(node, client.key.group);
+        }
         let scope = self.scope(node, client.key.group, client.key.partition());
         let (is_owner, now) = (self.acts_as_owner(node, client.key), self.clock(node));
         let plan = (self.nodes[node].coverage).plan_after_barrier(&scope, request, is_owner, now);

@@ -2,7 +2,7 @@
 //!
 //! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Near-cache recalls are
 //! issued per batch before the acknowledgment, but not awaited: a lease ends within `max_staleness` of the barrier that
-//! it rests on, and consistent reads bypass the near cache. A frozen frontend therefore delays no barrier.
+//! it rests on, and a token needs a position that follows the recalls. A frozen frontend therefore delays no barrier.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;

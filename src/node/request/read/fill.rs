@@ -10,6 +10,7 @@ use crate::cache::Role;
 use crate::changes::KeyScope;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, Partition};
+use crate::near_cache::Covered;
 use crate::node::request::near_cache::Borrower;
 use crate::node::request::near_cache::trackers::LeaseStream;
 use crate::ownership::Authority;
@@ -33,13 +34,16 @@ impl ReadPath {
         stream: Option<&LeaseStream>,
     ) -> u32 {
         let (context, trackers, group) = (self.context(), self.trackers(), GroupId(call.group));
-        let is_plain_read = matches!(
-            call.operation(),
-            Operation::Get | Operation::GetUnmarked | Operation::Cached
-        );
-        let Some(stream) = stream.filter(|_| is_plain_read && trackers.is_enabled_for(view, group))
-        else {
+        let Some(stream) = stream.filter(|_| trackers.is_enabled_for(view, group)) else {
             return 0;
+        };
+        let key = match call.operation() {
+            Operation::Get | Operation::GetUnmarked | Operation::Cached => key,
+            Operation::GetAfter | Operation::CachedAfter => {
+                self.announce_position(group, stream);
+                after::bare_key(key)
+            }
+            _ => return 0,
         };
         let (hash, now) = (KeyHash::of(group, key), context.clock.now());
         let placement = view.standing(context.me.get(), hash.partition());
@@ -51,6 +55,19 @@ impl ReadPath {
                 == Authority::Acts
             && stream.lend(hash, view.epoch(), trackers.max_keys_per_stream(), now);
         if is_tracked { u32::MAX } else { 0 }
+    }
+
+    /// Tells a frontend which tokens its entries of the group satisfy.
+    pub(in crate::node) fn announce_position(&self, group: GroupId, stream: &LeaseStream) {
+        let (context, view) = (self.context(), self.view());
+        // Checked last: without a lease, another owner may have acknowledged the barrier's invalidations.
+        if let Some(scope) = KeyScope::of(&view, group, Partition(0))
+            && let Some(position) = context.changes.coverage().complete_position(&scope)
+            && context.node_lease.is_valid(context.clock.now())
+        {
+            let epoch = view.epoch();
+            (self.trackers()).announce(stream, group, Covered { epoch, position });
+        }
     }
 
     /// Records a requested per-key loan, if permitted. Must be called before the lookup, with the same `view`. Returns

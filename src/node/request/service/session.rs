@@ -18,8 +18,8 @@ use crate::node::request::near_cache::trackers::PipelineLease;
 use crate::node::request::read::{Caller, Deferred, Dispatch, mark_lent};
 use crate::overload::permits::{Full, Gate, Permit};
 use crate::rpc::near_cache::FILL;
-use crate::rpc::pipeline::behind;
 use crate::rpc::pipeline::outbox::Outbox;
+use crate::rpc::pipeline::{after, behind};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
@@ -143,7 +143,7 @@ impl PipelineSession {
             let Incoming { call, key, .. } = incoming;
             let term_ms = match call.borrow_ms {
                 0 => 0,
-                FILL => path.track(&call, key, view, self.lease.stream()),
+                FILL => path.track(&call, key, view, self.lease.stream().map(Arc::as_ref)),
                 _ => path.grant_loan(&call, key, view, &self.borrower),
             };
             let hit = if incoming.trace.is_none() {
@@ -214,10 +214,15 @@ impl PipelineSession {
         } = *incoming;
         let outbox = self.outbox.clone();
         let path = self.service.path.clone();
+        let wants_position = call.borrow_ms == FILL && after::is_attached(&call);
+        let stream = self.lease.stream().filter(|_| wants_position).cloned();
         let call = (call.id, GroupId(call.group));
         let (caller, supports_behind) = (self.caller, self.supports_behind);
         let waiting = async move {
             let mut item = deferred.response(caller).await;
+            if let Some(stream) = stream {
+                path.announce_position(call.1, &stream);
+            }
             if !supports_behind {
                 behind::downgrade(&mut item.answer);
             }

@@ -8,7 +8,7 @@ use crate::config;
 use crate::hash::{ContentHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Millis, as_millis};
 use crate::metrics::Registry;
-use crate::near_cache::{Entry, Key, Loan, LookupResult, Prefetch, Store};
+use crate::near_cache::{Covered, Entry, Key, Loan, LookupResult, Prefetch, Store};
 use crate::rpc::pipeline::etag;
 use crate::rpc::proto::{Answer, Detail, Status, Via};
 use crate::rpc::wire::Reply;
@@ -73,6 +73,8 @@ pub(crate) struct LocalHit {
 /// The near cache of one frontend, shared by all its cores and pipelines.
 pub(crate) struct NearCache {
     pub(super) store: Store<Stored>,
+    /// Identifies this frontend's streams to a node.
+    pub(super) id: u64,
     /// The clock of all leases and lookups.
     pub(crate) clock: Clock,
     /// `hot.max_age`.
@@ -84,6 +86,7 @@ impl NearCache {
     pub(crate) fn new(settings: &config::HotConfig, clock: Clock, registry: &Registry) -> Self {
         Self {
             store: Store::new(settings.memory.0, fastrand::u64(..)),
+            id: fastrand::u64(1..),
             clock,
             max_age_ms: as_millis(settings.max_age),
             fills: registry.counter("gcache_frontend_hot_fills_total", &[]),
@@ -105,6 +108,24 @@ impl NearCache {
     #[inline]
     pub(crate) fn get(&self, key: &Key<'_>, now: Millis) -> LookupResult<LocalHit> {
         self.store.get(key, now, Stored::serve)
+    }
+
+    /// As [`get`](Self::get), for a read with a token. An entry that may predate the token is wanted again, because
+    /// the fill makes its owner announce a position.
+    pub(crate) fn get_after(
+        &self,
+        key: &Key<'_>,
+        now: Millis,
+        read: Covered,
+    ) -> LookupResult<LocalHit> {
+        let serve = |entry: &Entry<Stored>, elapsed_ms| {
+            (entry.reflects(read)).then(|| Stored::serve(entry, elapsed_ms))
+        };
+        match self.store.get(key, now, serve) {
+            LookupResult::Hit(Some(hit)) => LookupResult::Hit(hit),
+            LookupResult::Hit(None) | LookupResult::Wanted => LookupResult::Wanted,
+            LookupResult::Unwanted => LookupResult::Unwanted,
+        }
     }
 
     /// As [`get`](Self::get), but a miss does not count towards the key's admission.

@@ -21,7 +21,7 @@ use crate::near_cache::{Holder, Renewal};
 use crate::net::Connection;
 use crate::ownership::loans::LOAN_MAX_MS;
 use crate::rpc::near_cache::wire::near_cache_client::NearCacheClient;
-use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
+use crate::rpc::near_cache::wire::{Covered, LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{MAX_HOT_KEYS, Offer, RELEASED};
 use crate::shutdown::Shutdown;
 
@@ -94,7 +94,7 @@ impl<'a> Session<'a> {
         let term_ms = limits.filter(|ms| *ms > 0).fold(LOAN_MAX_MS, u64::min);
         let interval = Duration::from_millis(term_ms / RENEWALS_PER_TERM).max(MIN_RENEWAL_INTERVAL);
 
-        let (requests, outbound) = Requests::channel();
+        let (requests, outbound) = Requests::channel(cache.id);
         let updates = open(ticket, outbound).await?;
         let (requests, updates) = self.stream.insert((requests, updates));
         lessee.state.lock().phase = Phase::Open(Holder::default());
@@ -150,15 +150,19 @@ async fn open(
 }
 
 /// Applies an update, and then confirms its recalls.
-fn apply(lessee: &Lessee, cache: &NearCache, update: LeaseUpdate, requests: &Requests) {
+fn apply(lessee: &Lessee, cache: &NearCache, mut update: LeaseUpdate, requests: &Requests) {
     let state = &mut *lessee.state.lock();
     let Phase::Open(holder) = &mut state.phase else {
         return;
     };
     let groups: Vec<_> = update.groups.iter().copied().map(GroupId).collect();
+    let announced = std::mem::take(&mut update.covered);
     holder.recall_groups(&groups);
     if let Some(recalls) = holder.apply(update.into(), &cache.store) {
         requests.confirm(recalls, holder.take_hot_keys());
+    }
+    for (group, covered) in announced.into_iter().map(Covered::parts) {
+        holder.cover(group, covered);
     }
     // A reset ends the lease, so the next entry must not wait for the next periodic renewal.
     state.is_renewing &= holder.needs_lease(cache.clock.now());
@@ -186,14 +190,18 @@ struct Unsent {
 }
 
 impl Requests {
-    fn channel() -> (Self, impl Stream<Item = LeaseRequest> + Send + 'static) {
+    fn channel(frontend: u64) -> (Self, impl Stream<Item = LeaseRequest> + Send + 'static) {
         let unsent = Arc::new(Mutex::new(Unsent::default()));
         let (signal, signals) = mpsc::channel(1);
         let shared = Arc::clone(&unsent);
         let outbound = ReceiverStream::new(signals).map(move |()| {
             let mut unsent = shared.lock();
             let hot_keys = std::mem::take(&mut unsent.hot_keys);
-            LeaseRequest::new(unsent.renewal.take(), unsent.confirmed).with_hot_keys(hot_keys)
+            let request = LeaseRequest::new(unsent.renewal.take(), unsent.confirmed);
+            LeaseRequest {
+                frontend,
+                ..request.with_hot_keys(hot_keys)
+            }
         });
         (Self { unsent, signal }, outbound)
     }

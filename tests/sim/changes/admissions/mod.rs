@@ -20,10 +20,11 @@ use super::world::{Counts, World};
 const HISTORIES: u64 = 200;
 
 /// What a batch of histories must contain to prove anything.
-const EXPECTED: [&str; 11] = [
+const EXPECTED: [&str; 12] = [
     "plain result hit",
     "strict result hit",
     "near-cache version",
+    "near-cache token version",
     "retained result",
     "other derivation",
     "dependency reset",

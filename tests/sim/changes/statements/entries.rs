@@ -75,6 +75,9 @@ impl World {
 
     pub(super) fn serve_step(&mut self, node: usize, client: Client, step: Step) {
         let Client { key, after, .. } = client;
+        if client.has_token() {
+            self.announce(node, key.group);
+        }
         let scope = self.scope(node, key.group, key.partition());
         let (is_owner, now) = (self.acts_as_owner(node, key), self.clock(node));
         let mut plan = (self.nodes[node].coverage).plan(&scope, Read { after, is_owner }, now);

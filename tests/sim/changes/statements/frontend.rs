@@ -1,6 +1,7 @@
 //! A frontend's read of a statement: its versions in parallel, then the result under their digest.
 
 use gcache::changes::After;
+use gcache::ids::Epoch;
 
 use super::versions::Versions;
 use super::{VERSION_ROWS, derivation, version_key};
@@ -50,6 +51,8 @@ pub(super) enum Target {
 
 pub(super) struct StatementRead {
     after: Option<After>,
+    /// That of the frontend's view.
+    epoch: Epoch,
     expected: Expectation,
     /// By dependency. `None` if the node has no stored version to offer.
     responses: Vec<Option<Response>>,
@@ -89,6 +92,7 @@ impl World {
         let (read, tables) = (self.statements.reads.len(), derivation.tables());
         self.statements.reads.push(StatementRead {
             after,
+            epoch: self.nodes[node].applied.view.epoch(),
             expected,
             responses: vec![None; tables.len()],
             outstanding: tables.len(),
@@ -116,15 +120,15 @@ impl World {
     /// Reads a version or a result, from the near cache or with failover.
     fn fetch(&mut self, step: Step, key: Key, after: Option<After>) {
         let (is_behind, local_hit) = match step.target {
+            Target::Version(_) if after.is_some() => (false, "near-cache token version"),
             Target::Version(_) => (false, "near-cache version"),
             Target::Result { has_behind_version } => (has_behind_version, "near-cache result"),
         };
-        let is_plain = after.is_none() || self.has(Bug::NearCacheForToken);
+        let epoch = self.statements.reads[step.read].epoch;
         // The other reads come from frontends without a near cache.
-        if is_plain
-            && !is_behind
+        if !is_behind
             && self.dice.chance(500)
-            && let Some(payload) = self.find_in_near_cache(key, step.digest)
+            && let Some(payload) = self.find_in_near_cache((key, step.digest), epoch, after)
         {
             self.count(local_hit);
             let response = Response {

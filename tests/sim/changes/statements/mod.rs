@@ -32,11 +32,12 @@ pub(super) const VERSION_ROWS: usize = (Table::Vendors as usize + 1) * ROWS;
 const HISTORIES: u64 = 200;
 
 /// What a batch of histories must contain to prove anything.
-const EXPECTED: [&str; 17] = [
+const EXPECTED: [&str; 18] = [
     "plain result hit",
     "strict result hit",
     "result hit without a database",
     "near-cache version",
+    "near-cache token version",
     "near-cache result",
     "standby response",
     "promoted copy",

@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::metrics::Registry;
-use crate::near_cache::{Recall, Revocation, Tracker};
+use crate::near_cache::{Covered, Recall, Revocation, Tracker};
 use crate::rpc::near_cache::{LeaseId, MAX_HOT_KEYS};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
@@ -261,6 +261,16 @@ impl Trackers {
             lookups += hashes.len();
         }
         Revocations(pending)
+    }
+
+    /// Announces a position on `stream`, and on the streams of its frontend's other workers, whose entries it reads too.
+    pub(in crate::node) fn announce(&self, stream: &LeaseStream, group: GroupId, covered: Covered) {
+        if stream.announce(group, covered) {
+            let streams = self.0.streams.read();
+            for other in streams.all.iter().filter(|it| it.has_same_frontend(stream)) {
+                other.announce(group, covered);
+            }
+        }
     }
 
     /// Issues a view's recall, and lends under that view from now on. Resolves when no frontend can serve a recalled

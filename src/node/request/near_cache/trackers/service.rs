@@ -56,8 +56,8 @@ impl PipelineLease {
     }
 
     /// The stream, once it is open.
-    pub(in crate::node) fn stream(&self) -> Option<&LeaseStream> {
-        self.slot.stream.get().map(|stream| &**stream)
+    pub(in crate::node) fn stream(&self) -> Option<&Arc<LeaseStream>> {
+        self.slot.stream.get()
     }
 }
 
@@ -189,6 +189,7 @@ impl LeaseService {
                 self.trackers
                     .report_hot(request.hot_keys.iter().copied().map(KeyHash));
             }
+            stream.set_frontend(request.frontend);
             stream.confirm(request.confirmed);
             // A stopping node unlocks its Raft log, and the next incarnation assumes that no lease was granted
             // afterwards.

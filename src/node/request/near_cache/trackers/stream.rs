@@ -1,5 +1,6 @@
 //! The node's side of one lease stream: synchronizes its [`Tracker`] with the sending task and waiting invalidations.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::clock::Clock;
 use crate::hash::KeyHash;
-use crate::ids::{Epoch, Millis};
-use crate::near_cache::{Recall, Renewal, Revocation, Tracker, Validity};
+use crate::ids::{Epoch, GroupId, Millis};
+use crate::near_cache::{Announcements, Covered, Recall, Renewal, Revocation, Tracker, Validity};
 use crate::rpc::near_cache::wire::LeaseUpdate;
 
 /// Maximum keys recalled per shrink step. Recalling all at once would hold the lock too long and overflow into a reset.
@@ -20,6 +21,8 @@ const SHRINK_STEP_KEYS: usize = 2_048;
 /// The node's end of a lease stream. The tracker merges updates, so no backlog builds up if the frontend stops reading.
 pub(in crate::node) struct LeaseStream {
     state: Mutex<State>,
+    /// The ID of the frontend, or 0 while it is unknown.
+    frontend: AtomicU64,
     confirmations: Notify,
     clock: Clock,
     resets: Counter,
@@ -27,6 +30,7 @@ pub(in crate::node) struct LeaseStream {
 
 struct State {
     tracker: Tracker,
+    announcements: Announcements,
     /// Set once the stream has been reset for the last time.
     retired: Option<Retired>,
     /// Whether the stream ends after its unsent updates.
@@ -44,7 +48,10 @@ struct Retired {
 
 impl State {
     fn has_update(&self) -> bool {
-        self.is_urgent || self.is_closed || self.tracker.is_update_due()
+        self.is_urgent
+            || self.is_closed
+            || self.tracker.is_update_due()
+            || self.announcements.is_due()
     }
 
     fn retire(&mut self, now: Millis) -> Option<Revocation> {
@@ -60,11 +67,13 @@ impl LeaseStream {
         Self {
             state: Mutex::new(State {
                 tracker: Tracker::new(epoch),
+                announcements: Announcements::default(),
                 retired: None,
                 is_closed: false,
                 is_urgent: false,
                 sender: None,
             }),
+            frontend: AtomicU64::new(0),
             confirmations: Notify::new(),
             clock,
             resets,
@@ -101,8 +110,26 @@ impl LeaseStream {
         self.change(|state| {
             if state.retired.is_none() {
                 state.tracker.renew(renewal, validity, self.clock.now());
+                state.announcements.forget_sent();
             }
         });
+    }
+
+    /// See [`Announcements::offer`].
+    pub(super) fn announce(&self, group: GroupId, covered: Covered) -> bool {
+        self.change(|state| {
+            let epoch = state.tracker.epoch();
+            state.retired.is_none() && state.announcements.offer(group, covered, epoch)
+        })
+    }
+
+    pub(super) fn set_frontend(&self, id: u64) {
+        self.frontend.store(id, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_same_frontend(&self, other: &Self) -> bool {
+        let id = self.frontend.load(Ordering::Relaxed);
+        id != 0 && id == other.frontend.load(Ordering::Relaxed)
     }
 
     /// Records the number of recalls that the frontend has applied.
@@ -186,10 +213,13 @@ impl LeaseStream {
     /// The next message; `None` after the last one of a closed stream. Only one task may call it.
     pub(in crate::node) fn poll_update(&self, cx: &Context<'_>) -> Poll<Option<LeaseUpdate>> {
         let mut state = self.state.lock();
-        let update = state
-            .has_update()
-            .then(|| state.tracker.take_update())
-            .flatten();
+        let (is_due, epoch) = (state.has_update(), state.tracker.epoch());
+        let covered = state.announcements.take(epoch);
+        let update = if covered.is_empty() {
+            is_due.then(|| state.tracker.take_update()).flatten()
+        } else {
+            Some(state.tracker.force_update())
+        };
         state.is_urgent = false;
         if let Some(update) = update {
             if update.is_reset && state.retired.is_none() {
@@ -198,6 +228,7 @@ impl LeaseStream {
             let groups = state.tracker.take_recalled_groups();
             return Poll::Ready(Some(LeaseUpdate {
                 groups: groups.into_iter().map(|group| group.0).collect(),
+                covered: covered.into_iter().map(Into::into).collect(),
                 ..update.into()
             }));
         }

@@ -55,6 +55,32 @@ async fn a_write_invalidates_only_the_results_that_depend_on_its_rows() {
 }
 
 #[tokio::test]
+async fn a_read_with_a_token_reaches_no_node_once_the_near_cache_covers_it() {
+    let f = start(3, "", &group("shop", "near_cache = true", &STATEMENTS)).await;
+    // Enough versions for a batch to each owner.
+    let key = "many/{7,10,11,12,13,14,15,16,17,18,19,20}";
+    f.cached("shop", key, GOOD).await;
+    let calls = async || f.metric("gcache_node_calls_total", &[]).await;
+    for (title, expected) in [("new", NEW), ("good", GOOD), ("bad", BAD)] {
+        let update = format!("update reviews set title = '{title}' where id = 1");
+        f.sql(&format!("set synchronous_commit = off; {update}"));
+        let token = f.token();
+        until("the read is local", async || {
+            let before = calls().await;
+            f.get_after("shop", key, &token)
+                .await
+                .assert_value(expected);
+            let made = calls().await - before;
+            (made == 0.0).then_some(()).ok_or(made)
+        })
+        .await;
+    }
+    f.sql("truncate reviews");
+    let token = f.token();
+    f.get_after("shop", key, &token).await.assert_value("[]");
+}
+
+#[tokio::test]
 async fn invalid_requests_are_explained_and_relative_dates_are_not_cached() {
     let more = [
         (
