@@ -1,9 +1,9 @@
 //! Reads a statement group: first the versions of a request's dependencies, then the result under their digest.
 
+mod batch;
 mod query;
 
 use bytes::{Buf, Bytes};
-use futures_util::future::try_join_all;
 use metrics::Counter;
 use tokio::time::Instant;
 
@@ -291,10 +291,7 @@ impl StatementRead<'_> {
         match &keys[replies.len()..] {
             [] => {}
             [key] => replies.push(self.entry(self.mode, key).await?),
-            keys => {
-                let reads: Vec<_> = keys.iter().map(|key| self.entry(self.mode, key)).collect();
-                replies.extend(try_join_all(reads).await?);
-            }
+            keys => replies.extend(Box::pin(self.entries(keys)).await?),
         }
         Ok(replies)
     }
