@@ -251,6 +251,10 @@ impl Waiter {
         self.completed().await.outcome
     }
 
+    pub(crate) fn is_completed(&self) -> bool {
+        self.flight.outcome.get().is_some()
+    }
+
     /// As [`outcome`](Self::outcome), but also returns the fallback status to report in the response.
     pub(crate) async fn completed(self) -> CompletedLoad {
         // Create the future before the check. `notify_waiters` wakes every existing future, polled or not, so a

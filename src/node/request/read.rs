@@ -356,6 +356,11 @@ impl ReadPath {
 }
 
 impl Deferred {
+    /// Whether it waits for a load that has already finished, so that its [`response`](Self::response) is ready.
+    pub(in crate::node) fn is_loaded(&self) -> bool {
+        matches!(&self.waits_for, WaitReason::Load(load) if load.wait.is_completed())
+    }
+
     /// Waits for the response until the call's deadline. Cancel-safe.
     pub(in crate::node) async fn response(self, caller: Caller) -> ResponseItem {
         let Self {

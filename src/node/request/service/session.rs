@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -190,6 +191,11 @@ impl PipelineSession {
         let span = self.service.tracer.goes_on(incoming.trace, "look up");
         let mut item = match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
             Dispatch::Now(item) => item,
+            // A new version needs no query, and so no task on another thread.
+            Dispatch::Deferred(deferred) if deferred.is_loaded() => {
+                let response = deferred.response(self.caller).now_or_never();
+                response.expect("the load has finished")
+            }
             Dispatch::Deferred(mut deferred) => match self.slots.enter(GroupId(call.group)) {
                 Ok(slot) => {
                     deferred.share_barrier(barrier);
