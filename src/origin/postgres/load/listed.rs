@@ -39,14 +39,30 @@ const UNRESERVED_BYTES: u64 = 1 << 20;
 /// This much of an oversize result is discarded to keep the connection. There may be millions of further rows.
 const MAX_DISCARDED_BYTES: u64 = 8 << 20;
 
-pub(super) fn has_distinct_names(columns: &[Column]) -> bool {
-    are_distinct(
-        &columns
-            .iter()
-            .map(|column| &column.name)
-            .collect::<Vec<_>>(),
-        usize::MAX,
-    )
+/// The columns of a result in the table format.
+pub(super) struct Columns {
+    list: Vec<Column>,
+    pub(super) has_distinct_names: bool,
+    /// The SQL for a row of `q` as a record, which keeps repeated column names and each type's text output.
+    record: String,
+}
+
+impl Columns {
+    pub(super) fn new(list: Vec<Column>) -> Self {
+        let names: Vec<_> = list.iter().map(|column| &column.name).collect();
+        let has_distinct_names = are_distinct(&names, usize::MAX);
+        let record = if has_distinct_names {
+            let fields = names.iter().map(|it| format!("q.{}", quote_identifier(it)));
+            format!("ROW({})", fields.collect::<Vec<_>>().join(", "))
+        } else {
+            "ROW(q.*)".to_owned()
+        };
+        Self {
+            list,
+            has_distinct_names,
+            record,
+        }
+    }
 }
 
 /// A listed statement with its arguments.
@@ -57,7 +73,7 @@ pub(super) struct Listed<'a> {
     pub(super) zone: Option<&'a str>,
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
-    pub(super) columns: Option<Arc<[Column]>>,
+    pub(super) columns: Option<Arc<Columns>>,
     /// Identifies the statement and its plan, if it is to be prepared. That requires a connection without `begin`.
     pub(super) prepared_id: Option<u64>,
     /// Set if the result may be cached under a comparison.
@@ -185,7 +201,8 @@ impl Listed<'_> {
         let failure = |error| classify(connection, self.group, &error);
         let mut rows = pin!(rows.map_err(failure)?);
         let limit = self.max_value_bytes;
-        let mut writer = ResultWriter::new(self.group.generation, self.columns.as_deref(), limit);
+        let columns = self.columns.as_ref().map(|it| &*it.list);
+        let mut writer = ResultWriter::new(self.group.generation, columns, limit);
         let (mut session, mut memory, mut max_row_bytes) = (None, None, 0);
         let mut is_complete = true;
         while is_complete && let Some(row) = rows.try_next().await.map_err(failure)? {
@@ -222,17 +239,8 @@ impl Listed<'_> {
     /// The SQL that returns each row as text, or NULL if it is too large, with the session's ID. The join adds an empty
     /// text to an empty result.
     pub(super) fn text(&self) -> String {
-        // A record keeps repeated column names and each type's text output. OFFSET 0 converts each row only once.
-        let row = match &self.columns {
-            Some(columns) if has_distinct_names(columns) => {
-                let names = columns
-                    .iter()
-                    .map(|column| format!("q.{}", quote_identifier(&column.name)));
-                format!("ROW({})", names.collect::<Vec<_>>().join(", "))
-            }
-            Some(_) => "ROW(q.*)".to_owned(),
-            None => "pg_catalog.row_to_json(q.*)".to_owned(),
-        };
+        let row = (self.columns.as_ref()).map_or("pg_catalog.row_to_json(q.*)", |it| &it.record);
+        // OFFSET 0 converts each row only once.
         format!(
             "SELECT CASE WHEN t IS NULL THEN '' WHEN pg_catalog.octet_length(t) <= {} THEN t END, {SESSION_ID} \
              FROM (SELECT) AS base LEFT JOIN (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t) ON true",

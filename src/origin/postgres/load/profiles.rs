@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::generic_plans::PlanVerdict;
+use super::listed::Columns;
 use super::settings::SettingsCheck;
 use crate::ids::Generation;
 use crate::overload::slots::{FAST, Speed};
 use crate::statements::MAX_STATEMENTS;
 use crate::statements::request::Request;
-use crate::statements::rows::Column;
 
 /// Beyond this many profiles, which include those of replaced statements, all are discarded.
 const MAX_PROFILES: usize = 4 * MAX_STATEMENTS;
@@ -37,7 +37,7 @@ const SKEW_LIFETIME: Duration = Duration::from_mins(1);
 /// What is known about one statement.
 #[derive(Default)]
 pub(super) struct Profile {
-    pub(super) columns: Option<Arc<[Column]>>,
+    pub(super) columns: Option<Arc<Columns>>,
     /// Whether it is a lookup by unique keys, and when that finding expires.
     pub(super) is_unique_lookup: Option<(bool, Instant)>,
     /// For any other statement: with lists of one element or without lists, and with other lists.

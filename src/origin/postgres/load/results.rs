@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::{KeySet, RowSink};
-use super::listed::{Listed, Output, has_distinct_names};
+use super::listed::{Columns, Listed, Output};
 use super::profiles::{Profile, StatementCache};
 use super::scheduler::ExecutionSlot;
 use super::send::MAX_RETAINED_ROW_BYTES;
@@ -31,7 +31,6 @@ use crate::origin::postgres::pool::server::Lane;
 use crate::overload::slots::{SLOW, Speed};
 use crate::statements::keys::{Format, ResultKey};
 use crate::statements::request::{Request, RequestError};
-use crate::statements::rows::Column;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
@@ -320,7 +319,7 @@ impl<'a> ResultLoad<'a> {
         Ok(listed)
     }
 
-    fn unprepared(&self, columns: Option<Arc<[Column]>>) -> Listed<'_> {
+    fn unprepared(&self, columns: Option<Arc<Columns>>) -> Listed<'_> {
         let arguments = self.read.arguments();
         Listed {
             group: self.group,
@@ -359,14 +358,16 @@ impl<'a> ResultLoad<'a> {
         access(self.state.statements.lock().of(self.group.generation))
     }
 
-    async fn columns(&self, connection: &Connection) -> Result<Arc<[Column]>, PgError> {
+    async fn columns(&self, connection: &Connection) -> Result<Arc<Columns>, PgError> {
         if let Some(columns) = &self.profile.lock().columns {
             return Ok(Arc::clone(columns));
         }
         let sql = self.read.sql;
-        let columns: Arc<[Column]> = boxed(describe_columns(connection, sql)).await?.into();
+        let columns = Arc::new(Columns::new(
+            boxed(describe_columns(connection, sql)).await?,
+        ));
         // Repeated names are matched by position, which a migration can change for `*` before the ID changes.
-        if self.read.id().is_some() && (has_distinct_names(&columns) || !sql.contains('*')) {
+        if self.read.id().is_some() && (columns.has_distinct_names || !sql.contains('*')) {
             self.profile.lock().columns = Some(Arc::clone(&columns));
         }
         Ok(columns)
