@@ -12,12 +12,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::affinity::Placement;
@@ -51,8 +50,6 @@ struct CoreState {
     runtime: Option<Handle>,
     /// The load of every core, by number.
     loads: Arc<[Load]>,
-    /// The time spent in [`Core::pause`].
-    paused_ns: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +70,6 @@ impl Default for CoreState {
             number: 0,
             runtime: None,
             loads: Arc::new([Load::default()]),
-            paused_ns: AtomicU64::new(0),
         }
     }
 }
@@ -176,7 +172,6 @@ impl Core {
             number,
             runtime: Some(runtime.handle().clone()),
             loads,
-            paused_ns: AtomicU64::new(0),
         };
         let stop = stop.clone();
         let thread = std::thread::Builder::new().name(format!("{THREAD_PREFIX}{number}"));
@@ -208,21 +203,9 @@ impl Core {
         }
     }
 
-    /// Blocks the calling worker for less than the runtime's timer resolution of a millisecond. Unlike a parked worker,
-    /// it is not woken for each request that arrives meanwhile.
-    #[expect(clippy::disallowed_methods, reason = "blocking is the purpose")]
-    pub(crate) fn pause(&self, duration: Duration) {
-        let began = Instant::now();
-        std::thread::sleep(duration);
-        let paused_ns = u64::try_from(began.elapsed().as_nanos()).unwrap_or_default();
-        self.0.paused_ns.fetch_add(paused_ns, Ordering::Relaxed);
-    }
-
     /// The total time that the worker has had work to do. Unlike CPU time, it includes run queue delay.
     pub(crate) fn busy_time(&self) -> Duration {
-        let paused = Duration::from_nanos(self.0.paused_ns.load(Ordering::Relaxed));
-        let unparked = self.runtime().metrics().worker_total_busy_duration(0);
-        unparked.saturating_sub(paused)
+        self.runtime().metrics().worker_total_busy_duration(0)
     }
 
     fn load(&self) -> &Load {

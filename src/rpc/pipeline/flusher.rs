@@ -26,9 +26,6 @@ const ENOUGH_CALLS: usize = 32;
 const HOLD_PER_MESSAGE: Duration = Duration::from_micros(150);
 const HOLD_MAX: Duration = Duration::from_micros(1_500);
 
-/// A hold ends if no call arrives within this time, to which the kernel adds up to 50 µs of timer slack.
-const QUIET_TIME: Duration = Duration::from_micros(10);
-
 /// After so many consecutive holds that gained no call, as with a single pipelining client, so many flushes have none.
 const FUTILE_HOLDS: u32 = 4;
 const BACKOFF_FLUSHES: u32 = 128;
@@ -101,11 +98,11 @@ impl Flusher {
     /// Starts the flusher of `core`. After shutdown has begun, calls are sent at once.
     pub(crate) fn start(core: &Core, shutdown: &Shutdown) -> Self {
         let flusher = Self(Arc::default());
-        let (shared, worker, stop) = (Arc::clone(&flusher.0), core.clone(), shutdown.clone());
+        let (shared, stop) = (Arc::clone(&flusher.0), shutdown.clone());
         core.of(shutdown)
             .spawn_critical("pipeline flusher", async move {
                 tokio::select! {
-                    () = shared.run(&worker) => {}
+                    () = shared.run() => {}
                     () = when_woken(stop.begun()) => {}
                 }
                 shared.queued.lock().is_stopped = true;
@@ -133,34 +130,33 @@ impl Flusher {
 }
 
 impl Shared {
-    async fn run(&self, core: &Core) {
+    async fn run(&self) {
         let mut policy = Policy::default();
         loop {
             self.has_calls.notified().await;
             let backlog = self.backlog();
             let is_held = policy.should_hold(backlog);
             if is_held {
-                self.hold(backlog, core).await;
+                self.hold(backlog).await;
             }
             policy.record(self.flush(), is_held.then_some(backlog.calls));
         }
     }
 
-    /// Lets the worker read more requests, until none arrives or the hold reaches a limit.
-    async fn hold(&self, mut backlog: Backlog, core: &Core) {
-        let (began, mut has_paused) = (Instant::now(), false);
+    /// Lets the worker read more requests, until none arrives or the hold reaches a limit. It never sleeps to wait for
+    /// more, because a busy machine can stretch the shortest sleep to milliseconds.
+    async fn hold(&self, mut backlog: Backlog) {
+        let (began, mut was_quiet) = (Instant::now(), false);
         loop {
             // The runtime polls the sockets and runs their tasks first.
             yield_now().await;
             let before = std::mem::replace(&mut backlog, self.backlog());
+            // Yielding tasks take turns in no fixed order, so one quiet round proves nothing.
             let is_quiet = backlog.calls == before.calls;
-            if is_quiet && has_paused || !backlog.may_grow(began.elapsed()) {
+            if is_quiet && was_quiet || !backlog.may_grow(began.elapsed()) {
                 return;
             }
-            if is_quiet {
-                core.pause(QUIET_TIME);
-            }
-            has_paused = is_quiet;
+            was_quiet = is_quiet;
         }
     }
 
