@@ -24,7 +24,15 @@ const SETTINGS: [(&str, &str); 4] = [
 ];
 
 const WAL_LAYOUT: &str = "SELECT pg_catalog.current_setting('wal_block_size'), \
-    pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size'))";
+    pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')), \
+    pg_catalog.current_setting('server_version_num')";
+
+const COMMIT_MESSAGE: &str = "SELECT pg_catalog.pg_logical_emit_message(true, 'gcache', ''::text)";
+
+/// Uses no transaction ID, so it commits nothing and leaves the snapshot unchanged.
+const FLUSH_MESSAGE: &str =
+    "SELECT pg_catalog.pg_logical_emit_message(false, 'gcache', ''::text, true)";
+const FLUSH_MESSAGE_VERSION: u64 = 170_000;
 
 const PROBE: &str = "SELECT pg_catalog.pg_current_snapshot()::text, \
     pg_catalog.pg_current_wal_insert_lsn()::text, pg_catalog.pg_current_wal_flush_lsn()::text";
@@ -54,6 +62,7 @@ const SEGMENT_HEADER_BYTES: u64 = 40;
 pub(crate) struct ProbeConnection {
     connection: Dedicated,
     layout: WalLayout,
+    flush: &'static str,
     probe: Statement,
     health: Statement,
     /// Prepared by the first schema check.
@@ -122,6 +131,11 @@ impl ProbeConnection {
             page_bytes: size(0)?,
             segment_bytes: size(1)?,
         };
+        let flush = if size(2)? >= FLUSH_MESSAGE_VERSION {
+            FLUSH_MESSAGE
+        } else {
+            COMMIT_MESSAGE
+        };
         let health = format!(
             "SELECT {}, {IS_SYNCHRONOUS_STANDBY}",
             retained_bytes_sql("$1")
@@ -135,6 +149,7 @@ impl ProbeConnection {
         Ok(Self {
             connection,
             layout,
+            flush,
             probe,
             health,
             schema_digest: OnceCell::new(),
@@ -230,10 +245,9 @@ impl ProbeConnection {
         transactions.ok_or_else(|| ChangeError::unexpected_result(NAME))
     }
 
-    /// Commits an empty logical decoding message, which flushes the WAL so that the stream can reach its end.
+    /// Writes an empty logical decoding message, which flushes the WAL so that the stream can reach its end.
     pub(crate) async fn emit_message(&self) -> Result<(), ChangeError> {
-        const TEXT: &str = "SELECT pg_catalog.pg_logical_emit_message(true, 'gcache', ''::text)";
-        request("the WAL flush", self.client().batch_execute(TEXT)).await
+        request("the WAL flush", self.client().batch_execute(self.flush)).await
     }
 }
 
