@@ -10,6 +10,7 @@
 //! request → requests → Probe → barriers, which wait for all the pending work above → Barrier
 //! ```
 
+mod backpressure;
 mod barriers;
 mod delivery;
 mod groups;
@@ -42,9 +43,6 @@ use crate::topology::model::follow::ResetReason;
 
 /// Width of the counter in start IDs and batch IDs. The higher bits hold the term.
 const COUNTER_BITS: u32 = 40;
-
-/// Maximum number of commits that wait for a probe. Above it, the reader stops reading the stream.
-const MAX_INVISIBLE_COMMITS: usize = 16_384;
 
 /// The state of one term's reader.
 ///
@@ -453,19 +451,6 @@ impl Reader {
     #[must_use]
     pub fn deadline(&self) -> Option<Millis> {
         self.deadline
-    }
-
-    /// Whether the driver should stop reading the stream, as of the last poll. This backpressure leaves the backlog in
-    /// the WAL while the nodes catch up, instead of causing a reset.
-    #[must_use]
-    pub fn is_congested(&self, now: Millis) -> bool {
-        self.transactions.invisible_count() > MAX_INVISIBLE_COMMITS
-            || self.congested_until().is_some_and(|until| now < until)
-    }
-
-    fn congested_until(&self) -> Option<Millis> {
-        let is_half_full = self.pending_bytes() > self.settings.max_pending / 2;
-        is_half_full.then(|| self.delivery.busy_until()).flatten()
     }
 
     /// The LSN to confirm to the server, or 0 if there is none yet. A successor needs no commit before this LSN.

@@ -65,7 +65,8 @@ pub(super) const PART: Part = Part {
         latency(
             "gcache_changes_invalidation_seconds",
             &[],
-            "Time from decoding a commit until the owners have acknowledged all of its keys",
+            "Time from decoding a commit until the owners have acknowledged all of its keys; under steady writes, \
+             decoding can begin up to 40 ms after the commit",
         ),
         counter(
             "gcache_changes_checks_total",

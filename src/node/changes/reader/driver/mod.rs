@@ -3,6 +3,7 @@
 
 mod groups;
 mod health;
+mod pacing;
 mod problems;
 mod rows;
 
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::groups::FollowedGroup;
 use self::health::Schedule;
+use self::pacing::Pacing;
 use self::problems::Problems;
 use super::SpareReports;
 use super::commit::Committer;
@@ -73,6 +75,7 @@ pub(super) struct Driver {
     /// When a group first requested a new stream.
     distrusted_at: Option<Instant>,
     schedule: Schedule,
+    pacing: Pacing,
     is_checking_health: bool,
     /// `None` while a query for open transactions is in flight.
     next_blocking_query: Option<Instant>,
@@ -133,6 +136,7 @@ impl Driver {
             problems: Problems::default(),
             distrusted_at: None,
             schedule: Schedule::new(Instant::now()),
+            pacing: Pacing::default(),
             is_checking_health: false,
             next_blocking_query: Some(Instant::now()),
             status_sent_at: Instant::now(),
@@ -192,9 +196,11 @@ impl Driver {
             if tick.deadline() != self.schedule.next_tick() {
                 tick.as_mut().reset(self.schedule.next_tick());
             }
-            let (wake_at, is_congested) = (self.wake_at(now), self.machine.is_congested(now));
+            let wake_at = self.wake_at(now);
+            let is_paused = self.machine.is_congested(now)
+                || self.pacing.may_pause() && self.machine.is_waiting_to_probe();
             tokio::select! {
-                read = self.stream.next(&mut events), if !is_congested => {
+                read = self.stream.next(&mut events), if !is_paused => {
                     read?;
                     self.handle_stream_events(&mut events);
                 }
@@ -252,7 +258,10 @@ impl Driver {
             Action::Barrier { node, barrier } => {
                 let _not_connected = self.nodes.send(node, ReaderMessage::Barrier(barrier));
             }
-            Action::Probe => self.start_job(Job::Probe),
+            Action::Probe => {
+                self.pacing.probe_started();
+                self.start_job(Job::Probe);
+            }
             Action::Flush => self.start_job(Job::Flush),
             Action::Reset { group, reason } => self.start_job(Job::Reset(group, reason)),
             Action::CheckFingerprints => self.start_job(Job::Fingerprints(self.checked_groups())),
@@ -283,6 +292,7 @@ impl Driver {
 
     fn handle_stream_events(&mut self, events: &mut Vec<Event>) {
         let before = self.machine.received();
+        self.pacing.record_events(events.len());
         for event in events.drain(..) {
             if let Event::Commit { end, .. } = &event {
                 self.commits.start(*end);
