@@ -130,7 +130,6 @@ pub(crate) fn spawn_with_service(
         registry: &registry,
         clock,
         shutdown: &shutdown,
-        bind_address: listener.local_addr().ok(),
     };
     if !shares_cores && config.node.drain_if_starved {
         load_probe::start(&control_state, &cores, &shutdown);
@@ -173,8 +172,6 @@ struct DataPlaneContext<'a> {
     registry: &'a Registry,
     clock: Clock,
     shutdown: &'a Shutdown,
-    /// The bind address of the gRPC port.
-    bind_address: Option<std::net::SocketAddr>,
 }
 
 /// Starts the cache and its tasks, and returns their gRPC services.
@@ -298,7 +295,6 @@ fn follow_changes(
         me: control_state.me.clone(),
         view: control_state.view.clone(),
         from: control_state.from.clone(),
-        bind_address: shared.bind_address,
         gate: control_state.gate.clone(),
         tracker,
         hub,

@@ -2,7 +2,7 @@
 //!
 //! A request may only use a probe, and a fingerprint check, that started after it arrived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use super::interface::{Action, Output};
@@ -10,6 +10,9 @@ use crate::ids::{GroupId, Millis, NodeId};
 
 /// The shortest time between two fingerprint checks.
 const CHECK_INTERVAL_MS: u64 = 250;
+
+/// Nodes align their periodic requests. A check waits this long for those of the other nodes.
+const GATHER_MS: u64 = 10;
 
 /// A node observes other nodes' barriers until it has sent this many periodic requests without an immediate one.
 const OBSERVED_PERIODS: u8 = 8;
@@ -36,6 +39,10 @@ pub(super) struct RequestQueue {
     /// Each node's last immediate request, and the number of periodic ones since.
     recent: BTreeMap<NodeId, (u64, u8)>,
     periodic: Requests,
+    /// The connected nodes that have sent a periodic request.
+    senders: BTreeSet<NodeId>,
+    /// Since when `periodic` has waited for some of them.
+    gathering_since: Option<Millis>,
     /// Whether a fingerprint check is due even without a request.
     needs_check: bool,
     checking: Option<Requests>,
@@ -47,6 +54,7 @@ pub(super) struct RequestQueue {
 impl RequestQueue {
     pub(super) fn add(&mut self, node: NodeId, request: u64, is_periodic: bool) {
         let requests = if is_periodic {
+            self.senders.insert(node);
             &mut self.periodic
         } else {
             &mut self.immediate
@@ -72,19 +80,28 @@ impl RequestQueue {
         self.immediate.remove(&node);
         self.recent.remove(&node);
         self.periodic.remove(&node);
+        self.senders.remove(&node);
     }
 
     pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
         if (self.needs_check || !self.periodic.is_empty())
             && self.checking.is_none()
             && self.checked.is_none()
-            && output.is_due(self.next_check_at, now)
+            && output.is_due(self.check_at(now), now)
         {
-            self.needs_check = false;
+            (self.needs_check, self.gathering_since) = (false, None);
             self.checking = Some(mem::take(&mut self.periodic));
             self.next_check_at = now.plus(CHECK_INTERVAL_MS);
             output.actions.push(Action::CheckFingerprints);
         }
+    }
+
+    fn check_at(&mut self, now: Millis) -> Millis {
+        if self.needs_check || self.periodic.len() == self.senders.len() {
+            return self.next_check_at;
+        }
+        let gathered_at = self.gathering_since.get_or_insert(now).plus(GATHER_MS);
+        self.next_check_at.max(gathered_at)
     }
 
     pub(super) fn fingerprints_checked(&mut self, unchanged: &[GroupId]) {

@@ -1,6 +1,5 @@
 //! Starts a node's end of the link to the reader.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -32,8 +31,6 @@ pub(in crate::node) struct LinkContext {
     pub(in crate::node) me: LocalId,
     pub(in crate::node) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) from: Caller,
-    /// The bind address of the gRPC port.
-    pub(in crate::node) bind_address: Option<SocketAddr>,
     pub(in crate::node) gate: Gate,
     pub(in crate::node) tracker: ChangeTracker,
     pub(in crate::node) hub: Hub,
@@ -85,7 +82,7 @@ pub(in crate::node) fn start(
         me: context.me,
         views: context.view.clone(),
         from: context.from,
-        bind_address: context.bind_address,
+        hub: context.hub.clone(),
         tracker: context.tracker.clone(),
         invalidator,
         lag: lag.clone(),

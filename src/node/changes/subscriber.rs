@@ -2,21 +2,22 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::{BoxStream, SelectAll};
+use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
+use super::hub::{Hub, Subscription};
 use super::lag::Lag;
 use crate::changes::{Applied, Barrier, BarrierOutcome};
+use crate::clock::unix_ms;
+use crate::ids::as_millis;
 use crate::net::{Caller, Expiry, jittered};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
@@ -24,7 +25,7 @@ use crate::node::request::invalidate::Invalidator;
 use crate::rpc::changes::wire::changes_client::ChangesClient;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
 use crate::rpc::changes::wire::reader_message::Message as Downstream;
-use crate::rpc::changes::{Acknowledge, Malformed, wire};
+use crate::rpc::changes::{Acknowledge, Malformed, NodeMessage, wire};
 use crate::rpc::control::renewal;
 use crate::rpc::pipeline::Target;
 use crate::topology::view::View;
@@ -63,13 +64,15 @@ const KEYS_PER_YIELD: usize = 512;
 /// Maximum barriers buffered until their epoch is applied. The oldest is discarded, which only delays reads.
 const MAX_EARLY_BARRIERS: usize = 64;
 
+/// The reader's messages.
+type Incoming = BoxStream<'static, Result<wire::ReaderMessage, tonic::Status>>;
+
 /// Keeps a stream open to the reader of the current view.
 pub(super) struct Subscriber {
     pub(super) me: LocalId,
     pub(super) views: watch::Receiver<Arc<View>>,
     pub(super) from: Caller,
-    /// The bind address of this node's gRPC port.
-    pub(super) bind_address: Option<SocketAddr>,
+    pub(super) hub: Hub,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
     pub(super) lag: Lag,
@@ -81,7 +84,8 @@ struct Assignment {
     cluster: String,
     term: u64,
     name: Arc<str>,
-    target: Target,
+    /// `None` if this node is the reader.
+    target: Option<Target>,
 }
 
 /// Why a stream ended, or could not be opened.
@@ -147,21 +151,8 @@ impl Subscriber {
             cluster: view.cluster().to_owned(),
             term: changes.term,
             name: Arc::clone(&reader.name),
-            target: match self.bind_address {
-                Some(bind_address) if reader.id == self.me.get() => self.local_target(bind_address),
-                _ => Target::of(reader, &self.from),
-            },
+            target: (reader.id != self.me.get()).then(|| Target::of(reader, &self.from)),
         })
-    }
-
-    /// The target for this node's own bind address. Behind NAT, a node often cannot connect to its advertised address.
-    fn local_target(&self, bind_address: SocketAddr) -> Target {
-        let address = match bind_address.ip() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
-            address => address,
-        };
-        Target::new(address.to_string(), bind_address.port(), self.from.clone())
     }
 
     /// The time from a periodic request that is sent now to the next one.
@@ -177,7 +168,7 @@ impl Subscriber {
                 MIN_REQUEST_INTERVAL
             }
         });
-        intervals.min().unwrap_or(MIN_REQUEST_INTERVAL)
+        until_multiple(intervals.min().unwrap_or(MIN_REQUEST_INTERVAL), unix_ms())
     }
 
     /// Connects to one reader, and reconnects whenever the stream ends.
@@ -206,32 +197,76 @@ impl Subscriber {
     }
 
     async fn open(&self, assignment: &Assignment) -> Result<Stream<'_>, StreamError> {
-        let opened = renewal::open(&assignment.target, OPEN_TIMEOUT).await;
-        let (connection, expiry) = opened.map_err(StreamError::Failed)?;
-        let coverage = self.tracker.coverage();
-        let hello = Upstream::Hello(wire::Hello {
-            cluster: assignment.cluster.clone(),
-            node: self.me.get().0,
-            term: assignment.term,
-            highest: coverage.highest().map(Into::into),
-        });
         let (outbox, outgoing) = mpsc::channel(MAX_QUEUED_MESSAGES);
-        send(&outbox, hello).await?;
-        let mut client = ChangesClient::new(connection);
-        let call = client.subscribe(ReceiverStream::new(outgoing));
-        let response = timeout(OPEN_TIMEOUT, call).await;
-        let response = response.map_err(|_| StreamError::Timeout(OPEN_TIMEOUT))??;
+        let outgoing = ReceiverStream::new(outgoing);
+        let (incoming, expiry) = match &assignment.target {
+            Some(target) => {
+                let (incoming, expiry) = self.connect(assignment, target, outgoing).await?;
+                (incoming, Some(expiry))
+            }
+            None => (self.attach(assignment.term, outgoing).await?, None),
+        };
         Ok(Stream {
             subscriber: self,
             term: assignment.term,
             outbox,
-            incoming: response.into_inner(),
+            incoming,
             expiry,
             batches: SelectAll::new(),
             early: VecDeque::new(),
-            first_pending: coverage.next_request(),
+            first_pending: self.tracker.coverage().next_request(),
             keys_since_yield: 0,
         })
+    }
+
+    /// Opens a stream to another node.
+    async fn connect(
+        &self,
+        assignment: &Assignment,
+        target: &Target,
+        outgoing: ReceiverStream<wire::NodeMessage>,
+    ) -> Result<(Incoming, Expiry), StreamError> {
+        let opened = renewal::open(target, OPEN_TIMEOUT).await;
+        let (connection, expiry) = opened.map_err(StreamError::Failed)?;
+        let message = Some(Upstream::Hello(wire::Hello {
+            cluster: assignment.cluster.clone(),
+            node: self.me.get().0,
+            term: assignment.term,
+            highest: self.tracker.coverage().highest().map(Into::into),
+        }));
+        let hello = stream::iter([wire::NodeMessage { message }]);
+        let mut client = ChangesClient::new(connection);
+        let response = timeout(OPEN_TIMEOUT, client.subscribe(hello.chain(outgoing))).await;
+        let response = response.map_err(|_| StreamError::Timeout(OPEN_TIMEOUT))??;
+        Ok((response.into_inner().boxed(), expiry))
+    }
+
+    /// Opens a stream to this node's own reader, which needs no connection.
+    async fn attach(
+        &self,
+        term: u64,
+        outgoing: ReceiverStream<wire::NodeMessage>,
+    ) -> Result<Incoming, StreamError> {
+        let subscription = Subscription {
+            node: self.me.get(),
+            term,
+            highest: self.tracker.coverage().highest(),
+        };
+        let accepted = (self.hub).accept(subscription, outgoing.map(NodeMessage::decode));
+        let refused = || StreamError::Failed(format!("it is not streaming in term {term}"));
+        let incoming = accepted.await.ok_or_else(refused)?;
+        Ok(ReceiverStream::new(incoming).map(Ok).boxed())
+    }
+}
+
+/// The time until the wall clock reaches a multiple of `interval`, so that the nodes' requests share a schema check.
+fn until_multiple(interval: Duration, unix_ms: u64) -> Duration {
+    let remaining = interval.saturating_sub(Duration::from_millis(unix_ms % as_millis(interval)));
+    // The timer has another clock, and can expire just before the multiple.
+    if remaining < interval / 16 {
+        remaining + interval
+    } else {
+        remaining
     }
 }
 
@@ -281,8 +316,9 @@ struct Stream<'a> {
     subscriber: &'a Subscriber,
     term: u64,
     outbox: mpsc::Sender<wire::NodeMessage>,
-    incoming: Streaming<wire::ReaderMessage>,
-    expiry: Expiry,
+    incoming: Incoming,
+    /// `None` within this process, where the reader sends no heartbeats.
+    expiry: Option<Expiry>,
     /// The batches in progress.
     batches: SelectAll<BoxStream<'static, Acknowledge>>,
     /// Barriers whose epoch this node has not applied yet.
@@ -300,16 +336,21 @@ impl Stream<'_> {
         spare_reports.mark_changed();
         let mut timer = RequestTimer::new();
         let expiry = self.expiry.clone();
-        let mut renewal = pin!(expiry.due());
+        let mut renewal = pin!(async {
+            match expiry {
+                Some(expiry) => expiry.due().await,
+                None => std::future::pending().await,
+            }
+        });
         // Counted in ticks, so that a pause of this process does not cause a false timeout.
         let mut silence = Duration::ZERO;
         loop {
             let next_request = tracker.coverage().next_request();
             let outstanding = next_request.saturating_sub(self.first_pending);
             let message = tokio::select! {
-                message = self.incoming.message() => {
+                message = self.incoming.next() => {
                     silence = Duration::ZERO;
-                    self.receive(message?.ok_or(StreamError::Closed)?)?;
+                    self.receive(message.ok_or(StreamError::Closed)??)?;
                     // Only an idle link delivers the response to the latest request.
                     if self.first_pending >= next_request && outstanding > 0 {
                         *max_silence = SILENCE_TIMEOUT;
@@ -328,7 +369,7 @@ impl Stream<'_> {
                 }
                 () = &mut timer.sleep => {
                     silence += timer.restart(self.subscriber.request_interval());
-                    if silence > *max_silence {
+                    if silence > *max_silence && self.expiry.is_some() {
                         let doubled = MAX_SILENCE_TIMEOUT.min(*max_silence * 2);
                         return Err(StreamError::Timeout(std::mem::replace(max_silence, doubled)));
                     }
@@ -408,4 +449,17 @@ fn request(tracker: &ChangeTracker, is_periodic: bool) -> Upstream {
         needs_position: !is_periodic && tracker.take_needs_position(),
         distrusted: distrusted.into_iter().flatten().map(Into::into).collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periodic_requests_align_and_an_early_timer_causes_no_second_one() {
+        for (now_ms, expected_ms) in [(7_000, 1_000), (7_001, 999), (7_400, 600), (7_999, 1_001)] {
+            let remaining = until_multiple(MAX_REQUEST_INTERVAL, now_ms);
+            assert_eq!(remaining, Duration::from_millis(expected_ms));
+        }
+    }
 }

@@ -8,10 +8,11 @@ use crate::testkit::wait::until;
 #[tokio::test]
 async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read_the_status() {
     let (_folder, postgres) = logical_server(&Options {
-        sql: "create table t (k int primary key, v text); insert into t values (1, 'old')",
+        sql: "create table t (k int primary key, v text); \
+            insert into t select k, 'old' from generate_series(1, 16) k",
         ..Options::default()
     });
-    let builder = Builder::new(1)
+    let builder = Builder::new(2)
         .frontends(1)
         .mtls()
         .origin(&origin_url(&[&postgres]))
@@ -20,23 +21,32 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
         .set_nodes(&["tls.lifetime=10s"]);
     let mut cluster = builder.start().await;
     cluster.apply(&followed_table("t", "t", "k", "v")).await;
-    cluster.tells(0, "changes: current").await;
+    for node in 0..2 {
+        cluster.tells(node, "changes: current").await;
+    }
 
+    // Only the node that is not the reader has a connection, and it owns some of these keys.
     let cached = async |value: &str| {
-        until("the value is cached", async || {
-            let answer = cluster.get(0, "/v1/t/1").await;
-            let is_cached = is_hit(&answer) && answer.text() == value;
-            is_cached.then_some(()).ok_or(answer)
-        })
-        .await;
+        for key in 1..=16 {
+            until("the value is cached", async || {
+                let answer = cluster.get(0, &format!("/v1/t/{key}")).await;
+                let is_cached = is_hit(&answer) && answer.text() == value;
+                is_cached.then_some(()).ok_or(answer)
+            })
+            .await;
+        }
     };
     cached("old").await;
-    let streams = || {
-        let (admin, labels) = (
-            cluster.node_admin(0),
-            &["method=\"Subscribe\"", "result=\"ok\""],
-        );
-        metrics::sum(admin, "gcache_grpc_requests_total", labels)
+    let streams = async || {
+        let labels = &["method=\"Subscribe\"", "result=\"ok\""];
+        let of = |node| {
+            metrics::sum(
+                cluster.node_admin(node),
+                "gcache_grpc_requests_total",
+                labels,
+            )
+        };
+        of(0).await + of(1).await
     };
     let before = streams().await;
     until("the stream is replaced", async || {
