@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
@@ -93,6 +95,19 @@ pub(super) struct State {
     /// The group's derivation without any statement.
     pub(super) base: Arc<Derivation>,
     listed: BTreeMap<String, Listed>,
+    read_by_id: Mutex<ReadColumns>,
+}
+
+/// The columns of each dependency's rule. They never shrink, because a frontend with an older view can still read a
+/// withdrawn statement's result under the versions of an ID that it shared.
+#[derive(Default)]
+struct ReadColumns(BTreeMap<u64, ColumnSet>);
+
+impl ReadColumns {
+    fn add(&mut self, id: u64, columns: Option<&BTreeSet<String>>) {
+        let read = self.0.entry(id).or_insert(Some(BTreeSet::new()));
+        *read = read.as_ref().zip(columns).map(|(all, own)| all | own);
+    }
 }
 
 impl State {
@@ -102,6 +117,7 @@ impl State {
             roster: Roster::new(),
             base,
             listed: BTreeMap::new(),
+            read_by_id: Mutex::default(),
         }
     }
 
@@ -245,7 +261,7 @@ impl State {
     /// The distinct rules of the extracted dependencies.
     pub(super) fn rules(&self) -> Vec<TableRule> {
         let (mut distinct, mut partitions) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<u32>>::new());
-        let mut read_by_id = BTreeMap::<u64, ColumnSet>::new();
+        let (mut read_by_id, mut live_ids) = (self.read_by_id.lock(), BTreeSet::new());
         let mut logged_by_id = BTreeMap::<u64, BTreeSet<String>>::new();
         for (resolved, ids) in self.roster.extracted() {
             for (index, id) in bound_rules(resolved).zip(ids) {
@@ -256,16 +272,14 @@ impl State {
                     .map(|it| &it.dependencies[index].table);
                 partitions.entry(table).or_default().extend(&rule.relations);
                 distinct.insert((*id, table, &rule.partition_shape), rule);
-                let read = read_by_id.entry(*id).or_insert(Some(BTreeSet::new()));
-                *read = read
-                    .as_ref()
-                    .zip(rule.action.read_columns())
-                    .map(|(all, own)| all | own);
+                read_by_id.add(*id, rule.action.read_columns());
+                live_ids.insert(*id);
                 if let Some(own) = rule.action.logged_columns() {
                     logged_by_id.entry(*id).or_default().extend(own.clone());
                 }
             }
         }
+        read_by_id.0.retain(|id, _| live_ids.contains(id));
         let rules = distinct.into_iter().map(|((id, table, _), rule)| {
             let mut rule = rule.clone();
             // The extractor no longer recognizes a new partition by its shape once any rule names it.
@@ -275,7 +289,7 @@ impl State {
             } = &mut rule.action
             {
                 *of = DependencyId::Admitted(id);
-                read.clone_from(&read_by_id[&id]);
+                read.clone_from(&read_by_id.0[&id]);
                 *logged = logged_by_id.get(&id).cloned();
             }
             rule
