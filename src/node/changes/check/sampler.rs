@@ -20,6 +20,11 @@ use crate::topology::view::View;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
+/// While the WAL does not move, no entry can become wrong. After this many such rounds without a mismatch, only every
+/// tenth one runs.
+const QUIET_ROUNDS: u64 = 5;
+const IDLE_STRIDE: u64 = 10;
+
 /// Whether to sample this group. With an ignored table, differences are expected until the TTL expires.
 fn is_sampled(following: &Following) -> bool {
     let mut tables = following.follow.tables.iter();
@@ -50,6 +55,7 @@ impl ConsistencyChecker {
         // For keys and for statements, so that an expensive statement does not suspend the checks of keys.
         let mut budgets = [(); 2].map(|()| CheckBudget::new(self.node.clock.now()));
         let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
+        let (mut position, mut quiet_rounds) = (None, 0_u64);
         while views.wait_for(is_used).await.is_ok() {
             let view = self.view();
             for group in view
@@ -58,15 +64,23 @@ impl ConsistencyChecker {
             {
                 self.count(group, &CheckResults::default());
             }
+            let previous = std::mem::replace(&mut position, self.node.tracker.coverage().highest());
+            let is_quiet = position.is_some()
+                && position == previous
+                && self.node.tracker.connection_error().is_none();
+            quiet_rounds = if is_quiet { quiet_rounds + 1 } else { 0 };
+            let is_due = quiet_rounds < QUIET_ROUNDS || quiet_rounds.is_multiple_of(IDLE_STRIDE);
             // Avoid adding load to a recovering database.
-            if !self.node.origin.is_ramping_up() {
-                self.round(&view, &mut budgets).await;
+            if is_due && !self.node.origin.is_ramping_up() && self.round(&view, &mut budgets).await
+            {
+                quiet_rounds = 0;
             }
             sleep(ROUND_INTERVAL).await;
         }
     }
 
-    async fn round(&self, view: &View, budgets: &mut [CheckBudget; 2]) {
+    /// Returns whether it found a wrong entry.
+    async fn round(&self, view: &View, budgets: &mut [CheckBudget; 2]) -> bool {
         let mut samples: Vec<(&CacheGroup, Vec<Entry>)> = Vec::new();
         for (id, entries) in self.pick(view) {
             match view.cache_group(id) {
@@ -82,13 +96,16 @@ impl ConsistencyChecker {
         }
         // The budget may end the round early, which must not always skip the same groups.
         fastrand::shuffle(&mut samples);
+        let mut has_mismatch = false;
         for (group, entries) in samples {
             let budget = &mut budgets[usize::from(group.definition.statements().is_some())];
             if budget.allows_check(self.node.clock.now()) {
-                let cost = self.check_sample(group, entries).await;
+                let (cost, is_wrong) = self.check_sample(group, entries).await;
+                has_mismatch |= is_wrong;
                 budget.charge(cost, budget_count(view), self.node.clock.now());
             }
         }
+        has_mismatch
     }
 
     /// Whether a result has been cached for long enough to earn its check in advance. A statement that exceeds
@@ -99,8 +116,8 @@ impl ConsistencyChecker {
             && entry.age_ms(self.node.clock.now()) >= earning_time_ms(cost, budget_count(view))
     }
 
-    /// Checks and counts entries. Returns the time to charge to the budget.
-    async fn check_sample(&self, group: &CacheGroup, entries: Vec<Entry>) -> Duration {
+    /// Checks and counts entries. Returns the time to charge to the budget, and whether any entry was wrong.
+    async fn check_sample(&self, group: &CacheGroup, entries: Vec<Entry>) -> (Duration, bool) {
         let (mut results, sampled) = (CheckResults::default(), entries.len() as u64);
         if let Err(error) = self.check(group, entries, &mut results).await {
             // Waiting for a login or a lock costs the database nothing.
@@ -117,12 +134,13 @@ impl ConsistencyChecker {
             results.errors = sampled - checked;
         }
         self.count(group, &results);
-        if group.definition.statements().is_some() {
+        let cost = if group.definition.statements().is_some() {
             results.query_time
         } else {
             // An operator who asks for more checks of keys gets a budget to match.
             results.query_time / self.checks_per_second.max(1)
-        }
+        };
+        (cost, !results.mismatched.is_empty())
     }
 
     /// Records a result for every entry, unless a query fails.
