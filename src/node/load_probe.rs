@@ -24,6 +24,10 @@ use crate::topology::view::View;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
+/// The interval after a sample with no load, and no stall beyond the timer's precision.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_STALL: Duration = Duration::from_millis(5);
+
 /// A report has the medians of so many samples, which ignores a single pause.
 const WINDOW: usize = 3;
 
@@ -86,7 +90,7 @@ impl Window {
 async fn run(renewer: Arc<Renewer>, mut views: watch::Receiver<Arc<View>>, cores: Cores) {
     let [mut stalls, mut utilization, mut work_delays]: [Window; 3] = Default::default();
     views.mark_changed();
-    let mut tests_work = false;
+    let (mut tests_work, mut interval) = (false, INTERVAL);
     for number in 0_u64.. {
         // A single member has no peer that could take its partitions.
         let has_peers = |view: &Arc<View>| view.members().len() > 1;
@@ -96,13 +100,16 @@ async fn run(renewer: Arc<Renewer>, mut views: watch::Receiver<Arc<View>>, cores
             }
             views.mark_changed();
         }
-        let (stall, busy_percent) = sample(&cores).await;
+        let (stall, busy_percent) = sample(&cores, interval).await;
         stalls.push(millis(stall));
         utilization.push(busy_percent);
         if views.has_changed().unwrap_or(false) {
             let view = Arc::clone(&views.borrow_and_update());
             tests_work = has_empty_member(&view);
         }
+        let is_idle =
+            busy_percent == 0 && stall < IDLE_STALL && !tests_work && stalls.median().is_some();
+        interval = if is_idle { IDLE_INTERVAL } else { INTERVAL };
         if !tests_work {
             work_delays.0.clear();
         } else if number.is_multiple_of(SAMPLES_PER_TEST) {
@@ -121,12 +128,12 @@ async fn run(renewer: Arc<Renewer>, mut views: watch::Receiver<Arc<View>>, cores
 }
 
 /// Returns the stall, and the utilization in percent.
-async fn sample(cores: &Cores) -> (Duration, u32) {
+async fn sample(cores: &Cores, interval: Duration) -> (Duration, u32) {
     let (began, cpu_before, busy_before) = (Instant::now(), thread_cpu(), busy(cores));
-    sleep(INTERVAL).await;
+    sleep(interval).await;
     let elapsed = began.elapsed();
     // A worker that its own requests keep busy is late too, but moving those requests would only move the problem.
-    let stall = elapsed.saturating_sub(INTERVAL + thread_cpu().saturating_sub(cpu_before));
+    let stall = elapsed.saturating_sub(interval + thread_cpu().saturating_sub(cpu_before));
     let capacity_us = elapsed.as_micros() * cores.count() as u128;
     let busy_percent =
         100 * busy(cores).saturating_sub(busy_before).as_micros() / capacity_us.max(1);

@@ -263,7 +263,13 @@ impl<D: Disk> Thread<D> {
         {
             self.active_at = Instant::now();
         }
-        self.status_tx.send_replace(status);
+        // A heartbeat changes nothing that a follower's tasks wait for.
+        self.status_tx.send_if_modified(|current| {
+            let state = |it: &DriverStatus| (it.role, it.applied, it.commit);
+            let is_news = status.role.is_leader || state(&status) != state(current);
+            *current = status;
+            is_news
+        });
     }
 }
 
