@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use deadpool_postgres::{
-    Manager, ManagerConfig, Metrics, Object, Pool, RecyclingMethod, Runtime, StatementCache,
-    StatementCaches, Timeouts,
+    Manager, ManagerConfig, Metrics, Object, Pool, QueueMode, RecyclingMethod, Runtime,
+    StatementCache, StatementCaches, Timeouts,
 };
 use parking_lot::{Mutex, ReentrantMutex};
 use tokio::time::{Instant, timeout};
@@ -171,6 +171,8 @@ impl Connections {
         );
         let pool = Pool::builder(manager)
             .max_size(section.max_connections)
+            // The last backend has the warmest plan and catalog caches, and surplus connections can expire.
+            .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
             .timeouts(Timeouts {
                 // Lanes never exceed the pool size, so this only waits for a connection to finish closing.
