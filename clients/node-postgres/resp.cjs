@@ -6,6 +6,8 @@ const { ownSockets } = require("./scopes.cjs");
 
 // The timeout is counted in ticks, so that a stalled event loop uses up only one of them.
 const TIMEOUT_TICKS = 10;
+// A whole result with its status, parsed in one step. Neither JSON nor a status has a line ending.
+const RESULT = /^\*3\r\n\$\d+\r\n([^\r]*)\r\n\$\d+\r\n([^\r]*)\r\n:(-?\d+)\r\n$/;
 
 class ReplyError extends Error {}
 
@@ -80,7 +82,9 @@ class RespPool {
 
 /** @param {string[]} command */
 function encode(command) {
-  return `*${command.length}\r\n${command.map((part) => `$${Buffer.byteLength(part)}\r\n${part}\r\n`).join("")}`;
+  let encoded = `*${command.length}\r\n`;
+  for (const part of command) encoded += `$${Buffer.byteLength(part)}\r\n${part}\r\n`;
+  return encoded;
 }
 
 /**
@@ -90,12 +94,14 @@ function encode(command) {
  */
 function exchange(socket, command) {
   return new Promise((resolve, reject) => {
-    let received = Buffer.alloc(0);
+    /** @type {Buffer | undefined} */
+    let received;
     const onClose = () => reject(socket.errored ?? new Error("connection closed"));
     const onData = (/** @type {Buffer} */ chunk) => {
       try {
-        received = Buffer.concat([received, chunk]);
-        const reply = parse(received, 0);
+        const result = !received && RESULT.exec(chunk.toString());
+        received = received ? Buffer.concat([received, chunk]) : chunk;
+        const reply = result ? { value: result.slice(1) } : parse(received, 0);
         if (!reply) return;
         socket.off("data", onData).off("close", onClose);
         resolve(reply.value);

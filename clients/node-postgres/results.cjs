@@ -4,6 +4,21 @@ const { Wire } = require("./wire.cjs");
 /** @import { Answer } from "./client.cjs" */
 /** @import { Client, ClientClass, Field, Message, Result, Row } from "./internals.cjs" */
 
+/** @type {WeakMap<ClientClass, (value: unknown) => unknown>} */
+const serializers = new WeakMap();
+
+/**
+ * The pg module does not expose its serializer, but passes it to a connection.
+ * @param {ClientClass} Client
+ */
+function findSerializer(Client) {
+  let message = { valueMapper: (/** @type {unknown} */ value) => value };
+  const bind = (/** @type {typeof message} */ given) => (message = given);
+  new Client.Query({ text: "" }).prepare({ bind, parse() {}, describe() {}, execute() {}, sync() {} });
+  serializers.set(Client, message.valueMapper);
+  return message.valueMapper;
+}
+
 /**
  * Returns the text that pg would send for each value, with null for NULL. Returns null if one is binary or invalid.
  * @param {ClientClass} Client
@@ -12,11 +27,8 @@ const { Wire } = require("./wire.cjs");
 function serialize(Client, values) {
   if (!Array.isArray(values)) return null;
   try {
-    // The pg module does not expose its serializer, but passes it to a connection.
-    let message = { valueMapper: (/** @type {unknown} */ value) => value };
-    const bind = (/** @type {typeof message} */ given) => (message = given);
-    new Client.Query({ text: "" }).prepare({ bind, parse() {}, describe() {}, execute() {}, sync() {} });
-    const texts = Array.from(values, (value) => message.valueMapper(value));
+    const toText = serializers.get(Client) ?? findSerializer(Client);
+    const texts = Array.from(values, (value) => toText(value));
     return texts.every((text) => text === null || typeof text === "string") ? texts : null;
   } catch {
     return null; // pg reports it when it runs the statement.

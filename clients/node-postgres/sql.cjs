@@ -49,13 +49,16 @@ function outline(text) {
 
 /** @param {string} text */
 function classify(text) {
-  if (text.length > MAX_CHARS || NESTED_COMMENT.test(text)) {
-    return new RegExp(`(^|;)\\s*(${DDL})\\b`, "i").test(unquoted(text)) ? Effect.DDL : Effect.UNKNOWN;
-  }
-  return classifyAll(text);
+  return text.length > MAX_CHARS ? classifyOpaque(text) : classifyAll(text);
+}
+
+/** @param {string} text */
+function classifyOpaque(text) {
+  return new RegExp(`(^|;)\\s*(${DDL})\\b`, "i").test(unquoted(text)) ? Effect.DDL : Effect.UNKNOWN;
 }
 
 const classifyAll = remember((text) => {
+  if (NESTED_COMMENT.test(text)) return classifyOpaque(text);
   const parts = outline(text).replace(/ ;$/, "").split(";");
   return parts.map((part) => classifyOne(part.trim())).reduce((a, b) => Math.max(Effect.UNKNOWN, a, b));
 });

@@ -10,9 +10,10 @@ from functools import lru_cache, partial
 from typing import Any, Literal, NamedTuple
 
 from .failures import is_interruption
+from .memo import remember
 from .options import Options
 from .report import count, log, warn_once
-from .resp import Command, ReplyError, RespPool
+from .resp import Command, ReplyError, RespPool, encode
 from .settings import Expected
 from .sql import MAX_CHARS
 from .usage import Usage
@@ -28,6 +29,7 @@ FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeEr
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
 LOAD_ERROR = re.compile(r" (overloaded|origin-[a-z]*)$")
+DECODE_JSON = json.JSONDecoder().raw_decode
 TOKEN_ERRORS = {"NOAUTH": "requires a token", "WRONGPASS": "rejects the token", "NOPERM": "rejects the token"}
 
 
@@ -61,13 +63,13 @@ class Answer(NamedTuple):
 
 
 class Columns(NamedTuple):
-    # For COLUMNS. gcache omits the columns if they have this ID.
-    id: bytes
+    # The encoded option COLUMNS. gcache omits the columns if they have its ID.
+    option: bytes
     names: tuple[str, ...]
     types: tuple[int, ...]
 
 
-UNKNOWN_COLUMNS = Columns(b"0", (), ())
+UNKNOWN_COLUMNS = Columns(encode("COLUMNS", "0"), (), ())
 
 
 @dataclass(frozen=True)
@@ -136,17 +138,23 @@ class Client:
         # Without WAIT, gcache also loads what does not pay, which `verify` needs.
         if waiter and session and self.options.mode == "serve" and time.monotonic() >= self._omit_wait_until:
             limit = min(session.max_wait, waiter.statement_timeout + timeout)
-        option = ("WAIT", str(math.ceil(limit * 1000))) if limit else ()
-        known, commands = [self._columns.get(hash(it.text), UNKNOWN_COLUMNS) for it in statements], list[Command]()
-        for statement, columns in zip(statements, known, strict=True):
-            options: Command = ("AFTER", after, "STATUS", "CACHED") if commands else ("AFTER", after, "STATUS")
-            # Only with WAIT, so that both are omitted after an older frontend has rejected either.
-            sends_columns = limit and session and "columns" in session.features
-            options += (*option, "COLUMNS", columns.id) if sends_columns else option
-            commands.append(self._command(statement, *options))
-        wait = Wait(waiter or SLEEPER, partial(self._find_load, first, option), timeout, limit)
+        # Only with WAIT, so that both are omitted after an older frontend has rejected either.
+        sends_columns = bool(limit and session and "columns" in session.features)
+        known, requests = list[Columns](), list[bytes]()
+        for statement in statements:
+            known.append(columns := self._columns.get(hash(statement.text), UNKNOWN_COLUMNS))
+            length, options = _options(after, bool(requests), limit)
+            if sends_columns:
+                length, options = length + 2, options + columns.option
+            head, tail = _head(statement.text, self.options.group), _tail(statement)
+            requests.append(b"*%d\r\n%b%b%b" % (3 + length + len(tail), head, options, encode(*tail)))
+        sent_at = time.monotonic()
+
+        def wait() -> Wait:
+            return Wait(waiter or SLEEPER, partial(self._find_load, first, limit), sent_at, timeout, limit)
+
         try:
-            sent_at, replies = time.monotonic(), self._pool.send_all(commands, wait)
+            replies = self._pool.send_all(requests, wait)
             seconds = time.monotonic() - sent_at
             self._set_matched(first, replies[0] is not None)
             answers = list(map(self._decode, statements, known, replies))
@@ -173,37 +181,32 @@ class Client:
         """Whether the last reply for this text was that nothing matches."""
         return hash(statement.text) in self._unmatched
 
-    def _command(self, statement: Statement, *options: str | bytes) -> Command:
-        if statement.zone:
-            options += ("ZONE", statement.zone)
-        arguments: Any = statement.arguments
-        if None in arguments:
-            options += ("NULLS", ",".join(str(index + 1) for index, it in enumerate(arguments) if it is None))
-            arguments = [it or b"" for it in arguments]
-        return ("GCACHE.QUERY", self.options.group, statement.text, *options, "ARGS", *arguments)
+    def _command(self, statement: Statement, *options: str) -> Command:
+        return ("GCACHE.QUERY", self.options.group, statement.text, *options, *_tail(statement))
 
     def _decode(self, statement: Statement, columns: Columns, reply: Any) -> Answer | Decline:
         """`columns` are those whose ID was sent."""
         if not reply or isinstance(reply, ReplyError):
             return Decline("arguments", "unmatched")
         result, status = reply[0], reply[1]
-        skip, load_seconds = _advice(status)
+        skip, load_seconds = _advice(status) if b"; skip=" in status or b"; load=" in status else ("", None)
         if not result:
             return Decline(skip or "briefly", "unavailable" if skip == "briefly" else "declined")
         rows = result.decode()
         if rows[0] != "[" or columns is UNKNOWN_COLUMNS:
             # Inside a JSON string, these quotes would be escaped.
             header, _, rows = rows[:-1].partition(',"rows":')
-            columns = Columns(status.partition(b"; columns=")[2].partition(b";")[0], *_columns(header))
+            identifier = status.partition(b"; columns=")[2].partition(b";")[0]
+            columns = Columns(encode("COLUMNS", identifier), *_columns(header))
             if len(self._columns) >= MAX_KNOWN_COLUMNS:
                 self._columns.clear()
-            if columns.id:
+            if identifier:
                 self._columns[hash(statement.text)] = columns
         _, names, types = columns
-        if not statement.added_types.isdisjoint(names):
+        if statement.added_types and not statement.added_types.isdisjoint(names):
             return Decline("arguments", "arguments")
         outcome = "hit" if b"; hit" in status else "invalidated" if b"; reload" in status else "miss"
-        return Answer(names, types, json.loads(rows), outcome == "hit", len(result), skip, load_seconds, outcome)
+        return Answer(names, types, DECODE_JSON(rows)[0], outcome == "hit", len(result), skip, load_seconds, outcome)
 
     def _set_matched(self, statement: Statement, is_matched: bool) -> None:
         if is_matched:
@@ -212,8 +215,8 @@ class Client:
             self._unmatched.clear()
         self._unmatched.add(hash(statement.text))
 
-    def _find_load(self, statement: Statement, wait_option: tuple[str, ...]) -> float | None:
-        reply = self._probe(self._command(statement, "STATUS", "CACHED", *wait_option))
+    def _find_load(self, statement: Statement, limit: float) -> float | None:
+        reply = self._probe(self._command(statement, "STATUS", "CACHED", *_wait_option(limit)))
         return _advice(reply[1])[1] if reply and b"; collapsed" in reply[1] else None
 
     def _probe(self, command: Command) -> Any:
@@ -256,6 +259,32 @@ class Client:
         if self._is_working(probe) and self._failure is probe:  # A late probe says nothing about a newer failure.
             self._failure = None
             log.warning("gcache is available again")
+
+
+@remember
+def _head(text: str, group: str) -> bytes:
+    return encode("GCACHE.QUERY", group, text)
+
+
+@lru_cache(16)
+def _options(after: str, is_prefetch: bool, limit: float) -> tuple[int, bytes]:
+    """The number of elements, and their encoding."""
+    options = ("AFTER", after, "STATUS", *(["CACHED"] if is_prefetch else []), *_wait_option(limit))
+    return len(options), encode(*options)
+
+
+def _wait_option(limit: float) -> tuple[str, ...]:
+    return ("WAIT", str(math.ceil(limit * 1000))) if limit else ()
+
+
+def _tail(statement: Statement) -> Command:
+    """The elements that depend on the arguments and the session."""
+    options: Command = ("ZONE", statement.zone) if statement.zone else ()
+    arguments: Any = statement.arguments
+    if None in arguments:
+        options += ("NULLS", ",".join(str(index + 1) for index, it in enumerate(arguments) if it is None))
+        arguments = [it or b"" for it in arguments]
+    return (*options, "ARGS", *arguments)
 
 
 def _count(error: Exception) -> None:

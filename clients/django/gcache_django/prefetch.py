@@ -72,6 +72,8 @@ class Answers:
 
 
 def _predict(statement: Statement, known: Container[Statement]) -> list[Statement]:
+    if _successors.get(statement, (statement, True))[1]:
+        return []
     chain = {statement: None}
     while len(chain) <= MAX_PREFETCHED:
         statement, varies = _successors.get(statement, (statement, True))

@@ -64,6 +64,8 @@ OPERATIONS = {
 # The outcomes of operations that are statements, besides a cursor's execute() and executemany().
 OUTCOMES = dict.fromkeys(["_commit_gen", "_rollback_gen", "_execute_gen", "_start_copy"], "write")
 OUTCOMES |= dict.fromkeys(["_declare_gen", "_fetch_gen"], "function")
+# Looking up a member of an enum is slow.
+IN_TRANSACTION, USABLE = TransactionStatus.INTRANS, (TransactionStatus.IDLE, TransactionStatus.INTRANS)
 IN_PROGRESS = (TransactionStatus.ACTIVE, TransactionStatus.INTRANS, TransactionStatus.INERROR)
 
 
@@ -108,7 +110,7 @@ class Session:
 
     @property
     def is_usable(self) -> bool:
-        return self._connection.pgconn.transaction_status in (TransactionStatus.IDLE, TransactionStatus.INTRANS)
+        return self._connection.pgconn.transaction_status in USABLE
 
     @property
     def zone(self) -> str:
@@ -273,13 +275,15 @@ class Session:
 
     def _idle_limit(self) -> float | None:
         """How long reads may leave the session idle. None if an idle timeout leaves no time to wait for gcache."""
-        in_transaction = self._connection.pgconn.transaction_status == TransactionStatus.INTRANS
+        in_transaction = self._connection.pgconn.transaction_status == IN_TRANSACTION
         timeout = self._timeouts.idle_in_transaction if in_transaction else self._timeouts.idle
+        if timeout == math.inf:
+            return MAX_IDLE_IN_TRANSACTION_SECONDS if in_transaction else timeout
         if timeout < MAX_WAITS * self.client.options.timeout:
             warn_once(f'reads bypass gcache under an idle timeout of less than {MAX_WAITS} times its "timeout"')
             return None
         # Without the hook, this read begins a transaction, in which idle_session_timeout does not apply.
-        if timeout < math.inf and not (in_transaction or self._connection.autocommit):
+        if not (in_transaction or self._connection.autocommit):
             return None
         return min(timeout * IDLE_SHARE, MAX_IDLE_IN_TRANSACTION_SECONDS if in_transaction else math.inf)
 

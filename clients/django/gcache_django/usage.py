@@ -59,7 +59,8 @@ class Usage:
             outcomes = batch.tallies.setdefault(sql, {})
         tally = outcomes.get(outcome) or outcomes.setdefault(outcome, [0, 0])
         tally[0] += 1
-        tally[1] += self._estimator.database_seconds(sql, outcome, seconds)
+        if seconds:
+            tally[1] += self._estimator.database_seconds(sql, outcome, seconds)
 
     def record_hit(self, after: str, seconds: float) -> None:
         """Moves the estimate of a typical hit's wait, faster downwards, because the first hits are slow."""
