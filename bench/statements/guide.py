@@ -34,7 +34,7 @@ def start(supervisor: Supervisor, executable: Path, database: Postgres, recordin
     # Eight sides take turns, so the default of an hour would expire results after a few minutes of a side's traffic.
     flags = [f"--statements={statements}", f"--token-file={token}", "--include-secrets", "--ttl=8h"]
     done = supervisor.run(executable, "group", "init", origin, *flags)
-    groups.write_text(done.stdout)
+    groups.write_text(done.stdout.replace("follow = true", "follow = true\nnear_cache = true", int(is_cluster)))
     supervisor.log("group-init").write_text(done.stderr)
     if is_cluster:
         return Cluster(supervisor, executable, database, groups)

@@ -22,7 +22,8 @@ SETTINGS = [
 
 
 def groups_file(group, statements):
-    header = f'[groups.{group}]\nttl = "1h"\nfollow = true\nmax_staleness = "1h"\n[groups.{group}.statements]\n'
+    options = 'ttl = "1h"\nfollow = true\nmax_staleness = "1h"\nnear_cache = true'
+    header = f"[groups.{group}]\n{options}\n[groups.{group}.statements]\n"
     return header + "".join(f"{name} = {json.dumps(sql)}\n" for name, sql in statements.items())
 
 

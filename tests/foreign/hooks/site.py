@@ -86,7 +86,7 @@ class Site(Supervisor):
         (self.directory / "groups.toml").write_text(groups)
         # No session check or DDL bypass expires during a scenario.
         (self.directory / "slow.toml").write_text(
-            groups.replace("follow = true", 'follow = true\nmax_staleness = "1h"')
+            groups.replace("follow = true", 'follow = true\nmax_staleness = "1h"\nnear_cache = true')
         )
         self.primary.sql(self.run(self.executable, "changes", "sql", "groups.toml", "--origin", self.origin).stdout)
         issue_certificate(self)
