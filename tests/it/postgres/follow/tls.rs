@@ -12,7 +12,7 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
             insert into t select k, 'old' from generate_series(1, 16) k",
         ..Options::default()
     });
-    let builder = Builder::new(2)
+    let builder = Builder::new(3)
         .frontends(1)
         .mtls()
         .origin(&origin_url(&[&postgres]))
@@ -21,11 +21,11 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
         .set_nodes(&["tls.lifetime=10s"]);
     let mut cluster = builder.start().await;
     cluster.apply(&followed_table("t", "t", "k", "v")).await;
-    for node in 0..2 {
+    for node in 0..3 {
         cluster.tells(node, "changes: current").await;
     }
 
-    // Only the node that is not the reader has a connection, and it owns some of these keys.
+    // Only the nodes other than the reader have a connection, and they own some of these keys.
     let cached = async |value: &str| {
         for key in 1..=16 {
             until("the value is cached", async || {
@@ -46,7 +46,7 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
                 labels,
             )
         };
-        of(0).await + of(1).await
+        of(0).await + of(1).await + of(2).await
     };
     let before = streams().await;
     until("the stream is replaced", async || {
