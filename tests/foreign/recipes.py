@@ -257,7 +257,9 @@ def the_fallback_is_bounded(cluster: Cluster, recipes: list[Recipe]) -> None:
     with contextlib.ExitStack() as stack:
         programs = [stack.enter_context(recipe.start(refusing_url(stack))) for recipe in recipes]
         observer = stack.enter_context(psycopg.connect(cluster.database_url, autocommit=True))
-        query = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = %s"
+        # A backend has no wait event while it checks for a deadlock, which it does just as the other reads give up.
+        query = """SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid)
+            WHERE NOT granted AND application_name = %s"""
 
         def blocked(program: Program) -> int:
             return observer.execute(query, [program.language]).fetchone()[0]
