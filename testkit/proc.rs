@@ -74,6 +74,8 @@ pub(crate) fn resident_bytes(process: u32) -> Option<u64> {
 }
 
 /// The most memory that a process has had resident so far; none if it is gone.
+///
+/// It can decrease: Linux reports at least the current size, but does not record it before reclaiming pages.
 pub(crate) fn peak_bytes(process: u32) -> Option<u64> {
     status_bytes(process, "VmHWM:")
 }

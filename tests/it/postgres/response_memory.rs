@@ -71,7 +71,8 @@ async fn overload(grown: &Grown, postgres: &Postgres, frontend: usize) {
         postgres.sql("delete from closed");
     };
     let (responses, ()) = tokio::join!(requests, meanwhile);
-    let growth = proc::peak_bytes(process).expect("the frontend runs") - before;
+    let peak = proc::peak_bytes(process).expect("the frontend runs");
+    let growth = peak.saturating_sub(before);
     assert!(growth <= 2 * MAX_UNREAD, "RSS grew by {} MiB", growth >> 20);
     let received = metric("gcache_pipeline_received_bytes_total").await - received_before;
     assert!(

@@ -59,7 +59,7 @@ pub(super) async fn malformed_input_gets_an_error_and_a_close(f: &Fixture) {
         assert!(reply.is_error(prefix), "{}: {reply:?}", shown(input));
         client.assert_closed().await;
     }
-    assert!(peak() - before < 32 << 20, "{before} to {}", peak());
+    assert!(peak() < before + (32 << 20), "{before} to {}", peak());
     assert_usable(&mut f.connect().await).await;
 }
 

@@ -71,7 +71,7 @@ async fn clients_that_never_read_stay_within_max_unread_and_delay_no_other() {
     // Small replies may use another quarter.
     let limit = 1.25 * MAX_UNREAD as f64;
     assert!((1.0..=limit).contains(&most_unread), "{most_unread} bytes");
-    let growth = peak() - before;
+    let growth = peak().saturating_sub(before);
     assert!(growth < MAX_UNREAD + (64 << 20), "{} MiB", growth >> 20);
     f.until_metric("gcache_frontend_connections", &[RESP], 1.0)
         .await;
