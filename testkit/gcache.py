@@ -53,12 +53,14 @@ class Gcache:
         name: str = "",
         host: str = "",
         seeds: str = "",
+        grpc_port: int | None = None,
     ) -> None:
         self.supervisor, self.executable, self.role, self.name = supervisor, executable.resolve(), role, name or role
         ports = DEFAULT_PORTS if host else dict(zip(DEFAULT_PORTS, free_ports(len(DEFAULT_PORTS)), strict=True))
-        host = host or HOST
+        host, ports = host or HOST, ports | {"grpc-port": grpc_port or ports["grpc-port"]}
         self.http, self.admin = (f"http://{host}:{ports[flag]}" for flag in ("port", "admin-port"))
-        self.resp_port, self.seeds = ports["resp-port"], seeds or f"{host}:{ports['grpc-port']}"
+        self.resp_port, self.grpc_port = ports["resp-port"], ports["grpc-port"]
+        self.seeds = seeds or f"{host}:{self.grpc_port}"
         addresses = [f"--host={host}", *(f"--{flag}={ports[flag]}" for flag in PORT_FLAGS[role])]
         if seeds:
             addresses.append(f"--seeds={seeds}")

@@ -4,7 +4,7 @@ import sys
 
 from testkit import Supervisor
 
-from . import comparison, machina, obsolete, oscar, vendure
+from . import comparison, hits, machina, obsolete, oscar, vendure
 from .options import parse
 from .report import header, progress
 
@@ -30,6 +30,8 @@ def main() -> None:
         with Supervisor() as supervisor:
             text = obsolete.report(options.gcache, supervisor.directory, options.memory, options.live)
         publish(f"## Obsolete results\n\n{text}")
+    if "hits" in options.parts:
+        publish(f"## Cost of a hit\n\n{hits.report(options.gcache)}")
     progress(f"wrote {options.out}")
     if wrong:
         sys.exit(f"some responses failed, differed or were stale: {', '.join(wrong)}")

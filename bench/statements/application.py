@@ -48,6 +48,9 @@ class Server(Protocol):
 
     def hook_counters(self) -> dict[str, float]: ...
 
+    def sql_seconds(self) -> float:
+        """The total duration of the application's statements and commits, whether or not a hook answered them."""
+
 
 class Write(NamedTuple):
     """A transaction of the background writer."""

@@ -47,6 +47,8 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
     figures = {
         "gcache or Valkey CPU, ms": 1000 * result.cpu_seconds["cache"] / count,
         "Application CPU, ms": 1000 * result.cpu_seconds["application"] / count,
+        # django-cachalot answers before the driver is called.
+        "Time in SQL, ms": 0 if side.cache == "cachalot" else 1000 * result.sql_seconds / count,
         "Median latency, ms": median(milliseconds),
         "p99 latency, ms": quantiles(milliseconds, n=100, method="inclusive")[-1],
         **{kind: calls / count for kind, calls in result.statements.items()},
@@ -59,6 +61,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
             f"Hook's `{counter}`": f"{counters[counter] / count:.2f}" if counters else ""
             for counter in ("hits", "misses", "uncached", "errors")
         },
+        "Measured round trip, ms": f"{result.round_trip_ms:.2f}" if result.round_trip_ms else "",
         "Requests per second": f"{count / result.seconds:.1f}",
         **{row: f"{result.wrong[check]} of {result.checked[check]}" for check, row in CHECKS.items()},
     }

@@ -36,6 +36,9 @@ class DjangoServer:
         each = [worker.submit(django_worker.hook_counters).result(TIMEOUT_SECONDS) for worker in self.workers]
         return {name: sum(counters[name] for counters in each) for name in each[0]}
 
+    def sql_seconds(self) -> float:
+        return sum(worker.submit(django_worker.sql_seconds).result(TIMEOUT_SECONDS) for worker in self.workers)
+
 
 def generate(package: str, supervisor: Supervisor, database: Postgres, files: Path) -> None:
     [worker] = DjangoServer(package, supervisor, Setup(files, database.port)).workers

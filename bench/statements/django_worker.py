@@ -2,8 +2,10 @@
 
 import contextlib
 import re
+import time
 import traceback
-from functools import cache
+from collections.abc import Callable
+from functools import cache, partial
 from http.cookies import SimpleCookie
 from importlib import import_module
 from typing import Any
@@ -23,6 +25,20 @@ PREPARE_THRESHOLD = 5
 PER_REQUEST = re.compile(r'(name="csrfmiddlewaretoken" value|<meta name="created" content)="[^"]*"')
 
 _for_lifetime = contextlib.ExitStack()
+_sql_seconds = 0.0
+
+
+def _timed(call: Callable[..., Any], *arguments: Any) -> Any:
+    global _sql_seconds
+    started_at = time.perf_counter()
+    try:
+        return call(*arguments)
+    finally:
+        _sql_seconds += time.perf_counter() - started_at
+
+
+def sql_seconds() -> float:
+    return _sql_seconds
 
 
 def start(package: str, setup: Setup) -> None:
@@ -55,6 +71,8 @@ def start(package: str, setup: Setup) -> None:
         TIME_ZONE="UTC",
     )
     django.setup()
+    connection.execute_wrappers.insert(0, _timed)
+    connection.commit = partial(_timed, connection.commit)  # type: ignore[method-assign]
     if setup.valkey_url and setup.is_reference:
         _for_lifetime.enter_context(import_module("cachalot.api").cachalot_disabled())
 

@@ -6,7 +6,8 @@ from typing import Any
 
 from testkit import HOST, Gcache, Postgres, Supervisor
 
-from .servers import Cluster
+from .network import Network
+from .servers import start_hosts
 
 GROUP = "app"
 TOKEN = "token-of-the-benchmark"
@@ -25,8 +26,13 @@ def report(gcache: Gcache) -> dict[str, Any]:
     return dict(gcache.control("group", "report", GROUP, "--minutes=60"))
 
 
-def start(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path, is_cluster: bool) -> Gcache:
-    """Generates the group, prepares the database, and starts gcache. Its files are in the supervisor's directory."""
+def start(
+    supervisor: Supervisor, executable: Path, database: Postgres, network: Network, recording: Path, is_cluster: bool
+) -> list[Gcache]:
+    """Generates the group, prepares the database, and starts gcache. Its files are in the supervisor's directory.
+
+    Returns its processes. The first is on the application's host, and serves the hook.
+    """
     origin = f"--origin={database.url_of('cache')}"
     statements, groups = supervisor.directory / f"{GROUP}.sql", supervisor.directory / "groups.toml"
     shutil.copy(recording, statements)
@@ -36,7 +42,8 @@ def start(supervisor: Supervisor, executable: Path, database: Postgres, recordin
     done = supervisor.run(executable, "group", "init", origin, *flags)
     groups.write_text(done.stdout.replace("follow = true", "follow = true\nnear_cache = true", int(is_cluster)))
     supervisor.log("group-init").write_text(done.stderr)
-    if is_cluster:
-        return Cluster(supervisor, executable, database, groups)
     database.sql(supervisor.run(executable, "changes", "sql", groups, origin).stdout)
-    return Gcache(supervisor, executable, "serve", origin, f"--groups={groups}").wait_ready()
+    if is_cluster:
+        return start_hosts(supervisor, executable, network, groups)
+    origin = f"--origin={network.database_url('cache')}"
+    return [Gcache(supervisor, executable, "serve", origin, f"--groups={groups}").wait_ready()]

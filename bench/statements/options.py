@@ -45,6 +45,7 @@ class Options:
     checks: int
     clients: int
     rate: float | None
+    round_trip: float
     seed: int
     memory: int
     live: float
@@ -52,13 +53,14 @@ class Options:
     out: Path
 
 
-def parse(all_parts: list[str]) -> Options:
+def parse(default_parts: list[str]) -> Options:
+    all_parts = [*default_parts, "hits"]
     description = "Measures statement groups under unmodified applications, and with a cache full of obsolete results."
     parser = argparse.ArgumentParser("bench/statements/run", description=description)
     parser.epilog = "Another part runs only when named, and has its own options: GCACHE unfavorable --help"
     add = parser.add_argument
     add("gcache", type=Path, help="gcache executable")
-    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all)")
+    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all but hits)")
     add("--sides", default=",".join(SIDES), help="comma-separated sides (%(default)s)")
     add("--requests", type=int, default=1000, help="measured requests per side (%(default)s)")
     add("--warmup", type=int, help="requests before the measurement (until the hit ratio is steady)")
@@ -69,6 +71,7 @@ def parse(all_parts: list[str]) -> Options:
     add("--checks", type=int, default=200, help="requests compared after the measurement (%(default)s)")
     add("--clients", type=int, default=4, help="concurrent clients (%(default)s)")
     add("--rate", type=float, help="limit of measured requests per second (none)")
+    add("--round-trip", type=float, default=0, metavar="MS", help="round trip to the database and nodes (0)")
     add("--seed", type=int, default=1, help="seed of the trace; the recording uses the next one (%(default)s)")
     add("--memory", type=int, default=1, help="obsolete: MiB per node of the small cache (%(default)s)")
     add("--live", type=float, default=0.5, help="obsolete: share of the small cache with live values (%(default)s)")
@@ -77,7 +80,8 @@ def parse(all_parts: list[str]) -> Options:
     given = parser.parse_intermixed_args()
     if (pages := vars(given).pop("pages")) is not None:
         given.warmup, given.requests, given.record = pages // 2, pages - pages // 2, pages // 4
-    given.gcache, given.parts, given.sides = given.gcache.resolve(), given.parts or all_parts, given.sides.split(",")
+    given.gcache, given.sides = given.gcache.resolve(), given.sides.split(",")
+    given.parts = given.parts or default_parts
     given.details = given.details or ROOT / "target/bench-statements"
     given.out = given.out or given.details / "report.md"
     options = Options(**vars(given))
@@ -90,6 +94,10 @@ def parse(all_parts: list[str]) -> Options:
         parser.error("--requests must be at least 2, and --warmup, --max-warmup and --checks at least 0")
     if min(options.record, options.clients, options.memory) < 1 or (options.rate is not None and options.rate <= 0):
         parser.error("--record, --clients, --memory and --rate must be positive")
+    if not 0 <= options.round_trip <= 100:
+        parser.error("--round-trip must be from 0 to 100")
+    if options.round_trip and "cachalot" in options.sides:
+        parser.error("--round-trip does not delay Valkey; choose --sides without cachalot")
     if not 0.1 <= options.live <= 1:
         parser.error("--live must be from 0.1 to 1")
     return options

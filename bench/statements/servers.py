@@ -7,6 +7,8 @@ from pathlib import Path
 
 from testkit import HOST, Gcache, Postgres, Supervisor, free_ports
 
+from .network import Network
+
 ROLES = """CREATE ROLE app LOGIN PASSWORD 'gcache'; CREATE ROLE cache LOGIN PASSWORD 'gcache';
     GRANT CREATE ON SCHEMA public TO app;
     ALTER DEFAULT PRIVILEGES FOR ROLE app GRANT SELECT ON TABLES TO cache"""
@@ -65,6 +67,23 @@ def start_valkey(supervisor: Supervisor) -> tuple[str, int]:
     process = supervisor.start("valkey", "valkey-server", "--bind", HOST, "--port", str(port), "--save", "")
     supervisor.wait_for_log("valkey", "Ready to accept connections")
     return f"redis://{HOST}:{port}", process.pid
+
+
+def start_hosts(supervisor: Supervisor, gcache: Path, network: Network, groups: Path) -> list[Gcache]:
+    """Returns a frontend and three nodes, as processes whose gRPC and database connections cross `network`."""
+    ports, nodes = free_ports(3), list[Gcache]()
+    seeds = ",".join(f"{HOST}:{port}" for port in ports)
+    for number, port in enumerate(ports):
+        flags = [f"--id=node-{number}", f"--origin={network.database_url('cache')}", "--data-dir=raft"]
+        flags += ["--bootstrap-expect=3", f"--set=node.advertise_grpc_port={port}"]
+        listener = None if network.is_delayed else port
+        nodes.append(Gcache(supervisor, gcache, "node", *flags, name=f"node-{number}", seeds=seeds, grpc_port=listener))
+        if network.is_delayed:
+            network.relay(nodes[-1].grpc_port, port)
+    for node in nodes:
+        node.wait_ready()
+    nodes[0].control("group", "apply", str(groups))
+    return [Gcache(supervisor, gcache, "frontend", seeds=seeds).wait_ready(), *nodes]
 
 
 class Cluster(Gcache):

@@ -14,6 +14,7 @@ from . import checks, details, guide
 from .application import Application, Setup
 from .ceiling import Proxy
 from .load import Load, Writer
+from .network import Network
 from .options import SIDES, Options
 from .report import progress
 from .servers import cpu_seconds, own_seconds, start_database, start_valkey
@@ -52,6 +53,8 @@ class Result:
     warmup_ratios: list[float]
     latencies: list[float] = field(default_factory=list)
     seconds: float = 0
+    sql_seconds: float = 0
+    round_trip_ms: float = 0
     # Of "database", "cache" and "application".
     cpu_seconds: dict[str, float] = field(default_factory=dict)
     statements: dict[str, int] = field(default_factory=dict)
@@ -99,12 +102,13 @@ def play_turn(
     read_cpu: Callable[[], dict[str, float]],
     result: Result,
 ) -> None:
-    statements = count_statements(database)
+    statements, sql_seconds = count_statements(database), load.server.sql_seconds()
     before, started_at = read_cpu(), time.monotonic()
     result.latencies += load.play(requests, rate)
     result.seconds += time.monotonic() - started_at
     for part, seconds in read_cpu().items():
         result.cpu_seconds[part] = result.cpu_seconds.get(part, 0) + seconds - before[part]
+    result.sql_seconds += load.server.sql_seconds() - sql_seconds
     for kind, calls in count_statements(database).items():
         result.statements[kind] = result.statements.get(kind, 0) + calls - statements[kind]
 
@@ -124,11 +128,13 @@ def run(
         supervisor.callback(details.copy_files, supervisor.directory, output)
         wal_level = "logical" if recording else "replica"
         database = start_database(supervisor, wal_level, dataset / "postgres", *DATABASE_FLAGS)
-        proxy = Proxy(supervisor, database.port) if name == "ceiling" else None
-        plain, hook, cache_pids = Setup(dataset / "files", proxy.port if proxy else database.port), None, []
+        network = Network(supervisor, database, options.round_trip)
+        proxy = Proxy(supervisor, network.database_port) if name == "ceiling" else None
+        plain, hook, cache_pids = Setup(dataset / "files", proxy.port if proxy else network.database_port), None, []
         if recording:
-            gcache = guide.start(supervisor, options.gcache, database, recording, side.cache == "cluster")
-            hook, cache_pids = guide.hook_options(gcache, side.hook_mode), [gcache.process.pid]
+            processes = guide.start(supervisor, options.gcache, database, network, recording, side.cache == "cluster")
+            gcache, cache_pids = processes[0], [it.process.pid for it in processes]
+            hook = guide.hook_options(gcache, side.hook_mode)
         elif side.cache == "cachalot":
             url, pid = start_valkey(supervisor)
             plain, cache_pids = replace(plain, valkey_url=url), [pid]
@@ -166,6 +172,7 @@ def run(
             play_turn(load, list(islice(trace, count)), options.rate, database, read_cpu, result)
             yield result
         details.write_executed(database, output)
+        result.round_trip_ms = network.measured_round_trip_ms()
         if hook:
             result.hook_counters = {key: value - counters[key] for key, value in server.hook_counters().items()}
             result.reported_saving = details.write_report(report, guide.report(gcache), output)

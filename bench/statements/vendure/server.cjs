@@ -12,6 +12,8 @@ const pg = load("pg");
 const gcache = require("../../../clients/node-postgres/index.cjs");
 if (setup.hook) gcache.install(pg, setup.hook);
 if (setup.isPrepared) nameStatements();
+let sqlSeconds = 0;
+timeStatements();
 const graphql = load("graphql");
 const vendure = load("@vendure/core");
 
@@ -27,6 +29,15 @@ function nameStatements() {
       if (uses.get(text) > PREPARE_THRESHOLD) names.set(text, `s${names.size}`);
     }
     return query.call(this, names.has(text) ? { name: names.get(text), text } : text, ...rest);
+  };
+}
+
+/** TypeORM always awaits a promise. */
+function timeStatements() {
+  const { query } = pg.Client.prototype;
+  pg.Client.prototype.query = function (/** @type {unknown[]} */ ...args) {
+    const startedAt = performance.now();
+    return query.apply(this, args)?.finally?.(() => (sqlSeconds += (performance.now() - startedAt) / 1000));
   };
 }
 
@@ -54,6 +65,14 @@ function sendCounters(_request, response) {
   response.end(JSON.stringify(gcache.stats()));
 }
 
+/**
+ * @param {unknown} _request
+ * @param {Response} response
+ */
+function sendSqlSeconds(_request, response) {
+  response.end(String(sqlSeconds));
+}
+
 /** Stands in for the asset server, from which the trace requests no file. */
 class AssetUrls {
   /**
@@ -70,13 +89,14 @@ const hookMiddleware = [
   { route: "shop-api", handler: scopeQueries },
   { route: "counters", handler: sendCounters },
 ];
+const middleware = [{ route: "sql-seconds", handler: sendSqlSeconds }, ...(setup.hook ? hookMiddleware : [])];
 // Connections stay open during the other sides' turns.
 const extra = { idleTimeoutMillis: 0 };
 const database = { type: "postgres", host: setup.host, port: setup.databasePort, database: "postgres", extra };
 
 vendure
   .bootstrap({
-    apiOptions: { hostname: setup.host, port: setup.port, middleware: setup.hook ? hookMiddleware : [] },
+    apiOptions: { hostname: setup.host, port: setup.port, middleware },
     assetOptions: { assetStorageStrategy: new AssetUrls() },
     authOptions: {
       tokenMethod: "bearer",

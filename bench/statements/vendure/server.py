@@ -92,6 +92,9 @@ class VendureServer:
     def hook_counters(self) -> dict[str, float]:
         return dict(json.loads(fetch(f"http://{HOST}:{self._port}/counters")))
 
+    def sql_seconds(self) -> float:
+        return float(fetch(f"http://{HOST}:{self._port}/sql-seconds"))
+
 
 def generate(supervisor: Supervisor, database: Postgres, files: Path) -> None:
     VendureServer(supervisor, Setup(files, database.port), creates_schema=True)
