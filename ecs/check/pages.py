@@ -40,7 +40,7 @@ def values(about):
 
 
 def parameters():
-    """All parameters of the stacks but the name of the environment, and what ecs/env/ has for them."""
+    """The parameters of the stacks that a user sets, and their values in ecs/env/."""
     sizes = [json.loads((ECS / "env" / f"{size}.json").read_text()) for size in SIZES]
     found = {}
     for text in texts().values():
@@ -48,7 +48,7 @@ def parameters():
             if "Description" not in about or found.setdefault(name, about)["Description"] != about["Description"]:
                 raise ValueError(f"the parameter {name} has no description, or its descriptions differ between stacks")
     del found["Env"]
-    found |= TOOL_PARAMETERS
+    found = {name: about for name, about in found.items() if "Set by deploy" not in about["Description"]} | TOOL_PARAMETERS
     rows = [[f"`{name}`", about["Description"], values(about), about.get("Default", ""), *(size.get(name, "") for size in sizes)] for name, about in found.items()]
     return table(["Parameter", "Description", "Values", "Default", *SIZES], rows)
 
