@@ -97,9 +97,10 @@ other statements {share["other"]:.0%}, and work outside statements {max(0, 1 - s
 
 
 def describe(dataset: Path, options: Options, results: dict[str, Result]) -> str:
+    clients = "One client" if options.clients == 1 else f"{options.clients} clients"
     conditions = f"""\
 {(dataset / "summary.txt").read_text()}
-{options.clients} clients sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
+{clients} sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
 The seed is {options.seed}. {describe_warmup(next(iter(results.values())))}
 """
     parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(results)]

@@ -8,7 +8,10 @@ from statistics import median
 import psycopg
 from testkit import HOST, Postgres, Supervisor, free_ports
 
-PINGS = 300
+PINGS = 1000
+
+# The one-way delay for each round trip. It is calibrated once, so that all sides have the same.
+_delays: dict[float, float] = {}
 
 
 class Network:
@@ -20,9 +23,11 @@ class Network:
         # The port at which other hosts reach the database.
         self.database_port = database.port
         if self.is_delayed:
-            # A relay's own wake-ups are part of the round trip.
-            excess = self._added_seconds(self.relay(database.port)) - round_trip_ms / 1000
-            self._delay = max(0, self._delay - excess / 2)
+            if round_trip_ms not in _delays:
+                # A relay's own wake-ups are part of the round trip.
+                excess = self._added_seconds(self.relay(database.port)) - round_trip_ms / 1000
+                _delays[round_trip_ms] = max(0, self._delay - excess / 2)
+            self._delay = _delays[round_trip_ms]
             self.database_port = self.relay(database.port)
 
     def relay(self, target_port: int, port: int | None = None) -> int:
