@@ -70,9 +70,10 @@ def draw(report: str) -> str:
     notes = [
         "gcache serve with default settings; four clients, 5% writes and a background writer.",
         "All processes share one machine, without TLS or fsync. Shorter is better.",
+        "Each bar is relative to no cache in its own run. Prepared, with gcache, is from an older build.",
     ]
     parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
-    height = y + 36
+    height = y + 4 + MARGIN * len(notes)
     return "\n".join(
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" '
