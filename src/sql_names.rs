@@ -8,6 +8,27 @@ use std::fmt;
 /// The longest identifier that PostgreSQL does not truncate.
 pub(crate) const MAX_IDENTIFIER_BYTES: usize = 63;
 
+/// Latin letters with diacritics, and their ASCII spelling.
+const TRANSLITERATIONS: [(&str, &str); 17] = [
+    ("àáâãäåāăą", "a"),
+    ("æ", "ae"),
+    ("çćč", "c"),
+    ("ďđð", "d"),
+    ("èéêëēėęě", "e"),
+    ("ğ", "g"),
+    ("ìíîïīı", "i"),
+    ("łľ", "l"),
+    ("ñńň", "n"),
+    ("òóôõöøōő", "o"),
+    ("œ", "oe"),
+    ("ř", "r"),
+    ("śşšș", "s"),
+    ("ß", "ss"),
+    ("ťţț", "t"),
+    ("ùúûüūůű", "u"),
+    ("źżž", "z"),
+];
+
 /// A table's unquoted name, as stored in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableName {
@@ -124,6 +145,38 @@ fn is_bare(name: &str) -> bool {
         c.is_ascii_alphanumeric() || "_$-. ".contains(c) || !(c.is_ascii() || c.is_control())
     };
     is_quotable(name) && name.trim() == name && name.chars().all(is_allowed)
+}
+
+/// Splits a name in snake case, in camel case or with spaces into lowercase ASCII words.
+pub(crate) fn words(name: &str) -> Vec<String> {
+    let chars: Vec<char> = name.chars().collect();
+    let mut spaced = String::new();
+    for (index, c) in chars.iter().enumerate() {
+        let previous = chars[..index].last();
+        // The last capital of "APIKey" starts a word, but that of "userIDs" does not.
+        let precedes_word = chars[index + 1..]
+            .iter()
+            .take(2)
+            .filter(|next| next.is_lowercase())
+            .count()
+            == 2;
+        if c.is_uppercase()
+            && previous.is_some_and(|previous| !previous.is_uppercase() || precedes_word)
+        {
+            spaced.push(' ');
+        }
+        for lower in c.to_lowercase() {
+            match TRANSLITERATIONS
+                .iter()
+                .find(|(from, _)| from.contains(lower))
+            {
+                Some((_, ascii)) => spaced.push_str(ascii),
+                None if lower.is_ascii_alphanumeric() => spaced.push(lower),
+                None => spaced.push(' '),
+            }
+        }
+    }
+    spaced.split_whitespace().map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -386,6 +386,7 @@ impl From<&Group> for CacheGroup {
             generation: group.generation,
             copies_since: group.copies_since,
             derivation: None,
+            learned: None,
             definition: (&group.spec).into(),
         }
     }

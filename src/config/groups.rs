@@ -11,6 +11,7 @@
 //! Pure: the origin checks whether the table exists. Called by `cli` and the roles.
 
 mod follow;
+mod learn;
 mod query;
 mod statements;
 
@@ -307,7 +308,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
         &source,
         Some(GroupSource::Table { value, .. }) if !matches!(value, GroupValue::Column(_))
     );
-    let default_type = if is_json || fields.has("statements") {
+    let default_type = if is_json || statements::is_statement_group(&fields) {
         "application/json"
     } else {
         "application/octet-stream"
@@ -370,7 +371,7 @@ fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<Grou
 
 /// Reads a group's source: a table with key and value columns, a query, or statements.
 fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupSource> {
-    if fields.has("statements") {
+    if statements::is_statement_group(fields) {
         for field in TABLE_FIELDS.into_iter().chain(["query", "key_type"]) {
             fields.reject_conflict(
                 field,
@@ -381,6 +382,7 @@ fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<Gr
         return read_statements(fields, errors);
     }
     fields.declare("statements");
+    learn::read_learning(fields, errors);
     let key_type = fields.maybe("key_type", &KEY_TYPE, errors);
     if fields.has("query") {
         let statement = fields.required("query", &Query, errors);

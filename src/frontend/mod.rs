@@ -5,6 +5,7 @@ mod gate;
 mod http;
 mod isolation;
 mod nodes;
+mod offers;
 mod payoff;
 mod ports;
 mod request;
@@ -207,10 +208,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
     );
     let isolation = Isolation::start(routings.last(), caller.clone(), &shutdown);
     let seeds = watcher.as_ref().map(TopologyWatcher::seeds);
-    if let Some(watcher) = watcher {
-        let watcher_task = watcher.run(routings.last(), shutdown.clone());
-        shutdown.spawn_critical("topology watcher", watcher_task);
-    }
+    start_watcher(watcher, routings.last(), &shutdown);
     let tracer = Tracer::spawn(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
     let probe = |seeds| {
@@ -224,12 +222,15 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
     };
     // The client-facing probe must not reveal the seeds.
     let (ready, ready_for_clients) = (probe(seeds), startup::gate(probe(None), startup, &routings));
+    let isolations = isolation.onsets();
+    let router = router(config, routings.last(), isolation, near_cache, &registry);
+    Arc::clone(&router.offers).start(routings.last(), caller.clone(), &shutdown);
     let ports = Ports {
         config,
         registry: &registry,
         routings: &routings,
-        isolations: isolation.onsets(),
-        router: router(config, routings.last(), isolation, near_cache, &registry),
+        isolations,
+        router,
         guard: Arc::new(request::Guard::new(entrance.access, &registry, &shutdown)),
         reports: usage::Reports::start(routings.last(), caller, &shutdown),
         tracer: &tracer,
@@ -245,6 +246,16 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
     let shutdown_task = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("frontend shutdown", shutdown_task);
     Frontend { ready, drainer }
+}
+
+fn start_watcher(
+    watcher: Option<TopologyWatcher>,
+    routing: watch::Receiver<Arc<nodes::Routing>>,
+    shutdown: &Shutdown,
+) {
+    if let Some(watcher) = watcher {
+        shutdown.spawn_critical("topology watcher", watcher.run(routing, shutdown.clone()));
+    }
 }
 
 /// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.

@@ -42,6 +42,7 @@ use self::statements::StatementMetrics;
 use super::gate::{Gate, WhenFull};
 use super::isolation::Isolation;
 use super::nodes::Routing;
+use super::offers::Offers;
 use super::payoff::{Advice, Payoff};
 use super::request::{ReadMode, RouteError};
 use super::retry_budget::RetryBudget;
@@ -116,6 +117,7 @@ pub(super) struct Router {
     budget: Arc<RetryBudget>,
     gate: Arc<Gate>,
     payoff: Arc<Mutex<Payoff>>,
+    pub(super) offers: Arc<Offers>,
     clock: Clock,
     near_cache: Arc<NearCache>,
     metrics: Metrics,
@@ -155,6 +157,7 @@ impl Router {
             budget: Arc::new(budget),
             gate: Arc::new(gate),
             payoff: Arc::default(),
+            offers: Arc::default(),
             clock: near_cache.clock,
             near_cache,
             metrics,

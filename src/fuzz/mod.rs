@@ -4,6 +4,7 @@
 //! libFuzzer. This module exists only in tests and with the `fuzz` feature, and is not a stable API.
 
 mod exposition;
+mod learning;
 mod settings;
 mod state;
 
@@ -26,7 +27,11 @@ const TARGETS: [(&str, &[&[Property]]); 8] = [
     ),
     (
         "keys",
-        &[origin::fuzz::KEYS, crate::statements::fuzz::PROPERTIES],
+        &[
+            origin::fuzz::KEYS,
+            crate::statements::fuzz::PROPERTIES,
+            learning::PROPERTIES,
+        ],
     ),
     (
         "wire",

@@ -180,6 +180,7 @@ mod tests {
                 generation: Generation(1),
                 copies_since: Epoch(0),
                 derivation: None,
+                learned: None,
                 definition,
             },
         }

@@ -149,6 +149,7 @@ mod tests {
             generation: Generation(1),
             copies_since: Epoch(since),
             derivation: None,
+            learned: None,
             definition,
         }
     }

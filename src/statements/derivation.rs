@@ -245,6 +245,11 @@ impl Derivation {
             + self.comparison.as_ref().map_or(0, |it| it.size())
     }
 
+    /// [Describes](Self::describe) the dependencies of a statement, if it is accepted.
+    pub(crate) fn dependencies_of(&self, name: &str) -> Option<String> {
+        Some(self.describe(self.statements.get(name)?.as_ref().ok()?))
+    }
+
     /// Describes a statement's dependencies, as in `reviews by product_id = $1; users: any change`.
     pub(crate) fn describe(&self, derived: &Derived) -> String {
         let describe = |binding: &Binding| {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::learning::Learning;
+use super::learning::allowlist::{Relation, Schema};
 use super::request::Request;
 use super::shape::{Generality, Shape, generalize};
 use super::{
@@ -37,6 +39,38 @@ pub(crate) const PROPERTIES: &[Property] = &[
         tokens: "/ ~0 ~1 ~n ~z ~h { } , \" \\ NULL",
     },
 ];
+
+/// A catalog for checks of the allowlist, and a group that may learn some of its tables.
+pub(crate) fn shop() -> (Learning, Schema) {
+    let relations = [
+        ("public", "users", "id name password"),
+        ("public", "orders", "id user_id total"),
+        ("public", "api_keys", "key"),
+        ("public", "hidden", "id"),
+        ("other", "users", "id"),
+        ("pg_catalog", "pg_authid", "oid"),
+    ];
+    let relations = relations.map(|(schema, name, columns)| Relation {
+        schema: schema.into(),
+        name: name.into(),
+        is_visible: schema != "other",
+        is_table: schema != "pg_catalog",
+        columns: columns.split(' ').map(|it| (it.to_owned(), 'S')).collect(),
+    });
+    let tables = ["users", "public.orders", "api_keys"]
+        .map(String::from)
+        .into();
+    (
+        Learning {
+            tables,
+            ..Learning::default()
+        },
+        Schema {
+            relations: relations.into(),
+            enums: ["mood".into()].into(),
+        },
+    )
+}
 
 fn group() -> (Statements, Derivation) {
     let parameters = [(ValueType::Integer, false), (ValueType::Text, true)];

@@ -1,9 +1,10 @@
-//! The statements that a group lists. Pure.
+//! The statements that a group lists or has learned. Pure.
 
-use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use super::derivation::Derivation;
+use super::learning::Learning;
 use super::long_requests::LongRequests;
 use super::matching::{ShapeIndex, TextRead};
 use crate::sql_lexer::{Kind, tokenize};
@@ -23,19 +24,23 @@ pub(crate) const MAX_STATEMENTS: usize = 512;
 /// The maximum number of parameters of a statement.
 pub(crate) const MAX_PARAMETERS: usize = 32;
 
-/// The source of a statement group.
+/// The source of a statement group. Only that of a definition has no learned statements.
 #[derive(Debug)]
 pub(crate) struct Statements {
     texts: BTreeMap<String, String>,
+    learning: Option<Arc<Learning>>,
+    /// The names in `texts` that came from clients, so that each analysis must check them against `learning`.
+    learned: BTreeSet<String>,
     /// Built on first use, because only frontends need it.
     index: OnceLock<ShapeIndex>,
     /// Local to a node, and not replicated.
-    pub(crate) long_requests: LongRequests,
+    pub(crate) long_requests: Arc<LongRequests>,
 }
 
 impl PartialEq for Statements {
     fn eq(&self, other: &Self) -> bool {
-        self.texts == other.texts
+        (&self.texts, &self.learning, &self.learned)
+            == (&other.texts, &other.learning, &other.learned)
     }
 }
 
@@ -43,11 +48,66 @@ impl Eq for Statements {}
 
 impl Statements {
     pub(crate) fn new(texts: BTreeMap<String, String>) -> Self {
+        Self::with_learning(texts, None)
+    }
+
+    pub(crate) fn with_learning(
+        texts: BTreeMap<String, String>,
+        learning: Option<Learning>,
+    ) -> Self {
         Self {
             texts,
+            learning: learning.map(Arc::new),
+            learned: BTreeSet::new(),
             index: OnceLock::new(),
-            long_requests: LongRequests::default(),
+            long_requests: Arc::default(),
         }
+    }
+
+    /// A copy with only the statements whose names satisfy `keep`.
+    pub(crate) fn only(&self, keep: impl Fn(&str) -> bool) -> Self {
+        let texts = self.texts.iter().filter(|(name, _)| keep(name));
+        Self {
+            texts: texts
+                .map(|(name, sql)| (name.clone(), sql.clone()))
+                .collect(),
+            learning: self.learning.clone(),
+            learned: self.learned.iter().filter(|it| keep(it)).cloned().collect(),
+            index: OnceLock::new(),
+            long_requests: Arc::clone(&self.long_requests),
+        }
+    }
+
+    /// Adds learned statements, except under names that are taken.
+    pub(crate) fn learn(mut self, texts: impl IntoIterator<Item = (String, String)>) -> Self {
+        for (name, sql) in texts {
+            if !self.texts.contains_key(&name) {
+                self.learned.insert(name.clone());
+                self.texts.insert(name, sql);
+            }
+        }
+        self.index.take();
+        self
+    }
+
+    /// What the group may learn, if anything.
+    #[inline]
+    pub(crate) fn learning(&self) -> Option<&Arc<Learning>> {
+        self.learning.as_ref()
+    }
+
+    pub(crate) fn is_learned(&self, name: &str) -> bool {
+        self.learned.contains(name)
+    }
+
+    /// The name and SQL of each learned statement.
+    pub(crate) fn learned(&self) -> impl ExactSizeIterator<Item = (&String, &String)> {
+        self.learned.iter().map(|name| (name, &self.texts[name]))
+    }
+
+    /// The size that counts toward [`MAX_LEARNED_BYTES`](super::learning::MAX_LEARNED_BYTES).
+    pub(crate) fn learned_bytes(&self) -> usize {
+        self.learned().map(|(_, sql)| sql.len()).sum()
     }
 
     /// The SQL of each statement, without a terminator, by name.

@@ -1,7 +1,8 @@
 //! Statement groups, which cache the results of an application's own `SELECT` statements. Pure.
 //!
 //! The change reader derives each statement's dependencies (`derive`), and replicates them as a `Derivation`. It
-//! admits and withdraws each statement on its own (`roster`, `admission`).
+//! admits and withdraws each statement on its own (`roster`, `admission`), and adds those that clients repeat
+//! (`learning`).
 //!
 //! A frontend turns a name (`request`) or SQL text (`shape`, `matching`) into a request, reads the versions of its
 //! dependencies, and then the result under their digest (`keys`, `versions`). docs/internals/change-stream.md has the
@@ -15,6 +16,7 @@ pub(crate) mod derive;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 pub(crate) mod keys;
+pub(crate) mod learning;
 mod list;
 mod long_requests;
 mod matching;
@@ -23,6 +25,7 @@ pub(crate) mod revalidation;
 pub(crate) mod roster;
 pub(crate) mod row_filter;
 pub(crate) mod rows;
+pub(crate) mod secrets;
 pub(crate) mod shape;
 pub(crate) mod usage;
 pub(crate) mod versions;

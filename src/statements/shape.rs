@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use self::holes::{Elements, List, list, row_list, scalar};
 pub(super) use self::holes::{Item, NumberType, Value};
-use self::tokens::tokens;
+pub(super) use self::tokens::{is_number, tokens};
 use crate::sql_lexer::{Kind, Token};
 
 /// A statement without its values.
@@ -60,6 +60,16 @@ pub(crate) enum Generality {
     Exact,
     /// Also keeps numbers, which an expression needs that `GROUP BY` repeats.
     WithNumbers,
+}
+
+impl Generality {
+    /// The most general first.
+    pub(super) const ALL: [Self; 4] = [
+        Self::Widest,
+        Self::ExactTypes,
+        Self::Exact,
+        Self::WithNumbers,
+    ];
 }
 
 /// Splits `tokens` into parts, each with the tokens that it spans.

@@ -188,7 +188,6 @@ fn group(
     let refusals = group.derivation.iter().flat_map(|it| it.refusals());
     let refusals = refusals.map(|(name, reason)| json!({ "name": name, "reason": reason }));
     let listed = group
-        .definition
         .statements()
         .into_iter()
         .flat_map(|it| it.texts().keys());

@@ -125,7 +125,7 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
     ),
     (
         "unmatched",
-        "this is only a warning: the application's SQL has changed; `gcache group report NAME` lists the statements to record again",
+        "this is only a warning: the application's SQL has changed; `gcache group report NAME` lists the statements, each with its remedy",
     ),
     (
         "versions",

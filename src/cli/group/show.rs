@@ -22,6 +22,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
     let group = state.cache_groups().find(|group| *group.name == *name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
     let follow = group.definition.follow.as_ref();
+    let learning = group.definition.learning();
     let report = json!({
         "name": name,
         "id": group.id.0,
@@ -29,6 +30,9 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "source": source(&group.definition.source),
         "columns": columns(&group.definition.source),
         "statements": group.definition.statements().map(|it| it.texts()),
+        "learn": learning.map(|it| &it.tables),
+        "learn_secrets": learning.map(|it| it.includes_secrets),
+        "learn_exclude": learning.map(|it| &it.excluded),
         "uuid_columns": uuid_columns(&group.definition),
         "content_type": group.definition.content_type.as_str(),
         "ttl": show_duration(group.definition.ttl),

@@ -143,6 +143,7 @@ fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
             generation: Generation(1),
             copies_since: Epoch(0),
             derivation: None,
+            learned: None,
             definition,
         },
     }))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::GROUP_NAME;
+use super::learn::read_learning;
 use crate::config::loader::document::Fields;
 use crate::config::loader::report::{ErrorList, quote};
 use crate::config::sections::tokens::digest;
@@ -68,10 +69,28 @@ pub(crate) fn statement_text(text: &str) -> Result<&str, &'static str> {
     }
 }
 
+pub(super) fn is_statement_group(group: &Fields<'_, '_>) -> bool {
+    group.has("statements") || group.has("learn")
+}
+
 pub(super) fn read_statements(
     group: &mut Fields<'_, '_>,
     errors: &mut ErrorList,
 ) -> Option<GroupSource> {
+    let (texts, learning) = (read_texts(group, errors), read_learning(group, errors));
+    Some(GroupSource::Statements(Arc::new(
+        Statements::with_learning(texts?, learning?),
+    )))
+}
+
+fn read_texts(
+    group: &mut Fields<'_, '_>,
+    errors: &mut ErrorList,
+) -> Option<BTreeMap<String, String>> {
+    if !group.has("statements") {
+        group.declare("statements");
+        return Some(BTreeMap::new());
+    }
     let remedy =
         format!("expected a table of 1 to {MAX_STATEMENTS} entries such as menu = \"SELECT ...\"");
     let Some(table) = group.table("statements") else {
@@ -79,7 +98,7 @@ pub(super) fn read_statements(
         return None;
     };
     let count = table.keys().count();
-    if !(1..=MAX_STATEMENTS).contains(&count) {
+    if !(usize::from(!group.has("learn"))..=MAX_STATEMENTS).contains(&count) {
         group.reject(
             "statements",
             &format!("has {count} entries"),
@@ -106,7 +125,7 @@ pub(super) fn read_statements(
             );
         }
     }
-    (texts.len() == count).then(|| GroupSource::Statements(Arc::new(Statements::new(texts))))
+    (texts.len() == count).then_some(texts)
 }
 
 /// The rule for `token_sha256`. It yields `None` for an invalid value, which may be the token and must not be quoted.
@@ -141,15 +160,25 @@ pub(super) fn read_tokens(
     group: &mut Fields<'_, '_>,
     errors: &mut ErrorList,
 ) -> Option<Vec<[u8; 32]>> {
-    let (problem, remedy) =
-        match group.optional("token_sha256", &TokenDigests, Some(Vec::new()), errors)? {
-            Some(tokens) if tokens.is_empty() || group.has("statements") => return Some(tokens),
-            Some(_) => (
-                "is set in a group without statements",
-                "restrict such a group with frontend.tokens instead".to_owned(),
-            ),
-            None => ("is invalid", format!("expected {}", TokenDigests.expects())),
-        };
+    let (problem, remedy) = match group.optional(
+        "token_sha256",
+        &TokenDigests,
+        Some(Vec::new()),
+        errors,
+    )? {
+        Some(tokens) if tokens.is_empty() && group.has("learn") => {
+            let remedy = "a client of a group with learn can read its tables, so it needs the group's own token; \
+                    `gcache setup` creates one";
+            group.report_missing("token_sha256", remedy, errors);
+            return None;
+        }
+        Some(tokens) if tokens.is_empty() || is_statement_group(group) => return Some(tokens),
+        Some(_) => (
+            "is set in a group without statements",
+            "restrict such a group with frontend.tokens instead".to_owned(),
+        ),
+        None => ("is invalid", format!("expected {}", TokenDigests.expects())),
+    };
     group.reject("token_sha256", problem, &remedy, errors);
     None
 }
@@ -161,7 +190,7 @@ pub(super) fn check_options(
     on_primary_down: Option<OnPrimaryDown>,
     errors: &mut ErrorList,
 ) {
-    if !group.has("statements") {
+    if !is_statement_group(group) {
         return;
     }
     let remedy = "a statement group needs follow = true, and gcache derives its tables";

@@ -87,16 +87,14 @@ struct StatementRead<'a> {
 }
 
 impl Router {
-    /// The key, as in a read by name, of the listed statement that `read` matches. Counts a mismatch, which
+    /// The key, as in a read by name, of the statement that `read` matches. Counts a mismatch, which
     /// includes a read that is `None` because it is not UTF-8.
     pub(in crate::frontend) fn match_statement(
         &self,
         group: &CacheGroup,
         read: Option<TextRead<'_>>,
     ) -> Option<Bytes> {
-        let (Some(statements), Some(derivation)) =
-            (group.definition.statements(), &group.derivation)
-        else {
+        let (Some(statements), Some(derivation)) = (group.statements(), &group.derivation) else {
             self.metrics.statements.add(group, ResultLabel::Uncached, 1);
             return None;
         };
@@ -105,6 +103,14 @@ impl Router {
             self.metrics
                 .statements
                 .add(group, ResultLabel::Unmatched, 1);
+            if let Some(read) = read.filter(|_| statements.learning().is_some()) {
+                (self.offers).unmatched(
+                    group.id,
+                    (statements, derivation),
+                    read.sql,
+                    self.clock.now(),
+                );
+            }
         }
         key.map(Bytes::from)
     }
@@ -164,10 +170,7 @@ impl StatementRead<'_> {
         when_full: WhenFull,
     ) -> Result<(ResultLabel, Routed), RouteError> {
         let (router, group) = (self.router, self.group);
-        let statements = group
-            .definition
-            .statements()
-            .expect("the group has statements");
+        let statements = group.statements().expect("the group has statements");
         let mut request = Request::parse(statements, group.derivation.as_deref(), key);
         if self.format == Format::Objects || !self.allows_any_arguments() {
             request = request.and_then(Request::require_plain);
@@ -191,6 +194,9 @@ impl StatementRead<'_> {
             }
         };
         let started_at = router.clock.now();
+        if group.learned.is_some() {
+            router.offers.read(group.id, request.name, started_at);
+        }
         let (served, routed) = match self.cached(&request).await? {
             Some(routed) if matches!(routed.reply.answer.via(), Via::Hit | Via::Stale) => {
                 (ResultLabel::Hit, routed)

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_stream::StreamMap;
 
+use super::learners::Learners;
 use super::status::ReaderStatus;
 use crate::changes::Position;
 use crate::ids::NodeId;
@@ -41,6 +42,7 @@ struct HubState {
     /// The latest session. Its channel is closed once it has ended.
     listener: watch::Sender<Option<Listener>>,
     status: Mutex<Option<ReaderStatus>>,
+    learners: Learners,
 }
 
 #[derive(Clone)]
@@ -105,6 +107,11 @@ impl Hub {
     /// Records that this node is no longer the reader.
     pub(in crate::node) fn clear_status(&self) {
         *self.0.status.lock() = None;
+        self.0.learners.clear();
+    }
+
+    pub(super) fn learners(&self) -> &Learners {
+        &self.0.learners
     }
 
     /// The reader's status, if this node is the reader.

@@ -96,6 +96,7 @@ pub(in crate::node) fn start(
         checker,
         versions,
         inspector: Inspector::new(context.origin, config),
+        clock: context.clock,
         ledgers: super::usage::Ledgers::new(context.clock, registry),
     };
     let (registry, stop) = (registry.clone(), shutdown.clone());

@@ -3,6 +3,7 @@
 mod check;
 mod hub;
 mod lag;
+mod learners;
 pub(in crate::node) mod link;
 mod metrics;
 mod obsolete;

@@ -14,6 +14,7 @@ use super::lag::Lag;
 use super::usage::Ledgers;
 use super::versions::VersionLookup;
 use crate::admin::{Probe, Readiness};
+use crate::clock::Clock;
 use crate::ids::{GroupId, NodeId};
 use crate::net::{AllowedRoles, Gate, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
@@ -41,6 +42,7 @@ pub(in crate::node) struct Service {
     pub(super) versions: VersionLookup,
     pub(super) inspector: Inspector,
     pub(super) ledgers: Ledgers,
+    pub(super) clock: Clock,
 }
 
 impl Service {
@@ -190,6 +192,36 @@ impl Changes for Service {
             group,
             self.ledgers.get(group, minutes),
         )))
+    }
+
+    async fn learn(
+        &self,
+        request: Request<wire::LearnRequest>,
+    ) -> Result<Response<wire::LearnResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Servers)?;
+        let (view, hub, now) = (
+            Arc::clone(&self.views.borrow()),
+            self.hub.clone(),
+            self.clock.now(),
+        );
+        // Naming the statements would stall this worker's lookups.
+        let report = move || hub.learners().report(&view, request.into_inner(), now);
+        let reported = crate::task::spawn_blocking(report).await;
+        reported.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(wire::LearnResponse {}))
+    }
+
+    async fn get_refusals(
+        &self,
+        request: Request<wire::GetRefusalsRequest>,
+    ) -> Result<Response<wire::GetRefusalsResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Operators)?;
+        let (view, group) = (
+            Arc::clone(&self.views.borrow()),
+            GroupId(request.get_ref().group),
+        );
+        let statements = self.hub.learners().refusals(&view, group, self.clock.now());
+        Ok(Response::new(wire::GetRefusalsResponse { statements }))
     }
 
     async fn get_status(

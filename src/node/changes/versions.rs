@@ -203,7 +203,7 @@ fn is_covered(view: &View, group: GroupId, key: &[u8]) -> bool {
 
 fn lacks_arguments(group: &CacheGroup, result: &Entry) -> bool {
     let shortened = ResultKey::parse(result.key()).filter(ResultKey::is_shortened);
-    let found = shortened.zip(group.definition.statements());
+    let found = shortened.zip(group.statements());
     found.is_some_and(|(key, statements)| statements.long_requests.get(key.request).is_none())
 }
 
@@ -216,10 +216,7 @@ pub(super) fn parse_result<'a>(
     group: &'a CacheGroup,
     entry: &'a Entry,
 ) -> Option<(ResultKey<'a>, Request<'a>)> {
-    let (statements, key) = (
-        group.definition.statements()?,
-        ResultKey::parse(entry.key())?,
-    );
+    let (statements, key) = (group.statements()?, ResultKey::parse(entry.key())?);
     let derivation = group.derivation.as_deref();
     let request = Request::of_result(statements, derivation, key);
     Some((key, request.ok()?))

@@ -66,6 +66,7 @@ fn describe(state: &State, command: &LogCommand) -> String {
         // Not an operator command.
         LogCommand::Identity(_)
         | LogCommand::UpdateFingerprint(_)
+        | LogCommand::LearnStatements(_)
         | LogCommand::ReviseStatements(_)
         | LogCommand::StartStatements(_) => "a change".to_owned(),
     }

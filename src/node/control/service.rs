@@ -192,6 +192,7 @@ impl Service {
         let sender = match &command {
             LogCommand::Identity(command) => command.sender(),
             LogCommand::UpdateFingerprint(update) => Some(update.header.node),
+            LogCommand::LearnStatements(command) => Some(command.header.node),
             LogCommand::ReviseStatements(command) => Some(command.header.node),
             LogCommand::StartStatements(command) => command.start.proposer(),
             _ => None,

@@ -91,10 +91,9 @@ impl Inspector {
         let _guard = mutex.map_err(|_| busy())?;
         let mut results = Vec::with_capacity(groups.len());
         for group in groups {
-            let statements = group
-                .definition
-                .statements()
-                .map_or(1, |it| it.texts().len());
+            let statements = group.definition.statements().map_or(1, |it| {
+                it.texts().len() + it.learning().map_or(0, |it| it.tables.len())
+            });
             let group_deadline =
                 deadline.min(Instant::now() + self.group_timeout * statements as u32);
             results.push(self.check_one(group, group_deadline).await);
@@ -269,6 +268,7 @@ fn validate_group((name, definition): (Arc<str>, GroupDefinition)) -> Result<Cac
         generation: Generation(0),
         copies_since: Epoch(0),
         derivation: None,
+        learned: None,
         definition,
     })
 }

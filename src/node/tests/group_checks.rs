@@ -75,6 +75,7 @@ fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
             generation: Generation(1),
             copies_since: Epoch(0),
             derivation: None,
+            learned: None,
             definition,
         }
     };

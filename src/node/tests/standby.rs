@@ -55,6 +55,7 @@ fn view(assignment: Assignment) -> Arc<View> {
             generation: Generation(1),
             copies_since: Epoch(0),
             derivation: None,
+            learned: None,
             definition,
         });
     Arc::new(View::build("test", Epoch(6), members(2), &table, groups.collect()).unwrap())

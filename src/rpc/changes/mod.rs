@@ -1,5 +1,6 @@
 //! The `Changes` service: the messages between the reader and the nodes, and the clients.
 
+pub(crate) mod learning;
 pub(crate) mod statements;
 pub(crate) mod usage;
 pub(crate) mod verify;

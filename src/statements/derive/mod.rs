@@ -25,6 +25,7 @@ use self::conjuncts::Reference;
 use self::narrow::Fact;
 pub(crate) use self::narrow::Narrowed;
 use self::scope::{Operand, Scope};
+pub(super) use self::select::check_read_only;
 pub(crate) use self::types::Symbols;
 use super::derivation::{ParameterType, ValueType};
 
@@ -126,7 +127,13 @@ pub(crate) fn derive(
 
 /// Checks that `sql` is one `SELECT` that neither locks nor writes at its top level. Needs a stack of [`STACK_BYTES`].
 pub(crate) fn check_syntax(sql: &str) -> Result<(), Refusal> {
-    select::check_read_only(&*Walker::default().parse(sql)?)
+    parse_read_only(sql).map(drop)
+}
+
+/// Like [`check_syntax`], and returns the parse tree.
+pub(super) fn parse_read_only(sql: &str) -> Result<Box<SelectStmt>, Refusal> {
+    let query = Walker::default().parse(sql)?;
+    check_read_only(&query).and(Ok(query))
 }
 
 /// The state of one analysis. The submodules add its methods.
@@ -191,12 +198,12 @@ impl Walker<'_> {
 }
 
 /// The content of an optional child node.
-fn child(node: &Option<Box<Node>>) -> Option<&NodeEnum> {
+pub(super) fn child(node: &Option<Box<Node>>) -> Option<&NodeEnum> {
     node.as_ref()?.node.as_ref()
 }
 
 /// The parts of a qualified name, or a list of names. `*` becomes an empty string, which no identifier is.
-fn names(nodes: &[Node]) -> Vec<&str> {
+pub(super) fn names(nodes: &[Node]) -> Vec<&str> {
     let names = nodes.iter().map(|node| match &node.node {
         Some(NodeEnum::String(name)) => name.sval.as_str(),
         _ => "",
@@ -204,6 +211,6 @@ fn names(nodes: &[Node]) -> Vec<&str> {
     names.collect()
 }
 
-fn last_name(nodes: &[Node]) -> &str {
+pub(super) fn last_name(nodes: &[Node]) -> &str {
     names(nodes).pop().unwrap_or_default()
 }

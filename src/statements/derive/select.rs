@@ -14,7 +14,7 @@ use super::{Refusal, Walker, child, last_name, names};
 
 const WRITES: &str = "it writes to a table";
 
-pub(super) fn check_read_only(query: &SelectStmt) -> Result<(), Refusal> {
+pub(in crate::statements) fn check_read_only(query: &SelectStmt) -> Result<(), Refusal> {
     let mut ctes = query.with_clause.iter().flat_map(|with| &with.ctes);
     let is_select = |cte: &Node| matches!(&cte.node, Some(NodeEnum::CommonTableExpr(it)) if matches!(child(&it.ctequery), Some(NodeEnum::SelectStmt(_))));
     if !query.locking_clause.is_empty() {

@@ -9,7 +9,7 @@ const MAX_TEXT_BYTES: usize = 64 << 10;
 pub(super) const COMPARISONS: [&str; 9] = ["=", "<", ">", "<=", ">=", "<>", "!=", "like", "ilike"];
 
 /// The tokens as PostgreSQL delimits them, without trailing semicolons.
-pub(super) fn tokens(sql: &str) -> Option<Vec<Token<'_>>> {
+pub(in crate::statements) fn tokens(sql: &str) -> Option<Vec<Token<'_>>> {
     if sql.len() > MAX_TEXT_BYTES || sql.contains('\0') {
         return None;
     }
@@ -77,7 +77,7 @@ fn continues(last: &Token<'_>, next: &Token<'_>) -> bool {
     }
 }
 
-pub(super) fn is_number(token: &Token<'_>) -> bool {
+pub(in crate::statements) fn is_number(token: &Token<'_>) -> bool {
     token.kind == Kind::Word
         && token
             .text

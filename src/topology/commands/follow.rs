@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Command, DatabaseCommand, LogCommand};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::statements::Derivation;
+use crate::statements::learning::learner::Update;
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::ResetReason;
 
@@ -34,6 +35,15 @@ pub(crate) struct ReviseStatements {
     /// The epoch of the definition that lists the statements. The command is refused for any other.
     pub(crate) definition: Epoch,
     pub(crate) derivation: Arc<Derivation>,
+}
+
+/// Adds and removes learned statements. Revisions then admit and withdraw them, as after an edit of listed ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LearnStatements {
+    pub(crate) header: ReaderHeader,
+    /// The epoch of the definition that allows the statements. The command is refused for any other.
+    pub(crate) definition: Epoch,
+    pub(crate) update: Update,
 }
 
 /// A change to the [`ChangesState`](crate::topology::model::changes::ChangesState). A command is refused unless its

@@ -1,6 +1,7 @@
 //! The command version that a group's options need. Pure.
 
 use crate::keys::KeyType;
+use crate::statements::learning::LEARNING_VERSION;
 use crate::statements::{ARGUMENTS_VERSION, STATEMENTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
@@ -11,6 +12,9 @@ use crate::topology::model::group::{
 
 /// Returns the lowest command version that supports every option in `definition`.
 pub(super) fn required_version(definition: &GroupDefinition) -> u32 {
+    if definition.learning().is_some() {
+        return LEARNING_VERSION;
+    }
     if definition.has_token() {
         return ARGUMENTS_VERSION;
     }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::Command;
-use super::follow::{ReviseStatements, StartStatements, UpdateFingerprint};
+use super::follow::{LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint};
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
 use crate::statements::comparison::COMPARISON_VERSION;
+use crate::statements::learning::LEARNING_VERSION;
 use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
@@ -30,6 +31,8 @@ pub(crate) enum LogCommand {
     StartStatements(StartStatements),
     /// Changes which of its statements are cached.
     ReviseStatements(ReviseStatements),
+    /// Changes which statements it has learned.
+    LearnStatements(LearnStatements),
 }
 
 /// A new revision of the groups.
@@ -78,6 +81,7 @@ impl LogCommand {
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
+            Self::LearnStatements(_) => LEARNING_VERSION,
             Self::ReviseStatements(_) => ADMISSION_VERSION,
             Self::StartStatements(start) if start.derivation.admissions.is_some() => {
                 ADMISSION_VERSION

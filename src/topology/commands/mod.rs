@@ -18,7 +18,9 @@ use std::sync::Arc;
 pub use self::database::{DatabaseCommand, Observation};
 #[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
-pub(crate) use self::follow::{ReviseStatements, StartStatements, UpdateFingerprint};
+pub(crate) use self::follow::{
+    LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint,
+};
 pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
 pub(crate) use self::shared_settings::SharedSettings;
@@ -56,10 +58,11 @@ pub use self::shared_settings::SharedSettings as Agreed;
 /// - 18: the database settings of a statement group.
 /// - 19: statements that are admitted one by one.
 /// - 20: group tokens; statements with long or NULL arguments, time zones and widened dependencies.
+/// - 21: groups that learn statements.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 20;
+pub const COMMAND_VERSION: u32 = 21;
 
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the oldest compatible release.

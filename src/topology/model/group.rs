@@ -8,6 +8,7 @@ use super::follow::{Consistency, Follow};
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::KeyType;
 pub use crate::keys::MAX_KEY_COLUMNS;
+use crate::statements::learning::Learning;
 use crate::statements::{Derivation, Statements};
 
 #[cfg_attr(test, expect(deprecated, reason = "released path"))]
@@ -29,9 +30,22 @@ pub(crate) struct CacheGroup {
     pub(crate) definition: GroupDefinition,
     /// For a statement group: the analysis of its latest start, unless its statements have changed since.
     pub(crate) derivation: Option<Arc<Derivation>>,
+    /// If it has learned any statements: these together with the listed ones.
+    pub(crate) learned: Option<Arc<Statements>>,
 }
 
 impl CacheGroup {
+    /// The listed and learned statements of a statement group.
+    #[inline]
+    pub(crate) fn statements(&self) -> Option<&Arc<Statements>> {
+        self.learned.as_ref().or(self.definition.statements())
+    }
+
+    /// Sets [`Self::learned`], so that equal groups have equal fields.
+    pub(crate) fn set_learned(&mut self, all: Option<Statements>) {
+        self.learned = all.filter(|it| it.learned().len() > 0).map(Arc::new);
+    }
+
     /// Whether `key` is a version key of a statement group.
     pub(crate) fn is_version(&self, key: &[u8]) -> bool {
         self.definition.statements().is_some() && crate::statements::keys::is_version(key)
@@ -137,7 +151,13 @@ impl GroupDefinition {
         self.follow.is_some()
     }
 
-    /// The statements of a statement group.
+    /// What the group may learn, if anything.
+    #[inline]
+    pub(crate) fn learning(&self) -> Option<&Arc<Learning>> {
+        self.statements()?.learning()
+    }
+
+    /// The listed statements of a statement group.
     #[inline]
     pub(crate) fn statements(&self) -> Option<&Arc<Statements>> {
         match &self.source {

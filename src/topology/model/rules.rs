@@ -10,7 +10,8 @@ use super::follow::OnChange;
 use super::group::OnPrimaryDown;
 use crate::keys::MAX_KEY_COLUMNS;
 use crate::sql_names::{TableName, is_identifier, is_quotable};
-use crate::statements::MAX_STATEMENTS;
+use crate::statements::learning::{Learning, MAX_ENTRIES, MAX_SQL_BYTES};
+use crate::statements::{MAX_STATEMENTS, Statements};
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MIN_MEMORY_SHARE,
 };
@@ -34,7 +35,7 @@ pub(crate) const MAX_COLUMNS: usize = 1_600;
 pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 256;
 
 /// The maximum length of a statement, which is sent with every topology.
-pub(crate) const MAX_STATEMENT_BYTES: usize = 16 << 10;
+pub(crate) const MAX_STATEMENT_BYTES: usize = MAX_SQL_BYTES;
 
 /// The maximum TTL or stale window.
 pub(crate) const MAX_TTL: Duration = Duration::from_hours(30 * 24);
@@ -189,13 +190,34 @@ fn invalid_source_field(source: &GroupSource, is_extended: bool) -> Option<&'sta
             (!(is_statement_text(statement) && statement.contains("$1"))).then_some("query")
         }
         GroupSource::Query { statement, .. } => (!is_statement(statement)).then_some("query"),
-        GroupSource::Statements(statements) => {
-            let mut texts = statements.texts().iter();
-            let is_valid = (1..=MAX_STATEMENTS).contains(&texts.len())
-                && texts.all(|(name, sql)| is_group_name(name) && is_statement_text(sql));
-            (!is_valid).then_some("statements")
-        }
+        GroupSource::Statements(statements) => invalid_statements_field(statements),
     }
+}
+
+/// The first invalid field of a group's listed and learned statements.
+pub(crate) fn invalid_statements_field(statements: &Statements) -> Option<&'static str> {
+    let (mut texts, learning) = (statements.texts().iter(), statements.learning());
+    let is_valid = (usize::from(learning.is_none())..=MAX_STATEMENTS).contains(&texts.len())
+        && texts.all(|(name, sql)| is_group_name(name) && is_statement_text(sql));
+    let is_allowed = |name: &String| learning.is_some_and(|it| !it.excluded.contains(name));
+    if !is_valid {
+        Some("statements")
+    } else if learning.is_some_and(|it| !is_learning_valid(it))
+        || !statements.learned().all(|(name, _)| is_allowed(name))
+    {
+        Some("learn")
+    } else {
+        None
+    }
+}
+
+fn is_learning_valid(learning: &Learning) -> bool {
+    let is_canonical =
+        |table: &String| TableName::parse(table).is_some_and(|it| it.to_string() == *table);
+    (1..=MAX_ENTRIES).contains(&learning.tables.len())
+        && learning.tables.iter().all(is_canonical)
+        && learning.excluded.len() <= MAX_ENTRIES
+        && learning.excluded.iter().all(|name| is_group_name(name))
 }
 
 /// Whether `definition` has no `follow`, or one that fits its source.
@@ -244,6 +266,10 @@ pub(crate) fn invalid_field(definition: &GroupDefinition) -> Option<&'static str
         ("copies", (1..=MAX_COPIES).contains(&definition.copies)),
         ("max_age", definition.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
+        (
+            "learn",
+            definition.learning().is_none() || definition.has_token(),
+        ),
         (
             "token_sha256",
             definition.tokens.len()

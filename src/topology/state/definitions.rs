@@ -80,8 +80,11 @@ pub(super) fn text_bytes(name: &str, definition: &GroupDefinition) -> usize {
             .map(|(name, sql)| list_bytes(&[name, sql]))
             .sum(),
     };
+    let learning = definition.learning().into_iter();
+    let entries = learning.flat_map(|it| it.tables.iter().chain(&it.excluded));
     name.len()
         + source
+        + entries.map(|it| it.len() + 1).sum::<usize>()
         + definition.content_type.len()
         + definition.follow.as_ref().map_or(0, follow_bytes)
 }

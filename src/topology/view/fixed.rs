@@ -34,6 +34,7 @@ pub(crate) fn static_view(
             generation: Generation(1),
             copies_since: Epoch(0),
             derivation: None,
+            learned: None,
             definition,
         });
     View::build(Arc::from(CLUSTER), EPOCH, members, &table, groups.collect())

@@ -49,6 +49,7 @@ fn group(id: u32, name: &str) -> CacheGroup {
         generation: Generation(1),
         copies_since: Epoch(0),
         derivation: None,
+        learned: None,
         definition,
     }
 }

@@ -110,8 +110,8 @@ pub(super) fn init_command(tables: &[String], options: &Options) -> String {
     words.join(" ")
 }
 
-pub(super) fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+pub(in crate::cli) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-' | '/');
     if text.chars().all(is_plain) {
         text.to_owned()
     } else {

@@ -8,28 +8,8 @@ use std::collections::{HashMap, HashSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::origin::catalog::{Column, Table};
+use crate::sql_names::words;
 use crate::topology::model::rules::MAX_GROUP_NAME_BYTES;
-
-/// Latin letters with diacritics, and their ASCII spelling.
-const TRANSLITERATIONS: [(&str, &str); 17] = [
-    ("àáâãäåāăą", "a"),
-    ("æ", "ae"),
-    ("çćč", "c"),
-    ("ďđð", "d"),
-    ("èéêëēėęě", "e"),
-    ("ğ", "g"),
-    ("ìíîïīı", "i"),
-    ("łľ", "l"),
-    ("ñńň", "n"),
-    ("òóôõöøōő", "o"),
-    ("œ", "oe"),
-    ("ř", "r"),
-    ("śşšș", "s"),
-    ("ß", "ss"),
-    ("ťţț", "t"),
-    ("ùúûüūůű", "u"),
-    ("źżž", "z"),
-];
 
 /// The group names of a database.
 pub(super) struct GroupNames {
@@ -99,38 +79,6 @@ fn preferred_name(table: &Table) -> String {
     } else {
         format!("table_{}", name.trim_start_matches('_'))
     }
-}
-
-/// Splits a name in snake case, in camel case or with spaces into lowercase ASCII words.
-pub(super) fn words(name: &str) -> Vec<String> {
-    let chars: Vec<char> = name.chars().collect();
-    let mut spaced = String::new();
-    for (index, c) in chars.iter().enumerate() {
-        let previous = chars[..index].last();
-        // The last capital of "APIKey" starts a word, but that of "userIDs" does not.
-        let precedes_word = chars[index + 1..]
-            .iter()
-            .take(2)
-            .filter(|next| next.is_lowercase())
-            .count()
-            == 2;
-        if c.is_uppercase()
-            && previous.is_some_and(|previous| !previous.is_uppercase() || precedes_word)
-        {
-            spaced.push(' ');
-        }
-        for lower in c.to_lowercase() {
-            match TRANSLITERATIONS
-                .iter()
-                .find(|(from, _)| from.contains(lower))
-            {
-                Some((_, ascii)) => spaced.push_str(ascii),
-                None if lower.is_ascii_alphanumeric() => spaced.push(lower),
-                None => spaced.push(' '),
-            }
-        }
-    }
-    spaced.split_whitespace().map(str::to_owned).collect()
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::group_names::words;
 use crate::config::statement_text;
 use crate::origin::PgError;
 use crate::origin::catalog::Catalog;
 use crate::sql_lexer::{Kind, Token, tokenize};
+use crate::sql_names::words;
+use crate::statements::learning::first_table;
 use crate::statements::shape::{Generality, generalize};
 use crate::statements::{Derivation, MAX_STATEMENTS, Statements, TextRead, parameter_count};
 use crate::topology::model::rules::is_group_name;
@@ -181,18 +182,6 @@ fn normalized(token: &Token<'_>) -> String {
     } else {
         token.text.to_owned()
     }
-}
-
-/// The first name after a `FROM`, without its schema.
-fn first_table(tokens: &[Token<'_>]) -> String {
-    let names = tokens
-        .split(|token| token.is("from"))
-        .skip(1)
-        .filter_map(|rest| match rest {
-            [_, dot, name, ..] if dot.is(".") => name.identifier(),
-            _ => rest.first()?.identifier(),
-        });
-    names.take(1).collect()
 }
 
 /// A valid name of a group or statement that resembles `text`.

@@ -9,11 +9,10 @@ mod group_names;
 mod inputs;
 mod privileges;
 mod propose;
-pub(super) mod secrets;
-mod select;
+pub(in crate::cli) mod select;
 pub(in crate::cli) mod statements;
-mod token;
-mod toml_text;
+pub(in crate::cli) mod token;
+pub(in crate::cli) mod toml_text;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +21,8 @@ use clap::Args as ClapArgs;
 use tokio::time::timeout;
 
 use self::draft::Draft;
-pub(in crate::cli) use self::follow::FollowMode;
+pub(in crate::cli) use self::follow::{FollowMode, shell_word};
+pub(in crate::cli) use self::propose::FOLLOWED_TTL;
 use self::propose::{Proposal, Proposer};
 use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;

@@ -7,17 +7,17 @@ use super::fields::{array_source, follow_list, row_source};
 use super::foreign_key::Lookup;
 use super::group_names::GroupNames;
 use super::privileges::{grant_advice, unreadable_reason};
-use super::secrets::{is_credential_table, is_secret_in};
 use super::toml_text::{comment, field};
 use crate::config::{SourceFile, parse_groups};
 use crate::keys::MAX_KEY_COLUMNS;
 use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
 use crate::sql_names::{quote_identifier, spelling};
+use crate::statements::secrets::is_credential_table;
 use crate::topology::model::group::GroupDefinition;
 
 /// Without `follow`, the TTL limits how long a value is stale.
 const DEFAULT_TTL: &str = "60s";
-pub(super) const FOLLOWED_TTL: &str = "1h";
+pub(in crate::cli) const FOLLOWED_TTL: &str = "1h";
 
 const CREDENTIALS: &str =
     "its name suggests credentials; to serve it, name the table or pass --include-secrets";
@@ -228,7 +228,7 @@ impl<'a> Proposer<'a> {
 
     /// Renders a group as TOML and parses it, so that it is validated by the same rules as any groups file.
     fn group(&mut self, table: &Table, key: &Key<'_>, subject: String) -> Proposal {
-        let is_secret = |column: &Column| is_secret_in(table, column);
+        let is_secret = |column: &Column| table.is_secret(column);
         // Key columns are not omitted as secrets, because a client that sends the key already has their values.
         let is_key = |column: &Column| key.columns.iter().any(|part| part.number == column.number);
         let is_sensitive = |column: &Column| is_secret(column) && !is_key(column);

@@ -24,7 +24,7 @@ pub(super) fn split_list(list: &str) -> impl Iterator<Item = String> {
 ///
 /// # Errors
 /// One line for each name that is unknown or ambiguous.
-pub(super) fn select(
+pub(in crate::cli) fn select(
     tables: &[Table],
     names: &[String],
     schemas: &[String],

@@ -6,7 +6,6 @@ use std::path::Path;
 use super::follow::{self, Decision, FollowMode, shell_word};
 use super::inputs::{Selection, name_from, select};
 use super::propose::FOLLOWED_TTL;
-use super::secrets::{is_credential_table, is_secret_in};
 use super::{Options, check_ttl, token, toml_text};
 use crate::cli::failure::Failure;
 use crate::config::{RuntimeConfig, SourceFile, parse_groups};
@@ -15,6 +14,7 @@ use crate::origin::catalog::{Catalog, Table};
 use crate::origin::follow::SetupOptions;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::{TableName, spelling};
+use crate::statements::secrets::is_credential_table;
 use crate::statements::{Derivation, Derived, MAX_STATEMENTS};
 use crate::topology::model::group::GroupDefinition;
 use crate::{escape, file};
@@ -273,7 +273,7 @@ fn secret(sql: &str, mut names: Vec<String>, tables: &[&Table]) -> Option<String
             .columns
             .iter()
             .filter(|column| returns_rows || names.contains(&column.name));
-        let column = read.find(|column| is_secret_in(table, column))?;
+        let column = read.find(|column| table.is_secret(column))?;
         Some(format!(
             "{}.{}",
             spelling(&table.name),

@@ -8,7 +8,7 @@ use std::path::Path;
 use ring::rand::{SystemRandom, generate};
 
 use crate::cli::failure::Failure;
-use crate::config::redact_path;
+use crate::config::{TokenList, redact_path};
 use crate::security::read_token_file;
 use crate::statements::keys::sha256_hex;
 use crate::topology::model::group::MAX_GROUP_TOKENS;
@@ -23,32 +23,46 @@ pub(super) fn field(path: &Path) -> Result<String, Failure> {
         }
         list => list,
     };
-    let list = list.map_err(|error| failure(error.to_string()))?;
-    if let Some(warning) = list.warnings.first() {
-        return Err(failure(warning.to_string()));
-    }
-    if !(1..=MAX_GROUP_TOKENS).contains(&list.tokens.len()) {
-        return Err(failure(format!(
-            "expected 1 to {MAX_GROUP_TOKENS} tokens, one on each line"
-        )));
-    }
-    let digests: Vec<String> = list
-        .tokens
-        .iter()
-        .map(|it| sha256_hex(it.as_bytes()))
-        .collect();
+    let tokens = list
+        .map_err(|error| error.to_string())
+        .and_then(checked)
+        .map_err(failure)?;
+    let digests: Vec<String> = tokens.iter().map(|it| sha256_hex(it.as_bytes())).collect();
     Ok(format!("token_sha256 = {digests:?}\n"))
 }
 
-fn create(path: &Path) -> io::Result<()> {
+/// The tokens of a file, if a group can have them.
+pub(in crate::cli) fn checked(list: TokenList) -> Result<Vec<String>, String> {
+    if let Some(warning) = list.warnings.first() {
+        return Err(warning.to_string());
+    }
+    if !(1..=MAX_GROUP_TOKENS).contains(&list.tokens.len()) {
+        return Err(format!(
+            "expected 1 to {MAX_GROUP_TOKENS} tokens, one on each line"
+        ));
+    }
+    Ok(list.tokens)
+}
+
+/// 256 random bits.
+pub(in crate::cli) fn random_hex() -> io::Result<String> {
     let random = generate::<[u8; 32]>(&SystemRandom::new());
     let random = random.map_err(|_| io::Error::other("no random numbers are available"))?;
+    Ok(sha256_hex(&random.expose()))
+}
+
+/// A new token. Without its prefix, it could be mistaken for its own digest.
+pub(in crate::cli) fn random() -> io::Result<String> {
+    Ok(format!("gct_{}", random_hex()?))
+}
+
+fn create(path: &Path) -> io::Result<()> {
+    let token = random()?;
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    // Without a prefix, it could be mistaken for its own digest.
-    writeln!(file, "gct_{}", sha256_hex(&random.expose()))?;
+    writeln!(file, "{token}")?;
     file.sync_all()
 }

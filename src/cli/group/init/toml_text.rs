@@ -8,12 +8,12 @@ use crate::escape::{self, is_unprintable};
 const LINE_WIDTH: usize = 120;
 
 /// A one-line comment.
-pub(super) fn comment(text: &str) -> String {
+pub(in crate::cli) fn comment(text: &str) -> String {
     format!("# {}\n", escape::line(text))
 }
 
 /// A string, in the form that needs the fewest escapes.
-pub(super) fn string(text: &str) -> String {
+pub(in crate::cli) fn string(text: &str) -> String {
     if text.contains('"') && !text.contains(is_unprintable) {
         if !text.contains('\'') {
             return format!("'{text}'");
@@ -36,12 +36,12 @@ pub(super) fn string(text: &str) -> String {
 }
 
 /// A line `field = "value"`.
-pub(super) fn field(name: &str, value: &str) -> String {
+pub(in crate::cli) fn field(name: &str, value: &str) -> String {
     format!("{name} = {}\n", string(value))
 }
 
 /// A field with an array of strings, wrapped if it is long.
-pub(super) fn array_field(name: &str, values: impl Iterator<Item = String>) -> String {
+pub(in crate::cli) fn array_field(name: &str, values: impl Iterator<Item = String>) -> String {
     let mut lines = vec![format!("{name} = [")];
     for (index, value) in values.enumerate() {
         let (value, line) = (

@@ -1,7 +1,9 @@
 //! Explains why a statement still reaches the database. Pure.
 
-use crate::cli::group::init::secrets::is_secret_name;
+use crate::rpc::changes::wire::RefusedStatement;
 use crate::sql_lexer::{Token, tokenize};
+use crate::statements::learning::{Learning, MAX_SQL_BYTES, name_of};
+use crate::statements::secrets::is_secret_name;
 use crate::statements::usage::Outcome;
 use crate::statements::{Derivation, Derived};
 
@@ -81,12 +83,48 @@ pub(super) fn explain(
     (cause.to_owned(), remedy)
 }
 
+/// A hook replaces the literals that it would not record.
+fn has_masked_literals(tokens: &[Token<'_>]) -> bool {
+    tokens
+        .windows(2)
+        .any(|it| it[1].is("?") && !it[0].text.ends_with(['"', ')']))
+}
+
+/// Like [`explain`], for the unmatched reads of a group that learns.
+pub(super) fn not_learned(
+    sql: &str,
+    learning: &Learning,
+    analysis: Option<Analysis<'_>>,
+    refused: &[RefusedStatement],
+) -> (String, &'static str) {
+    let name = name_of(sql).unwrap_or_default();
+    if let Some(refusal) = refused.iter().find(|it| it.name == name) {
+        return (
+            format!("it is not learned, because {}", refusal.reason),
+            "see the refused statements below",
+        );
+    }
+    let (cause, remedy) = match analysis {
+        Some((_, Err(_))) => return unmatched(sql, analysis),
+        Some(_) => ("it had not been learned yet", "none"),
+        None if learning.excluded.contains(&name) => ("it is in learn_exclude", "remove it there"),
+        None if has_masked_literals(&tokenize(sql)) => (
+            "it has literals that may be private, so it is not learned",
+            "pass them as parameters, or add the statement to the group's statements",
+        ),
+        None if sql.len() > MAX_SQL_BYTES => ("it is longer than 16 KiB", "select fewer columns"),
+        None => (
+            "it has not been learned, or a migration has made it invalid",
+            "none; a valid statement is learned when it repeats",
+        ),
+    };
+    (cause.to_owned(), remedy)
+}
+
 fn unmatched(sql: &str, analysis: Option<Analysis<'_>>) -> (String, &'static str) {
     const RECORD: &str = "record the application again, and rerun `gcache group init`, which says why it skips a statement";
     let tokens = tokenize(sql);
     let mut names = tokens.iter().filter_map(Token::identifier);
-    // A hook replaces the literals that it would not record.
-    let is_masked = |it: &[Token<'_>]| it[1].is("?") && !it[0].text.ends_with(['"', ')']);
     match analysis {
         Some((_, Err(reason))) => (
             format!("it is listed, but {reason}"),
@@ -96,7 +134,7 @@ fn unmatched(sql: &str, analysis: Option<Analysis<'_>>) -> (String, &'static str
             "its values have other types than the listed statement's".to_owned(),
             RECORD,
         ),
-        None if tokens.windows(2).any(is_masked) => (
+        None if has_masked_literals(&tokens) => (
             "it is not listed, and has literals that the hook does not record".to_owned(),
             "if they are not private, record with record_literals (recordLiterals in Node.js)",
         ),

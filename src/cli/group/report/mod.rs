@@ -1,6 +1,7 @@
 //! `gcache group report`: the database time that a statement group saves, and why the rest remains.
 
 mod causes;
+mod learning;
 
 use std::fmt::Write as _;
 
@@ -11,7 +12,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
-use crate::rpc::changes::usage;
+use crate::rpc::changes::wire::RefusedStatement;
+use crate::rpc::changes::{self, usage};
 use crate::sql_lexer::tokenize;
 use crate::statements::usage::ledger::KEPT_MINUTES;
 use crate::statements::usage::{OTHER, Outcome, Outcomes, Usage};
@@ -70,13 +72,37 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
             }
         }
     }
-    let mut report = summarize(group, total);
+    let mut refused = Vec::new();
+    let reader = state
+        .changes()
+        .reader
+        .filter(|_| group.definition.learning().is_some());
+    if let Some(reader) = state
+        .members()
+        .find(|it| reader.is_some_and(|reader| reader.node == it.id))
+    {
+        let target = cluster.target(&reader.host, reader.grpc_port);
+        refused = changes::learning::refusals(&target, group.id)
+            .await
+            .unwrap_or_else(|error| {
+                is_complete = false;
+                complain(&format!(
+                    "gcache: the report lacks the refused statements: {error}"
+                ));
+                Vec::new()
+            });
+    }
+    let mut report = summarize(group, total, &refused);
+    report["learning"] = learning::summarize(group, &refused);
     report["minutes"] = args.minutes.into();
     report["is_complete"] = is_complete.into();
     if args.operator.json {
         print_json(&report)
     } else {
-        write(text(&report).as_bytes(), false)
+        write(
+            (text(&report) + &learning::text(&report["learning"])).as_bytes(),
+            false,
+        )
     }
 }
 
@@ -98,13 +124,13 @@ fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or_default()
 }
 
-fn summarize(group: &CacheGroup, usage: Usage) -> Value {
+fn summarize(group: &CacheGroup, usage: Usage, refused: &[RefusedStatement]) -> Value {
     let (mut all, mut statements) = (Outcomes::new(), Vec::new());
     for (sql, outcomes) in usage.into_statements() {
         for (outcome, tally) in &outcomes {
             *all.entry(*outcome).or_default() += *tally;
         }
-        statements.push(statement(group, &sql, &outcomes));
+        statements.push(statement(group, &sql, &outcomes, refused));
     }
     statements.sort_by(|a, b| {
         number(&b["remaining_seconds"]).total_cmp(&number(&a["remaining_seconds"]))
@@ -127,8 +153,13 @@ fn summarize(group: &CacheGroup, usage: Usage) -> Value {
     })
 }
 
-fn statement(group: &CacheGroup, sql: &str, outcomes: &Outcomes) -> Value {
-    let name = group.definition.statements().and_then(|it| it.name_of(sql));
+fn statement(
+    group: &CacheGroup,
+    sql: &str,
+    outcomes: &Outcomes,
+    refused: &[RefusedStatement],
+) -> Value {
+    let name = group.statements().and_then(|it| it.name_of(sql));
     let analysis = group
         .derivation
         .as_deref()
@@ -140,7 +171,12 @@ fn statement(group: &CacheGroup, sql: &str, outcomes: &Outcomes) -> Value {
         .collect();
     remaining.sort_by_key(|(_, it)| std::cmp::Reverse(it.micros));
     let causes = remaining.into_iter().map(|(outcome, tally)| {
-        let (cause, remedy) = causes::explain(*outcome, sql, analysis);
+        let (cause, remedy) = match group.definition.learning() {
+            Some(it) if *outcome == Outcome::Unmatched => {
+                causes::not_learned(sql, it, analysis, refused)
+            }
+            _ => causes::explain(*outcome, sql, analysis),
+        };
         json!({
             "outcome": outcome.name(),
             "count": tally.count,

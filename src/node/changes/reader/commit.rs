@@ -15,9 +15,11 @@ use crate::membership::Reason;
 use crate::net::jittered;
 use crate::node::changes::roles::{Assignment, Context};
 use crate::statements::Derivation;
+use crate::statements::learning::learner::Update;
 use crate::task::boxed;
 use crate::topology::commands::{
-    FollowCommand, LogCommand, ReaderHeader, ReviseStatements, StartStatements, UpdateFingerprint,
+    FollowCommand, LearnStatements, LogCommand, ReaderHeader, ReviseStatements, StartStatements,
+    UpdateFingerprint,
 };
 use crate::topology::model::changes::Started;
 use crate::topology::model::follow::ResetReason;
@@ -128,6 +130,23 @@ impl Committer {
             })
         };
         self.commit_for(start.group, command).await.map(drop)
+    }
+
+    /// Changes a group's learned statements.
+    pub(super) async fn learn(
+        &self,
+        group: GroupId,
+        definition: Epoch,
+        update: Update,
+    ) -> Result<(), Reason> {
+        let command = |header| {
+            LogCommand::LearnStatements(LearnStatements {
+                header,
+                definition,
+                update,
+            })
+        };
+        self.commit_for(group, command).await.map(drop)
     }
 
     /// Stops the group if it is started on `stream`, so that no successor resumes it from a slot copy.

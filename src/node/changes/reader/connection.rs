@@ -19,6 +19,7 @@ use crate::origin::follow::{
     self, FollowError, MappingError, ResolvedGroup, ResolvedStatements, SchemaMonitor,
     SchemaVerdict, Writers,
 };
+use crate::statements::learning::learner::Violation;
 use crate::statements::roster::TableWriters;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
@@ -213,15 +214,28 @@ impl Database {
     /// See [`follow::resolve_statements`].
     pub(super) async fn resolve_statements(
         &self,
-        texts: &BTreeMap<String, String>,
+        statements: &Statements,
         publication: &str,
     ) -> Result<ResolvedStatements, FollowError> {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await?;
-        let resolved = follow::resolve_statements(connection.client(), texts, publication);
+        let resolved = follow::resolve_statements(connection.client(), statements, publication);
         let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))
+    }
+
+    /// See [`follow::violations`].
+    pub(super) async fn violations(
+        &self,
+        statements: &Statements,
+    ) -> Result<BTreeMap<String, Violation>, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_or_reconnect(&mut idle).await?;
+        let result =
+            with_query_timeout(boxed(follow::violations(connection.client(), statements))).await;
+        *idle = result.is_ok().then_some(connection);
+        result
     }
 
     /// See [`follow::has_recovered`].

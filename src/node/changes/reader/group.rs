@@ -199,10 +199,7 @@ impl GroupStarter {
             self.publish_group_status(GroupStatus::Failed { reason });
             // An earlier start would keep the slot from advancing.
             self.stop().await;
-            let statements = group
-                .definition
-                .statements()
-                .map_or(0, |it| it.texts().len());
+            let statements = group.statements().map_or(0, |it| it.texts().len());
             sleep(PAUSE_PER_STATEMENT * statements as u32).await;
             return None;
         }
@@ -257,7 +254,7 @@ impl GroupStarter {
                 self.shared.send(Request::End(self.id)).await;
             }
             let mut pause = self.report(group, error, &mut last_logged).await;
-            if let Some(statements) = group.definition.statements() {
+            if let Some(statements) = group.statements() {
                 pause = pause
                     .max(PAUSE_PER_STATEMENT * statements.texts().len() as u32)
                     .min(pause + began.elapsed() / 2);
@@ -281,19 +278,16 @@ impl GroupStarter {
         let (context, database) = (self.context(), &self.shared.database);
         let comparison = settings::comparison(&self.shared, group, Duration::ZERO).await;
         let whole = || boxed(database.resolve(&group.definition, &context.publication));
-        let Some(listed) = group.definition.statements().filter(|_| can_admit(context)) else {
+        let Some(listed) = group.statements().filter(|_| can_admit(context)) else {
             return Ok((Arc::new(whole().await?.with_comparison(comparison)), None));
         };
         let resolved = database
-            .resolve_statements(listed.texts(), &context.publication)
+            .resolve_statements(listed, &context.publication)
             .await?;
         // A group without any table that is set up fails as a whole, with the remedy.
-        if resolved
-            .statements
-            .values()
-            .filter(|it| it.is_err())
-            .count()
-            == listed.texts().len()
+        let refusals = resolved.statements.values().filter(|it| it.is_err());
+        if listed.learning().is_none()
+            && refusals.count() == listed.texts().len()
             && let Some(problem) = whole().await?.problem
         {
             return Err(FollowError::Unsupported(problem));

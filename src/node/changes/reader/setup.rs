@@ -1,6 +1,5 @@
 //! Opens the reader's stream, from the slot copy that the node made as the spare, or else from a new slot.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -245,19 +244,19 @@ async fn check_group(
     let (client, publication, now) = (connection.client(), &*context.publication, Instant::now());
     // The start analyzes all statements, and does not wait for a locked table.
     if let Some(listed) = group.definition.statements().filter(|_| can_admit(context)) {
-        let sample: BTreeMap<_, _> = listed
-            .texts()
-            .clone()
-            .into_iter()
-            .take(SAMPLED_STATEMENTS)
-            .collect();
+        let end = listed.texts().keys().nth(SAMPLED_STATEMENTS);
+        let sample = listed.only(|name| end.is_none_or(|end| name < end.as_str()));
         let resolved = retry(connection, now, || {
             follow::resolve_statements(client, &sample, publication)
         })
         .await;
-        if resolved
-            .is_ok_and(|it| it.statements.values().filter(|it| it.is_err()).count() < sample.len())
-        {
+        // It needs only the publication.
+        if listed.learning().is_some() {
+            return resolved.map(drop);
+        }
+        if resolved.is_ok_and(|it| {
+            it.statements.values().filter(|it| it.is_err()).count() < sample.texts().len()
+        }) {
             return Ok(());
         }
     }
@@ -280,7 +279,7 @@ async fn resolve_started(
     // The group's starter notices if the settings have changed.
     let comparison = published.and_then(|it| it.comparison.clone());
     let has_admissions = published.is_some_and(|it| it.admissions.is_some());
-    let Some(listed) = group.definition.statements().filter(|_| has_admissions) else {
+    let Some(listed) = group.statements().filter(|_| has_admissions) else {
         let resolved = retry(connection, deadline, || {
             follow::resolve(client, &group.definition, publication)
         })
@@ -288,7 +287,7 @@ async fn resolve_started(
         return Ok((resolved.with_comparison(comparison), None));
     };
     let resolved = retry(connection, deadline, || {
-        follow::resolve_statements(client, listed.texts(), publication)
+        follow::resolve_statements(client, listed, publication)
     })
     .await?;
     let base = resolved.base.with_comparison(comparison);

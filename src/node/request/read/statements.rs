@@ -10,7 +10,7 @@ use crate::topology::model::group::CacheGroup;
 /// Replaces the request in a result key that is too long by its SHA-256, and remembers it for the load.
 #[cold]
 pub(super) fn shorten_key(group: &CacheGroup, key: &[u8]) -> Option<Bytes> {
-    let (statements, (short, request)) = (group.definition.statements()?, shorten(key)?);
+    let (statements, (short, request)) = (group.statements()?, shorten(key)?);
     statements
         .long_requests
         .insert(ResultKey::parse(&short)?.request, request);

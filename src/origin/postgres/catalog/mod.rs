@@ -137,6 +137,7 @@ impl Catalog {
             generation: Generation(0),
             copies_since: Epoch(0),
             derivation: None,
+            learned: None,
             definition: definition.clone(),
         };
         let findings = timeout(GRACE_PERIOD, self.origin.inspect(&group)).await;

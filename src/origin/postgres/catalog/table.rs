@@ -4,6 +4,7 @@ use serde::Deserialize;
 
 use crate::origin::postgres::analysis::key_column::{BaseType, KeyColumn};
 use crate::sql_names::{TableName, quote_identifier};
+use crate::statements::secrets::{is_credential_table, is_secret_among};
 
 /// A table or view. Privileges are those of the role that read the catalog.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -95,6 +96,17 @@ impl Table {
             schema: Some(self.schema.clone()),
             name: self.name.clone(),
         }
+    }
+
+    /// Whether one of its columns looks like a secret.
+    pub(crate) fn is_secret(&self, column: &Column) -> bool {
+        let columns = self.columns.iter().map(|it| (&*it.name, it.type_category));
+        is_secret_among(columns, (&column.name, column.type_category))
+    }
+
+    /// Whether it looks like a table of credentials, or has such a column.
+    pub(crate) fn has_secrets(&self) -> bool {
+        is_credential_table(&self.name) || self.columns.iter().any(|it| self.is_secret(it))
     }
 
     /// The columns with these numbers, or `None` if one is an expression.

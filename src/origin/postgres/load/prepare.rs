@@ -25,7 +25,7 @@ pub(super) async fn choose(
 ) {
     let group = listed.group;
     let (Some(statements), Some(derivation), Some(derived), Some(id)) = (
-        group.definition.statements(),
+        group.statements(),
         &group.derivation,
         read.derived(),
         read.id(),

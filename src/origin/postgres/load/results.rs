@@ -110,7 +110,7 @@ impl<'a> ResultLoad<'a> {
     fn new(shared: &'a OriginState, group: &'a CacheGroup, key: &'a [u8]) -> Result<Self, PgError> {
         let bad_key = |message: &str| PgError::new(LoadErrorKind::BadKey, message);
         let hash = KeyHash::of(group.id, key);
-        let parsed = ResultKey::parse(key).zip(group.definition.statements());
+        let parsed = ResultKey::parse(key).zip(group.statements());
         let (key, statements) = parsed.ok_or_else(|| bad_key("not the key of a result"))?;
         let read = Request::of_result(statements, group.derivation.as_deref(), key);
         let read = read.map_err(|error| match error {
@@ -119,6 +119,10 @@ impl<'a> ResultLoad<'a> {
         })?;
         if key.stamp.is_some_and(|it| Some(it.derivation) != read.id()) {
             return Err(bad_key("the statement has been analyzed again"));
+        }
+        // Only an analysis of the current schema shows that it reads nothing forbidden.
+        if read.id().is_none() && statements.is_learned(read.name) {
+            return Err(bad_key("the learned statement is being analyzed"));
         }
         let state = shared.group_state(group.id);
         let profile = state.statements.lock().of(group.generation).profile(&read);

@@ -3,11 +3,12 @@
 use super::epoch::{bump, next_epoch};
 use super::{databases, groups};
 use crate::ids::{Epoch, GroupId, NodeId};
-use crate::statements::Derivation;
+use crate::statements::learning::MAX_LEARNED_BYTES;
+use crate::statements::{Derivation, Statements};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{
-    Change, FollowCommand, Observation, ReaderHeader, ReviseStatements, StartStatements,
-    UpdateFingerprint,
+    Change, FollowCommand, LearnStatements, Observation, ReaderHeader, ReviseStatements,
+    StartStatements, UpdateFingerprint,
 };
 use crate::topology::model::changes::{
     Assignee, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
@@ -15,6 +16,7 @@ use crate::topology::model::changes::{
 use crate::topology::model::databases::History;
 use crate::topology::model::follow::{OnBehind, ResetReason};
 use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::rules::invalid_statements_field;
 use crate::topology::state::State;
 
 /// The limit on the derivations of all groups, which are sent with every topology. Admissions double it.
@@ -114,6 +116,49 @@ pub(super) fn revise_statements(
         started.term = header.term;
     }
     groups::group_mut(state, header.group).derivation = Some(command.derivation.clone());
+    Ok(bump(state))
+}
+
+pub(super) fn learn_statements(
+    state: &mut State,
+    command: &LearnStatements,
+) -> Result<Change, Refusal> {
+    let LearnStatements {
+        header,
+        definition,
+        update,
+    } = command;
+    if !advance(state, *header)? {
+        return Ok(Change::Nothing);
+    }
+    check_definition(state, header.group, *definition)?;
+    let group = groups::group_mut(state, header.group);
+    let all = group.statements().map(|it| {
+        let is_removed =
+            |name: &str| it.is_learned(name) && update.removed.iter().any(|it| it == name);
+        it.only(|name| !is_removed(name))
+            .learn(update.added.clone())
+    });
+    if all
+        .as_ref()
+        .is_none_or(|it| invalid_statements_field(it).is_some())
+    {
+        return Err(invalid(
+            "group",
+            header.group.0.into(),
+            "a group that may learn these statements",
+        ));
+    }
+    group.set_learned(all);
+    let learned = state.groups.values().filter_map(|it| it.learned.as_deref());
+    let size: usize = learned.map(Statements::learned_bytes).sum();
+    if size > MAX_LEARNED_BYTES {
+        return Err(invalid(
+            "size of the learned statements",
+            size as u64,
+            "at most 1 MiB for all groups",
+        ));
+    }
     Ok(bump(state))
 }
 

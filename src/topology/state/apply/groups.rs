@@ -10,7 +10,8 @@ use super::epoch::{bump, next_epoch};
 // An import cycle: a changed group restarts following, and the change reader resets groups.
 use super::{changes, copies};
 use crate::ids::{Epoch, Generation, GroupId};
-use crate::statements::{ADMISSION_VERSION, Derivation};
+use crate::statements::learning::carry_over;
+use crate::statements::{ADMISSION_VERSION, Derivation, MAX_STATEMENTS, Statements};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, GroupRef, GroupsChange, SetDefinitions};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
@@ -187,6 +188,7 @@ fn upsert(
             generation: Generation(1),
             copies_since: Epoch(0),
             derivation: None,
+            learned: None,
             definition: definition.clone(),
         };
         let generation = group.generation;
@@ -196,11 +198,20 @@ fn upsert(
     };
     let epoch = next_epoch(state);
     if !state.groups[&id].definition.has_same_source(definition) {
-        let unchanged = unchanged_statements(&state.groups[&id], definition);
+        let (group, listed) = (&state.groups[&id], definition.statements().map(|it| &**it));
+        let all = (group.learned.as_ref().zip(listed)).and_then(|(old, new)| {
+            carry_over(old, group.derivation.as_deref(), new, MAX_STATEMENTS)
+        });
+        let unchanged = all
+            .as_ref()
+            .or(listed)
+            .and_then(|it| unchanged_statements(group, it));
         if unchanged.is_none() {
             raise_generation(state, id)?;
         }
-        group_mut(state, id).derivation = unchanged.map(Arc::new);
+        let group = group_mut(state, id);
+        group.derivation = unchanged.map(Arc::new);
+        group.set_learned(all);
     }
     let group = group_mut(state, id);
     if group.definition.copies != definition.copies {
@@ -212,9 +223,9 @@ fn upsert(
     Ok((id, generation))
 }
 
-/// The part of a group's derivation that still applies under `definition`, if it has admissions.
-fn unchanged_statements(group: &CacheGroup, definition: &GroupDefinition) -> Option<Derivation> {
-    let (old, new) = (group.definition.statements()?, definition.statements()?);
+/// The part of a group's derivation that still applies to the statements in `new`, if it has admissions.
+fn unchanged_statements(group: &CacheGroup, new: &Statements) -> Option<Derivation> {
+    let old = group.statements()?;
     let is_unchanged = |name: &str| old.texts().get(name) == new.texts().get(name);
     let mut derivation = group.derivation.as_deref()?.clone();
     derivation.admissions.as_mut()?.retain(is_unchanged);

@@ -132,6 +132,7 @@ fn apply_to(state: &mut State, command: &LogCommand) -> Result<Change, Refusal> 
         LogCommand::Identity(command) => identity::apply(state, command),
         LogCommand::UpdateFingerprint(update) => changes::update_fingerprint(state, update),
         LogCommand::ReviseStatements(command) => changes::revise_statements(state, command),
+        LogCommand::LearnStatements(command) => changes::learn_statements(state, command),
         LogCommand::StartStatements(command) => changes::start_statements(state, command),
     }
 }

@@ -57,6 +57,9 @@ fn payload_to_wire(command: &LogCommand) -> Wire {
         LogCommand::UpdateFingerprint(update) => {
             Wire::UpdateFingerprint(changes::update_to_wire(update))
         }
+        LogCommand::LearnStatements(command) => {
+            Wire::LearnStatements(super::statements::update_to_wire(command))
+        }
         LogCommand::ReviseStatements(command) => {
             Wire::ReviseStatements(super::statements::revision_to_wire(command))
         }
@@ -195,6 +198,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::Audited(wire) => return audited(*wire),
         Wire::Identity(wire) => return identity::command(wire).map(LogCommand::Identity),
         Wire::UpdateFingerprint(wire) => return changes::update(wire),
+        Wire::LearnStatements(wire) => return super::statements::update(wire),
         Wire::ReviseStatements(wire) => return super::statements::revision(wire),
         Wire::StartStatements(wire) => return super::statements::start(wire),
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {

@@ -9,12 +9,13 @@ use super::member::{
     record_to_wire, tombstone, tombstone_to_wire,
 };
 use super::pb;
-use super::statements::{derivation, derivation_to_wire};
+use super::statements::{derivation, derivation_to_wire, texts, texts_to_wire};
 use super::table::{table, table_to_wire};
 use super::timing;
 use super::{changes, databases, identity};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
 use crate::statements::STATEMENTS_VERSION;
+use crate::statements::learning::LEARNING_VERSION;
 use crate::topology::model::audit_log::{
     AUDIT_VERSION, AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES,
 };
@@ -23,7 +24,7 @@ use crate::topology::model::group::{
     CacheGroup, GroupDefinition, MEMORY_SHARE_VERSION, NEAR_CACHE_VERSION,
 };
 use crate::topology::model::member::MemberStatus;
-use crate::topology::model::rules::is_name;
+use crate::topology::model::rules::{invalid_statements_field, is_name};
 use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
 use crate::topology::state::definitions::{Pool, Specs};
 use crate::topology::state::{
@@ -51,6 +52,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         generation: group.generation.0,
         copies_since: group.copies_since.0,
         derivation: group.derivation.as_deref().map(derivation_to_wire),
+        learned: texts_to_wire(group.learned.iter().flat_map(|it| it.learned())),
         spec: pool
             .index_of(&group.name, &group.definition)
             .expect("the latest revision has every group") as u32,
@@ -172,7 +174,20 @@ fn pair(pairs: &Pairs, index: u32) -> Result<&(Arc<str>, Arc<GroupDefinition>), 
 
 fn group(wire: &pb::Group, pairs: &Pairs) -> Result<CacheGroup, DecodeError> {
     let (name, definition) = pair(pairs, wire.spec)?;
+    let mut learned = None;
+    if !wire.learned.is_empty() {
+        let all = definition
+            .statements()
+            .map(|it| it.only(|_| true).learn(texts(wire.learned.clone())));
+        let all = all.filter(|it| {
+            it.learned().len() == wire.learned.len() && invalid_statements_field(it).is_none()
+        });
+        learned = Some(Arc::new(
+            all.ok_or_else(|| bad_field("a learned statement"))?,
+        ));
+    }
     Ok(CacheGroup {
+        learned,
         id: GroupId(wire.id),
         name: name.clone(),
         generation: Generation(wire.generation),
@@ -295,6 +310,9 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
             }
             if definition.has_token() && state.version < crate::statements::ARGUMENTS_VERSION {
                 return Err(bad_field("token_sha256"));
+            }
+            if definition.learning().is_some() && state.version < LEARNING_VERSION {
+                return Err(bad_field("learn"));
             }
             if definition.has_memory_share() && state.version < MEMORY_SHARE_VERSION {
                 return Err(bad_field("memory_share"));

@@ -7,27 +7,69 @@ use super::{changes, pb};
 use crate::ids::Epoch;
 use crate::statements::admission::Admission;
 use crate::statements::comparison::Comparison;
+use crate::statements::learning::Learning;
+use crate::statements::learning::learner::Update;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
 };
-use crate::topology::commands::{LogCommand, ReviseStatements, StartStatements};
+use crate::topology::commands::{LearnStatements, LogCommand, ReviseStatements, StartStatements};
+
+pub(super) fn texts_to_wire<'a>(
+    texts: impl Iterator<Item = (&'a String, &'a String)>,
+) -> Vec<pb::ListedStatement> {
+    texts
+        .map(|(name, sql)| pb::ListedStatement {
+            name: name.clone(),
+            sql: sql.clone(),
+        })
+        .collect()
+}
+
+pub(super) fn texts(wire: Vec<pb::ListedStatement>) -> impl Iterator<Item = (String, String)> {
+    wire.into_iter().map(|it| (it.name, it.sql))
+}
 
 pub(super) fn source_to_wire(statements: &Statements) -> pb::StatementsSource {
-    let texts = statements.texts().clone().into_iter();
     pb::StatementsSource {
-        statements: texts
-            .map(|(name, sql)| pb::ListedStatement { name, sql })
-            .collect(),
+        statements: texts_to_wire(statements.texts().iter()),
+        learning: statements.learning().map(|it| pb::Learning {
+            tables: it.tables.iter().cloned().collect(),
+            includes_secrets: it.includes_secrets,
+            excluded: it.excluded.iter().cloned().collect(),
+        }),
     }
 }
 
 pub(super) fn source(wire: pb::StatementsSource) -> Arc<Statements> {
-    Arc::new(Statements::new(
-        wire.statements
-            .into_iter()
-            .map(|it| (it.name, it.sql))
-            .collect(),
+    let learning = wire.learning.map(|it| Learning {
+        tables: it.tables.into_iter().collect(),
+        includes_secrets: it.includes_secrets,
+        excluded: it.excluded.into_iter().collect(),
+    });
+    Arc::new(Statements::with_learning(
+        texts(wire.statements).collect(),
+        learning,
     ))
+}
+
+pub(super) fn update_to_wire(command: &LearnStatements) -> pb::LearnStatements {
+    pb::LearnStatements {
+        header: Some(changes::header_to_wire(command.header)),
+        definition: command.definition.0,
+        added: texts_to_wire(command.update.added.iter().map(|(name, sql)| (name, sql))),
+        removed: command.update.removed.clone(),
+    }
+}
+
+pub(super) fn update(wire: pb::LearnStatements) -> Result<LogCommand, DecodeError> {
+    Ok(LogCommand::LearnStatements(LearnStatements {
+        header: changes::header(wire.header.ok_or_else(|| bad_field("header"))?),
+        definition: Epoch(wire.definition),
+        update: Update {
+            added: texts(wire.added).collect(),
+            removed: wire.removed,
+        },
+    }))
 }
 
 pub(super) fn start_to_wire(command: &StartStatements) -> pb::StartStatements {
@@ -201,7 +243,7 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
 
 /// The commands for the golden file.
 #[cfg(test)]
-pub(super) fn example_commands() -> [(&'static str, LogCommand); 3] {
+pub(super) fn example_commands() -> [(&'static str, LogCommand); 4] {
     let plain = example_start(Epoch(7));
     let mut start = plain.clone();
     Arc::make_mut(&mut start.derivation).attach(Arc::new(Comparison {
@@ -215,7 +257,23 @@ pub(super) fn example_commands() -> [(&'static str, LogCommand); 3] {
             "revise_statements",
             LogCommand::ReviseStatements(example_revision(Epoch(7))),
         ),
+        (
+            "learn_statements",
+            LogCommand::LearnStatements(example_update(Epoch(7))),
+        ),
     ]
+}
+
+#[cfg(test)]
+fn example_update(definition: Epoch) -> LearnStatements {
+    LearnStatements {
+        header: example_revision(definition).header,
+        definition,
+        update: Update {
+            added: vec![("b".into(), "TABLE t".into())],
+            removed: vec!["a".into()],
+        },
+    }
 }
 
 #[cfg(test)]
@@ -348,7 +406,7 @@ mod tests {
     fn only_a_start_with_a_comparison_waits_for_version_18() {
         let mut state = following(1);
         state.version = 17;
-        let [(_, plain), (_, compared), _] = example_commands();
+        let [(_, plain), (_, compared), ..] = example_commands();
         assert_eq!(plain.version(), 17);
         assert_eq!(
             apply(&mut state, &compared),
@@ -449,6 +507,81 @@ mod tests {
         // A retry of the earlier start must not bring its derivation back.
         apply(&mut state, &LogCommand::StartStatements(start)).unwrap();
         assert_eq!(state.groups[&GROUP].derivation, None);
+    }
+
+    fn learn(state: &mut State, excluded: &[&str]) -> Result<(), Refusal> {
+        let learning = Learning {
+            tables: ["t".into()].into(),
+            includes_secrets: true,
+            excluded: excluded.iter().map(|it| (*it).to_owned()).collect(),
+        };
+        let listed =
+            Statements::with_learning([("a".into(), "SELECT 1".into())].into(), Some(learning));
+        let mut definition = state.groups[&GROUP].definition.clone();
+        (definition.source, definition.tokens) =
+            (GroupSource::Statements(Arc::new(listed)), vec![[1; 32]]);
+        apply(
+            state,
+            &LogCommand::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
+        )
+    }
+
+    #[test]
+    fn learning_waits_for_version_21() {
+        let mut state = with_reader();
+        state.version = 20;
+        let refusal = Err(Refusal::NotFinalized {
+            needs: 21,
+            in_use: 20,
+        });
+        assert_eq!(learn(&mut state, &[]), refusal);
+        assert_eq!(
+            apply(
+                &mut state,
+                &LogCommand::LearnStatements(example_update(Epoch(7)))
+            ),
+            refusal
+        );
+    }
+
+    #[test]
+    fn learned_statements_outlast_a_term_and_an_edit_but_not_their_exclusion() {
+        let mut state = with_reader();
+        let update = |state: &State| example_update(state.changes.groups[&GROUP].definition);
+        let names = |state: &State| {
+            Vec::from_iter(
+                state.groups[&GROUP]
+                    .statements()
+                    .unwrap()
+                    .texts()
+                    .keys()
+                    .cloned(),
+            )
+        };
+        let outdated = LogCommand::LearnStatements(update(&state));
+        apply(&mut state, &outdated).unwrap_err();
+        learn(&mut state, &[]).unwrap();
+        apply(&mut state, &outdated).unwrap_err();
+
+        let (mut large, valid) = (update(&state), LogCommand::LearnStatements(update(&state)));
+        large.update.added = (0..65)
+            .map(|it| (format!("s{it}"), format!("SELECT {:16300}", 1)))
+            .collect();
+        apply(&mut state, &LogCommand::LearnStatements(large)).unwrap_err();
+        apply(&mut state, &valid).unwrap();
+        let resign = FollowCommand::Resign {
+            node: NodeId(1),
+            term: 1,
+        };
+        apply(&mut state, &resign.into()).unwrap();
+        learn(&mut state, &["other"]).unwrap();
+        assert_eq!(names(&state), ["a", "b"]);
+
+        learn(&mut state, &["b"]).unwrap();
+        let mut excluded = update(&state);
+        excluded.header.term = 2;
+        apply(&mut state, &LogCommand::LearnStatements(excluded)).unwrap_err();
+        assert_eq!(names(&state), ["a"]);
     }
 
     #[test]

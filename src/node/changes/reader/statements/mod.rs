@@ -1,7 +1,9 @@
 //! Keeps the statements of a started group admitted, so that an event on one table leaves the others cached.
 //!
 //! The driver's jobs withdraw statements through a [`StatementGroup`]. `task` commits that, and admits them again.
+//! `learn` adds statements.
 
+mod learn;
 mod state;
 pub(super) mod task;
 
@@ -43,10 +45,13 @@ impl StatementGroup {
         is_continued: bool,
         now: Millis,
     ) -> Option<Self> {
-        let texts = group.definition.statements()?.texts();
-        let mut state = State::new(Arc::clone(&group.name), base.derivation.clone()?);
-        state.define(texts);
-        let accepted = state.record(texts, outcomes, now);
+        let statements = group.statements()?;
+        let mut state = State::new(
+            Arc::clone(&group.name),
+            base.derivation.clone()?,
+            statements,
+        );
+        let accepted = state.record(statements.texts(), outcomes, now);
         // Results that were loaded under other settings must have other keys.
         let published = group
             .derivation

@@ -1,4 +1,4 @@
-//! What the reader knows about each listed statement of a group, and when to analyze it again.
+//! What the reader knows about each listed or learned statement of a group, and when to analyze it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
-use crate::statements::Derivation;
 use crate::statements::roster::{Analysis, ColumnSet, Roster};
+use crate::statements::{Derivation, Statements};
 
 /// The backoff range for a statement whose table is locked.
 const LOCKED_BACKOFF_MS: (u64, u64) = (250, 2_000);
@@ -94,7 +94,10 @@ pub(super) struct State {
     pub(super) roster: Roster<Resolved>,
     /// The group's derivation without any statement.
     pub(super) base: Arc<Derivation>,
+    source: Arc<Statements>,
     listed: BTreeMap<String, Listed>,
+    /// The analyses of the statements that are being learned, by name and SQL, which save their admission another.
+    pub(super) vetted: BTreeMap<(String, String), ResolvedGroup>,
     read_by_id: Mutex<ReadColumns>,
 }
 
@@ -111,18 +114,24 @@ impl ReadColumns {
 }
 
 impl State {
-    pub(super) fn new(group: Arc<str>, base: Arc<Derivation>) -> Self {
-        Self {
+    pub(super) fn new(group: Arc<str>, base: Arc<Derivation>, source: &Arc<Statements>) -> Self {
+        let mut state = Self {
             group,
             roster: Roster::new(),
             base,
+            source: Arc::clone(source),
             listed: BTreeMap::new(),
+            vetted: BTreeMap::new(),
             read_by_id: Mutex::default(),
-        }
+        };
+        state.define(source);
+        state
     }
 
-    /// Applies a new definition.
-    pub(super) fn define(&mut self, texts: &BTreeMap<String, String>) {
+    /// Applies a new definition, or a change of the learned statements.
+    pub(super) fn define(&mut self, source: &Arc<Statements>) {
+        self.source = Arc::clone(source);
+        let texts = source.texts();
         for (name, _) in (self.listed).extract_if(.., |name, it| texts.get(name) != Some(&it.sql)) {
             self.roster.remove(&name);
         }
@@ -142,11 +151,21 @@ impl State {
         self.unresolved().map(|(_, it)| it.due).min()
     }
 
-    /// The texts of the statements whose analysis is due.
-    pub(super) fn due(&self, now: Millis) -> BTreeMap<String, String> {
+    /// The statements whose analysis is due.
+    pub(super) fn due(&self, now: Millis) -> Statements {
         let due = self.unresolved().filter(|(_, it)| it.due <= now);
-        due.map(|(name, it)| (name.clone(), it.sql.clone()))
-            .collect()
+        let names: BTreeSet<&str> = due.map(|(name, _)| name.as_str()).collect();
+        self.source.only(|name| names.contains(name))
+    }
+
+    /// The learned statements that an analysis has refused since, each with the reason.
+    pub(super) fn broken(&self) -> impl Iterator<Item = (String, String)> {
+        self.listed.iter().filter_map(|(name, it)| {
+            let reason = it.outcome.as_ref()?.as_ref().err()?;
+            self.source
+                .is_learned(name)
+                .then(|| (name.clone(), reason.clone()))
+        })
     }
 
     /// Whether the statement still has the text that it has in `texts`.
@@ -154,14 +173,15 @@ impl State {
         self.listed.get(name).map(|it| &it.sql) == texts.get(name)
     }
 
-    /// Whether `outcomes` refuses the last statements that were not refused.
+    /// Whether `outcomes` refuses the last statements that were not refused, in a group that learns no others.
     pub(super) fn loses_last_statement(&self, outcomes: &Outcomes) -> bool {
         let mut others = self
             .listed
             .iter()
             .filter(|(_, it)| !matches!(it.outcome, Some(Err(_))))
             .peekable();
-        others.peek().is_some()
+        self.source.learning().is_none()
+            && others.peek().is_some()
             && others.all(|(name, _)| outcomes.contains_key(name))
             && outcomes.values().all(Result::is_err)
     }

@@ -1,4 +1,4 @@
-//! The two loops of a started statement group. They run concurrently, so that no withdrawal waits for an analysis.
+//! The loops of a started statement group. They run concurrently, so that no withdrawal waits for an analysis.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,6 +17,7 @@ use crate::node::changes::reader::context::{
     MAX_WRITERS_PAUSE, MIN_WRITERS_PAUSE, Request, StreamContext,
 };
 use crate::origin::follow::FollowError;
+use crate::statements::Statements;
 use crate::task::boxed;
 use crate::topology::view::View;
 
@@ -25,9 +26,9 @@ const DEFINITION_WAIT: Duration = Duration::from_secs(5);
 
 /// Admits the statements of one start.
 pub(in crate::node::changes::reader) struct AdmissionTask<'a> {
-    shared: &'a StreamContext,
-    start: GroupStart,
-    group: &'a StatementGroup,
+    pub(super) shared: &'a StreamContext,
+    pub(super) start: GroupStart,
+    pub(super) group: &'a StatementGroup,
 }
 
 impl<'a> AdmissionTask<'a> {
@@ -48,6 +49,7 @@ impl<'a> AdmissionTask<'a> {
         let Err(error) = tokio::select! {
             result = boxed(self.publish()) => result,
             result = boxed(self.admit()) => result,
+            result = boxed(self.learn()) => result,
         };
         error
     }
@@ -55,17 +57,17 @@ impl<'a> AdmissionTask<'a> {
     /// Applies new definitions, and commits each revision of the roster.
     async fn publish(&self) -> Result<Infallible, FollowError> {
         let (committer, id) = (&self.shared.committer, self.start.group);
-        let (mut states, mut applied) = (self.group.0.subscribe(), None);
+        let (mut states, mut applied) = (self.group.0.subscribe(), None::<Arc<Statements>>);
         loop {
             let view = committer.context.view();
             let found = view.cache_group(id).zip(view.following(id));
             let found = found.and_then(|(it, following)| {
-                Some((it, it.definition.statements()?, following.definition))
+                Some((it, Arc::clone(it.statements()?), following.definition))
             });
             let (group, listed, definition) =
                 found.ok_or_else(|| transient("it has no statements"))?;
-            if applied.replace(definition) != Some(definition) {
-                self.group.0.send_modify(|it| it.define(listed.texts()));
+            if (applied.replace(Arc::clone(&listed))).is_none_or(|it| !Arc::ptr_eq(&it, &listed)) {
+                self.group.0.send_modify(|it| it.define(&listed));
             }
             let (revision, derivation) = {
                 let state = states.borrow();
@@ -74,7 +76,7 @@ impl<'a> AdmissionTask<'a> {
             if group.derivation.as_ref() != Some(&derivation)
                 && let Err(reason) = committer.revise(self.start, definition, derivation).await
             {
-                let redefined = timeout(DEFINITION_WAIT, self.until_redefined(definition));
+                let redefined = timeout(DEFINITION_WAIT, self.until_redefined(definition, &listed));
                 redefined.await.map_err(|_| transient(reason))?;
                 continue;
             }
@@ -82,14 +84,18 @@ impl<'a> AdmissionTask<'a> {
             self.install(Some(revision)).await?;
             tokio::select! {
                 () = async { drop(states.wait_for(|it| it.roster.revision() != revision).await) } => {}
-                () = self.until_redefined(definition) => {}
+                () = self.until_redefined(definition, &listed) => {}
             }
         }
     }
 
-    async fn until_redefined(&self, definition: Epoch) {
+    async fn until_redefined(&self, definition: Epoch, statements: &Arc<Statements>) {
         let is_redefined = |view: &View| {
+            let current = view
+                .cache_group(self.start.group)
+                .and_then(|it| it.statements());
             (view.following(self.start.group)).is_none_or(|it| it.definition != definition)
+                || current.is_none_or(|it| !Arc::ptr_eq(it, statements))
         };
         self.shared.committer.context.until_view(is_redefined).await;
     }
@@ -98,9 +104,9 @@ impl<'a> AdmissionTask<'a> {
     async fn admit(&self) -> Result<Infallible, FollowError> {
         let (mut states, mut pause) = (self.group.0.subscribe(), MIN_WRITERS_PAUSE);
         loop {
-            let texts = states.borrow().due(self.now());
-            if !texts.is_empty() {
-                boxed(self.analyze(&texts)).await?;
+            let statements = states.borrow().due(self.now());
+            if !statements.texts().is_empty() {
+                boxed(self.analyze(&statements)).await?;
                 pause = MIN_WRITERS_PAUSE;
             }
             if let Err(error) = self.list_writers().await {
@@ -133,12 +139,13 @@ impl<'a> AdmissionTask<'a> {
         Ok(())
     }
 
-    async fn analyze(&self, texts: &BTreeMap<String, String>) -> Result<(), FollowError> {
+    /// Analyzes statements. After a transient failure, none has an outcome.
+    pub(super) async fn resolve(&self, statements: &Statements) -> Result<Outcomes, FollowError> {
         let (state, publication) = (&self.group.0, &self.shared.committer.context.publication);
-        let outcomes = match self
+        match self
             .shared
             .database
-            .resolve_statements(texts, publication)
+            .resolve_statements(statements, publication)
             .await
         {
             Ok(resolved) => {
@@ -147,15 +154,29 @@ impl<'a> AdmissionTask<'a> {
                 {
                     return Err(transient("the database settings have changed"));
                 }
-                resolved.statements
+                Ok(resolved.statements)
             }
             Err(FollowError::Transient(reason)) => {
                 let group = &*state.borrow().group;
                 tracing::warn!(group, reason, "failed to analyze statements; retrying");
-                Outcomes::new()
+                Ok(Outcomes::new())
             }
-            Err(error) => return Err(error),
-        };
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn analyze(&self, statements: &Statements) -> Result<(), FollowError> {
+        let (state, texts, mut outcomes) = (&self.group.0, statements.texts(), Outcomes::new());
+        state.send_modify(|it| {
+            let vetted = it
+                .vetted
+                .extract_if(.., |(name, sql), _| texts.get(name) == Some(sql));
+            outcomes.extend(vetted.map(|((name, _), resolved)| (name, Ok(resolved))));
+        });
+        let others = statements.only(|name| !outcomes.contains_key(name));
+        if !others.texts().is_empty() {
+            outcomes.extend(self.resolve(&others).await?);
+        }
         // If no table is set up, the start fails with the remedy, and reads by name keep working uncached.
         if state.borrow().loses_last_statement(&outcomes) {
             return Err(transient("none of its statements can be cached"));
@@ -228,7 +249,7 @@ impl<'a> AdmissionTask<'a> {
             .map_err(|_| transient("its schema has changed"))
     }
 
-    fn now(&self) -> Millis {
+    pub(super) fn now(&self) -> Millis {
         self.shared.committer.context.clock.now()
     }
 }

@@ -226,7 +226,7 @@ async fn read_source(
             key_type,
         } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
         GroupSource::Statements(listed) => {
-            let batch = boxed(Batch::read(session, listed.texts(), OnLock::Wait)).await?;
+            let batch = boxed(Batch::read(session, listed, OnLock::Wait)).await?;
             // Readers of earlier releases widen no dependency, and must derive the same.
             let mut derived = batch.derive(&LoggedColumns::new(), server);
             if server.is_some() && derived.read_oids.is_empty() {

@@ -38,7 +38,8 @@ const POSITIONS: &str = "SELECT pg_catalog.pg_current_snapshot()::text, pg_catal
 /// The database is unavailable.
 pub(super) async fn errors(session: Session<'_>, server: &Server) -> Result<Vec<String>, PgError> {
     let (names, role) = (&REQUIRED[..], &server.role().name);
-    let parameters: [Parameter<'_>; 2] = [(&names, Type::TEXT_ARRAY), (role, Type::TEXT)];
+    let grantee = if server.role().is_new { "public" } else { role };
+    let parameters: [Parameter<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&grantee, Type::TEXT)];
     let rows = session.rows(DENIED, &parameters).await?;
     let denied: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
     if !denied.is_empty() {

@@ -4,6 +4,7 @@ use super::analyze::{analyze, entries, function_warnings};
 use super::catalog::Relations;
 use super::error::Rejection;
 use super::identity::IdentityPreference;
+use super::learning::LearnedTables;
 use super::publish::{Missing, RequiredTable, with_remedy};
 use super::server::Server;
 use super::session::{OnLock, Session};
@@ -93,7 +94,7 @@ impl Inspection<'_> {
         can_widen: bool,
     ) -> Result<(), Rejection> {
         let session = self.session;
-        let batch = boxed(Batch::read(session, listed.texts(), OnLock::Skip)).await?;
+        let batch = boxed(Batch::read(session, listed, OnLock::Skip)).await?;
         let skipped: Vec<String> = listed
             .texts()
             .keys()
@@ -121,7 +122,29 @@ impl Inspection<'_> {
             .await?;
         self.warnings
             .extend(function_warnings(session, &batch).await?);
+        let learned = LearnedTables::read(session, self.server, listed.learning().map(|it| &**it));
+        self.check_learned(boxed(learned).await?);
         Ok(())
+    }
+
+    fn check_learned(&mut self, tables: LearnedTables) {
+        let unready = tables.wanted.iter().filter(|it| {
+            let need = RequiredTable {
+                table: it.table,
+                columns: Vec::new(),
+            };
+            !Missing::is_ready(self.server, &tables.relations, need)
+        });
+        let unready =
+            unready.filter_map(|it| Some(tables.relations.get(it.table)?.table.to_string()));
+        let names = advice::name_list(unready.collect());
+        self.warnings.extend(tables.warnings);
+        if !names.is_empty() {
+            self.warnings.push(format!(
+                "these tables of learn are not set up, so their statements are refused: {names}; run `gcache setup` \
+                 again, or the script of `gcache changes sql`"
+            ));
+        }
     }
 
     async fn check_tables(

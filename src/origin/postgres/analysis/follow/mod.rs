@@ -13,6 +13,7 @@ mod functions;
 mod identity;
 mod impact;
 pub(in crate::origin::postgres) mod inspect;
+mod learning;
 mod mapping;
 mod monitor;
 mod owners;
@@ -40,7 +41,7 @@ pub(crate) use self::mapping::MappingError;
 pub(crate) use self::monitor::SchemaMonitor;
 pub(crate) use self::resolve::{
     ResolvedGroup, ResolvedStatements, SchemaVerdict, are_empty, has_recovered, resolve,
-    resolve_statements, run_mapping, writers,
+    resolve_statements, run_mapping, violations, writers,
 };
 pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
 pub(crate) use self::writers::{Writers, table_writers};

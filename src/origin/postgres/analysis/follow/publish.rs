@@ -83,6 +83,21 @@ impl Missing {
         missing.problems(server).is_empty()
     }
 
+    /// Why no script can set up `need`, apart from problems of the publication.
+    pub(super) fn table_error(
+        server: &Server,
+        relations: &Relations,
+        need: &RequiredTable,
+        preference: IdentityPreference,
+    ) -> Option<String> {
+        let (record, columns) = (
+            Record::default(),
+            need.columns.iter().map(String::as_str).collect(),
+        );
+        let mut leaves = relations.leaves(need.table).into_iter();
+        leaves.find_map(|leaf| required_change(server, &record, leaf, &columns, preference).err())
+    }
+
     fn with_record(
         server: &Server,
         record: &Record,

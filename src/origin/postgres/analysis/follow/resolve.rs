@@ -26,6 +26,7 @@ use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
+use crate::statements::learning::learner::Violation;
 use crate::statements::row_filter::RowFilter;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
@@ -280,20 +281,19 @@ pub(crate) async fn resolve(
 /// No statement of any group can be followed, or the database is unavailable.
 pub(crate) async fn resolve_statements(
     client: &Client,
-    texts: &BTreeMap<String, String>,
+    source: &Statements,
     publication: &str,
 ) -> Result<ResolvedStatements, FollowError> {
     let session = Session::Dedicated(client);
     // As in `resolve`, the first pass only finds the objects.
-    let (mut statements, mut accepted, mut watched) =
-        (BTreeMap::new(), texts.clone(), BTreeMap::new());
-    for (name, analysis) in boxed(analyze_statements(session, texts, publication)).await? {
+    let (mut statements, mut watched) = (BTreeMap::new(), BTreeMap::new());
+    for (name, analysis) in boxed(analyze_statements(session, source, publication)).await? {
         match analysis {
             Ok(analysis) => watched.extend([(name, analysis.objects.watched)]),
             Err(reason) => statements.extend([(name, Err(reason))]),
         }
     }
-    accepted.retain(|name, _| watched.contains_key(name));
+    let accepted = source.only(|name| watched.contains_key(name));
     let common = BTreeSet::from([Watched::Publication]);
     let objects = watched.values().flatten().chain(&common).cloned().collect();
     let catalog = read_states(client, &objects, publication).await?;
@@ -326,9 +326,20 @@ pub(crate) async fn resolve_statements(
     Ok(ResolvedStatements { base, statements })
 }
 
+/// The learned statements that the allowlist refuses, by name. Uses a transaction, like [`resolve`].
+///
+/// # Errors
+/// The database is unavailable.
+pub(crate) async fn violations(
+    client: &Client,
+    source: &Statements,
+) -> Result<BTreeMap<String, Violation>, FollowError> {
+    Ok(statements::learned::violations(Session::Dedicated(client), source).await?)
+}
+
 async fn analyze_statements(
     session: Session<'_>,
-    texts: &BTreeMap<String, String>,
+    source: &Statements,
     publication: &str,
 ) -> Result<ByName<Analysis>, FollowError> {
     let server = Server::read(session, publication, None).await?;
@@ -342,11 +353,11 @@ async fn analyze_statements(
     if !problems.is_empty() {
         return Err(Rejection::Invalid(problems).into());
     }
-    if texts.is_empty() {
+    if source.texts().is_empty() {
         return Ok(ByName::new());
     }
-    let batch = boxed(Batch::read(session, texts, OnLock::Skip)).await?;
-    Ok(boxed(analyze_each(session, &batch, texts, Some(&server))).await?)
+    let batch = boxed(Batch::read(session, source, OnLock::Skip)).await?;
+    Ok(boxed(analyze_each(session, &batch, source.texts(), Some(&server))).await?)
 }
 
 async fn read_states(
@@ -379,8 +390,7 @@ pub(crate) async fn has_recovered(
     derivation: &Derivation,
     publication: &str,
 ) -> Result<bool, FollowError> {
-    let mut refused = listed.texts().clone();
-    refused.retain(|name, _| derivation.statements.get(name).is_some_and(Result::is_err));
+    let refused = listed.only(|name| derivation.statements.get(name).is_some_and(Result::is_err));
     let session = Session::Dedicated(client);
     let server = Server::read(session, publication, None).await?;
     let batch = boxed(Batch::read(session, &refused, OnLock::Wait)).await?;

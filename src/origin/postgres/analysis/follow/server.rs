@@ -48,13 +48,17 @@ struct Capacity {
     used: i64,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent catalog flags")]
 pub(super) struct Role {
     pub(super) name: String,
     /// Whether this connection has logged in as the role.
     pub(super) is_session: bool,
     pub(super) is_superuser: bool,
     pub(super) can_replicate: bool,
+    /// Whether it does not exist yet, and so has the privileges of `PUBLIC`.
+    #[serde(skip)]
+    pub(super) is_new: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -97,6 +101,19 @@ impl Server {
         }
         publication.clone_into(&mut server.publication_name);
         Ok(server)
+    }
+
+    /// Replaces the role with one that will be created without any attribute.
+    pub(super) fn with_new_role(self, name: &str) -> Self {
+        let role = Role {
+            name: name.to_owned(),
+            is_new: true,
+            ..Role::default()
+        };
+        Self {
+            role: Some(role),
+            ..self
+        }
     }
 
     pub(super) fn role(&self) -> &Role {

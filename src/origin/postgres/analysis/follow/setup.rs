@@ -7,6 +7,7 @@ use super::analyze::{analyze, entries, function_warnings};
 use super::catalog::{QualifiedName, Relations};
 use super::error::{Rejection, is_invalid};
 use super::identity::IdentityPreference;
+use super::learning::LearnedTables;
 use super::publish::{Missing, RequiredTable};
 use super::record::Record;
 use super::server::Server;
@@ -28,6 +29,8 @@ pub(crate) struct SetupOptions {
     pub(crate) publication: String,
     /// The nodes' role; `None` for the session's role.
     pub(crate) role: Option<String>,
+    /// Whether `role` will be created before the script runs.
+    pub(crate) is_new_role: bool,
     pub(crate) identity: IdentityPreference,
 }
 
@@ -36,6 +39,7 @@ impl SetupOptions {
         Self {
             publication: publication.into(),
             role: None,
+            is_new_role: false,
             identity: IdentityPreference::Safe,
         }
     }
@@ -141,7 +145,7 @@ pub(in crate::origin::postgres) async fn derive(
     on_lock: OnLock,
 ) -> Result<Arc<Derivation>, PgError> {
     let server = Server::read(session, publication, None).await?;
-    let batch = boxed(Batch::read(session, listed.texts(), on_lock)).await?;
+    let batch = boxed(Batch::read(session, listed, on_lock)).await?;
     let widening = batch.widening(session, &server, stage).await?;
     Ok(batch.derive(&widening.logged, None).derivation)
 }
@@ -175,7 +179,12 @@ pub(in crate::origin::postgres) async fn follow_undo(
 }
 
 async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Server, PgError> {
-    Server::read(session, &options.publication, options.role.as_deref()).await
+    match (options.role.as_deref(), options.is_new_role) {
+        (Some(role), true) => Ok(Server::read(session, &options.publication, None)
+            .await?
+            .with_new_role(role)),
+        (role, _) => Server::read(session, &options.publication, role).await,
+    }
 }
 
 async fn read_needs(
@@ -187,14 +196,23 @@ async fn read_needs(
     let (mut needs, mut batches, mut wanted) = (Needs::default(), Vec::new(), Vec::new());
     for (index, definition) in specs.iter().enumerate() {
         if let Some(listed) = definition.statements() {
-            let batch = boxed(Batch::read(session, listed.texts(), OnLock::Wait)).await?;
+            let batch = boxed(Batch::read(session, listed, OnLock::Wait)).await?;
             needs
                 .warnings
                 .extend(function_warnings(session, &batch).await?);
             needs.relations.merge(&batch.relations);
             needs.groups.push(Ok(Vec::new()));
             wanted.extend(batch.derive(&LoggedColumns::new(), None).needs);
-            batches.push((index, batch));
+            let learned = boxed(LearnedTables::read(
+                session,
+                server,
+                listed.learning().map(|it| &**it),
+            ))
+            .await?;
+            needs.warnings.extend(learned.warnings.clone());
+            needs.relations.merge(&learned.relations);
+            wanted.extend(learned.wanted.clone());
+            batches.push((index, batch, learned));
             continue;
         }
         match boxed(analyze(session, definition, None)).await {
@@ -217,7 +235,7 @@ async fn read_needs(
         stage: Stage::AfterScript,
     };
     let widening = boxed(planner.plan(session)).await?;
-    for (index, batch) in batches {
+    for (index, batch, learned) in batches {
         let derived = batch.derive(&widening.logged, None);
         needs.warnings.extend(derived.refusals());
         let optional = optional_needs(
@@ -228,7 +246,7 @@ async fn read_needs(
             preference,
         );
         needs.optional.insert(index, boxed(optional).await?);
-        needs.groups[index] = Ok(derived.needs);
+        needs.groups[index] = Ok([derived.needs, learned.needs(&widening.logged)].concat());
     }
     needs.widening_notes = widening.notes;
     Ok(needs)
@@ -292,7 +310,7 @@ async fn survey(
     })
 }
 
-/// The tables in the `follow` lists, with their descendants.
+/// The tables in the `follow` and `learn` lists, with their descendants.
 async fn followed_tables(
     session: Session<'_>,
     specs: &[&GroupDefinition],
@@ -301,16 +319,20 @@ async fn followed_tables(
     for definition in specs {
         followed.extend(match definition.statements() {
             Some(listed) => {
-                let batch = boxed(Batch::read(session, listed.texts(), OnLock::Wait)).await?;
+                let batch = boxed(Batch::read(session, listed, OnLock::Wait)).await?;
                 statements::entries(&batch.derive(&LoggedColumns::new(), None).derivation)
             }
             None => entries(definition),
         });
     }
-    let names: Vec<_> = followed
+    let learned = specs
         .iter()
-        .map(|entry| TableName::parse_or_literal(&entry.table))
-        .collect();
+        .filter_map(|it| it.learning())
+        .flat_map(|it| it.table_names());
+    let names = followed
+        .iter()
+        .map(|entry| TableName::parse_or_literal(&entry.table));
+    let names: Vec<_> = names.chain(learned).collect();
     let relations = Relations::read(session, &[], &names).await?;
     let roots = (0..names.len()).filter_map(|position| relations.named(position));
     let tables = roots.flat_map(|root| relations.tree(root.oid));

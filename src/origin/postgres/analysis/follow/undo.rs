@@ -26,6 +26,10 @@ pub(crate) struct UndoScript {
     pub(crate) sql: String,
     /// What the script leaves in place, and who else may depend on what it removes.
     pub(crate) warnings: Vec<String>,
+    /// Whether a gcache cluster has a slot in the database.
+    pub(crate) is_followed: bool,
+    /// The roles that setup scripts have prepared.
+    pub(crate) roles: Vec<String>,
 }
 
 impl Undo<'_> {
@@ -85,9 +89,7 @@ impl Undo<'_> {
         }
         let recorded = self.record.tables();
         for table in recorded.filter(|table| !existing.contains_key(table)) {
-            script.section(&format!(
-                "Skipped {table}, which no longer exists. If it was renamed, check its publications and replica identity."
-            ));
+            script.section(&skipped(table));
         }
         script.limit_lock_waits();
         for statements in steps.iter().filter(|statements| !statements.is_empty()) {
@@ -100,6 +102,8 @@ impl Undo<'_> {
         }
         UndoScript {
             sql: script.finish(),
+            is_followed: self.server.own_slot.is_some(),
+            roles: self.record.roles.to_vec(),
             warnings,
         }
     }
@@ -261,6 +265,12 @@ impl Undo<'_> {
             format!("ALTER ROLE {role} NOREPLICATION;")
         }
     }
+}
+
+fn skipped(table: &QualifiedName) -> String {
+    format!(
+        "Skipped {table}, which no longer exists. If it was renamed, check its publications and replica identity."
+    )
 }
 
 /// The recorded identity, or the default if its index has been dropped since.

@@ -181,7 +181,7 @@ async fn view_definitions(
 }
 
 /// The stream may omit a generated column.
-fn value_type(column: &Column) -> ValueType {
+pub(in crate::origin::postgres::analysis::follow) fn value_type(column: &Column) -> ValueType {
     if column.is_deterministic
         && column.generated == Generated::No
         && column.base.schema == "pg_catalog"

@@ -4,12 +4,14 @@ pub(super) mod advice;
 mod catalog;
 mod describe;
 pub(super) mod filters;
+pub(super) mod learned;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use postgres_types::Type;
 
+pub(super) use self::catalog::value_type;
 use self::catalog::{Catalog, with_large_stack};
 use self::describe::Described;
 use self::filters::TableFilter;
@@ -22,7 +24,7 @@ use super::widening::{LoggedColumns, Planner, Stage, Widening};
 use crate::origin::postgres::error::PgError;
 use crate::statements::derive::{self, Analysis, Refusal, Symbols};
 use crate::statements::{
-    Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS,
+    Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS, Statements,
 };
 use crate::task::boxed;
 use crate::topology::model::audit_log::shortened;
@@ -67,11 +69,19 @@ impl Batch {
     /// The database is unavailable or, with [`OnLock::Wait`], a table is locked.
     pub(super) async fn read(
         session: Session<'_>,
-        texts: &BTreeMap<String, String>,
+        source: &Statements,
         on_lock: OnLock,
     ) -> Result<Self, PgError> {
-        let descriptions = boxed(describe::unchecked(session, texts, on_lock)).await?;
-        let batch = boxed(Self::check(session, descriptions, on_lock)).await?;
+        let violations = boxed(learned::violations(session, source)).await?;
+        let allowed = source.only(|name| !violations.contains_key(name));
+        let mut descriptions =
+            boxed(describe::unchecked(session, allowed.texts(), on_lock)).await?;
+        descriptions.extend(
+            violations
+                .into_iter()
+                .map(|(name, it)| (name, Err(it.reason))),
+        );
+        let batch = boxed(Self::check(session, source, descriptions, on_lock)).await?;
         if !batch.statements.values().flatten().any(needs_plan) {
             return Ok(batch);
         }
@@ -84,11 +94,12 @@ impl Batch {
             }
         }
         descriptions.extend(boxed(describe::planned(session, incomplete, on_lock)).await?);
-        boxed(Self::check(session, descriptions, on_lock)).await
+        boxed(Self::check(session, source, descriptions, on_lock)).await
     }
 
     async fn check(
         session: Session<'_>,
+        source: &Statements,
         mut descriptions: ByName<Described>,
         on_lock: OnLock,
     ) -> Result<Self, PgError> {
@@ -105,12 +116,25 @@ impl Batch {
             descriptions.retain(|_, described| !described.as_ref().is_ok_and(is_skipped));
         }
         let mut statements = walk(session, &catalog, descriptions).await?;
-        for checked in statements.values_mut() {
-            if let Ok((described, _)) = checked
-                && let Err(reason) = read_relations(described, &relations)
-                    .into_iter()
-                    .try_for_each(check_followable)
-            {
+        let analyses = source
+            .learned()
+            .filter_map(|(name, _)| statements.get(name)?.as_ref().ok());
+        let functions = analyses
+            .flat_map(|(_, it)| it.functions.keys().copied())
+            .collect();
+        let trusted = learned::trusted(session, functions).await?;
+        for (name, checked) in &mut statements {
+            let Ok((described, analysis)) = checked else {
+                continue;
+            };
+            let read = read_relations(described, &relations);
+            let mut learning = source
+                .learning()
+                .into_iter()
+                .filter(|_| source.is_learned(name));
+            let confirmed = learning
+                .try_for_each(|it| learned::confirm(it, analysis, &trusted, &read, &catalog));
+            if let Err(reason) = confirmed.and(read.into_iter().try_for_each(check_followable)) {
                 *checked = Err(reason);
             }
         }
@@ -306,7 +330,7 @@ fn check_ready(
     ))
 }
 
-fn check_followable(relation: &Relation) -> Result<(), Refusal> {
+pub(super) fn check_followable(relation: &Relation) -> Result<(), Refusal> {
     let table = &relation.table;
     match relation.unpublishable_kind() {
         Some(kind) => Err(format!(

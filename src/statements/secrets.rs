@@ -1,7 +1,9 @@
 //! Recognizes tables and columns that probably hold credentials or identity numbers, by name and type. Pure.
 
-use super::group_names::words;
-use crate::origin::catalog::{Column, Table};
+use crate::sql_names::words;
+
+/// A column's name, and the `pg_type.typcategory` of its type.
+pub(crate) type Column<'a> = (&'a str, char);
 
 /// Terms that mark a secret of any type. A term can be written as one word or several, and in the plural.
 const TERMS: &[&str] = &[
@@ -107,10 +109,10 @@ const METADATA: [&str; 12] = [
 ];
 
 /// Whether `column` looks like a secret.
-pub(super) fn is_secret(column: &Column) -> bool {
-    let words = words(&column.name);
+fn is_secret((name, category): Column<'_>) -> bool {
+    let words = words(name);
     // Booleans, dates, enums and intervals.
-    let is_harmless = "BDET".contains(column.type_category);
+    let is_harmless = "BDET".contains(category);
     if is_harmless
         || words
             .last()
@@ -118,23 +120,25 @@ pub(super) fn is_secret(column: &Column) -> bool {
     {
         return false;
     }
-    has_secret_term(&words) || (column.type_category != 'N' && has_term(&words, TEXT_TERMS))
+    has_secret_term(&words) || (category != 'N' && has_term(&words, TEXT_TERMS))
 }
 
 /// Whether `column` looks like a secret, or is the plaintext beside an encrypted column, as `value` is beside
 /// `encrypted_value`.
-pub(super) fn is_secret_in(table: &Table, column: &Column) -> bool {
-    let is_ciphertext = |other: &Column| {
-        let name = &other.name;
-        let plain = name.strip_prefix("encrypted_");
-        plain.or_else(|| name.strip_suffix("_encrypted")) == Some(&column.name) && is_secret(other)
+pub(crate) fn is_secret_among<'a>(
+    mut columns: impl Iterator<Item = Column<'a>>,
+    column: Column<'_>,
+) -> bool {
+    let is_ciphertext = |other: Column<'_>| {
+        let plain = other.0.strip_prefix("encrypted_");
+        plain.or_else(|| other.0.strip_suffix("_encrypted")) == Some(column.0) && is_secret(other)
     };
-    is_secret(column) || table.columns.iter().any(is_ciphertext)
+    is_secret(column) || columns.any(is_ciphertext)
 }
 
 /// Whether a table's name suggests that its rows are credentials. Their columns often have neutral names, as in
 /// `api_keys.key`.
-pub(super) fn is_credential_table(name: &str) -> bool {
+pub(crate) fn is_credential_table(name: &str) -> bool {
     let words = words(name);
     let (first, last) = (words.first(), words.last());
     has_secret_term(&words)
@@ -144,7 +148,7 @@ pub(super) fn is_credential_table(name: &str) -> bool {
 }
 
 /// Whether a table or column of this name may hold secrets, whatever its type.
-pub(in crate::cli::group) fn is_secret_name(name: &str) -> bool {
+pub(crate) fn is_secret_name(name: &str) -> bool {
     let words = words(name);
     let is_metadata = words
         .last()
@@ -179,23 +183,15 @@ fn is_term(word: &str, terms: &[&str]) -> bool {
 mod tests {
     use super::*;
 
-    fn looks_secret(name: &str, type_category: char) -> bool {
-        is_secret(&Column {
-            name: name.into(),
-            type_category,
-            ..Column::default()
-        })
-    }
-
     #[test]
     fn credentials_are_recognized_in_any_naming_style() {
         let names = "password passwordHash PASSWORDHASH encrypted_password APIKey api_keys client_secret \
                      refresh_token salt ssn cvv2 private_key_pem pass_crypt hmac_key encrypted_ca_key \
                      invite_key auth_code authorizationCode code_verifier";
         for name in names.split(' ') {
-            assert!(looks_secret(name, 'S'), "{name}");
+            assert!(is_secret((name, 'S')), "{name}");
         }
-        assert!(looks_secret("ssn", 'N'));
+        assert!(is_secret(("ssn", 'N')));
     }
 
     #[test]
@@ -217,7 +213,7 @@ mod tests {
             "secretary key state_key public_key token_type credential_id content_hash basalt bypass"
                 .split(' ')
         {
-            assert!(!looks_secret(name, 'S'), "{name}");
+            assert!(!is_secret((name, 'S')), "{name}");
         }
         for (name, category) in [
             ("input_tokens", 'N'),
@@ -225,7 +221,7 @@ mod tests {
             ("has_password", 'B'),
             ("password_set", 'D'),
         ] {
-            assert!(!looks_secret(name, category), "{name}");
+            assert!(!is_secret((name, category)), "{name}");
         }
     }
 }

@@ -1,0 +1,87 @@
+//! The part of the report on what a group has learned and refused. Pure.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use serde_json::{Value, json};
+
+use super::{MAX_SHOWN_STATEMENTS, abbreviated};
+use crate::cli::changes::status::items;
+use crate::cli::group::init::shell_word;
+use crate::cli::print::plain;
+use crate::rpc::changes::wire::RefusedStatement;
+use crate::topology::model::group::CacheGroup;
+
+/// Null unless the group learns.
+pub(super) fn summarize(group: &CacheGroup, refused: &[RefusedStatement]) -> Value {
+    if group.definition.learning().is_none() {
+        return Value::Null;
+    }
+    let learned = group
+        .learned
+        .iter()
+        .flat_map(|it| it.learned())
+        .map(|(name, sql)| {
+            let dependencies = group
+                .derivation
+                .as_ref()
+                .and_then(|it| it.dependencies_of(name));
+            json!({ "name": name, "sql": sql, "dependencies": dependencies })
+        });
+    let missing: BTreeSet<&String> = refused.iter().flat_map(|it| &it.missing_tables).collect();
+    let tables: Vec<String> = missing.iter().map(|it| shell_word(it)).collect();
+    let command = format!(
+        "gcache setup --origin ADMIN_URL --group {} -- {}",
+        group.name,
+        tables.join(" ")
+    );
+    let refused = refused
+        .iter()
+        .map(|it| json!({ "name": it.name, "sql": it.sql, "reason": it.reason }));
+    json!({
+        "learned": learned.collect::<Vec<_>>(),
+        "refused": refused.collect::<Vec<_>>(),
+        "missing_tables": missing,
+        "command": (!tables.is_empty()).then_some(command),
+    })
+}
+
+pub(super) fn text(learning: &Value) -> String {
+    let mut text = String::new();
+    if learning.is_null() {
+        return text;
+    }
+    for (title, list, detail) in [
+        ("Learned", "learned", "dependencies"),
+        ("Refused", "refused", "reason"),
+    ] {
+        let statements = items(&learning[list]);
+        let _infallible = writeln!(text, "\n{title} statements: {}", statements.len());
+        for it in statements.iter().take(MAX_SHOWN_STATEMENTS) {
+            let sql = plain(&abbreviated(it["sql"].as_str().unwrap_or_default()).into());
+            let _infallible = writeln!(
+                text,
+                "  {}: {}\n    {sql}",
+                plain(&it["name"]),
+                plain(&it[detail])
+            );
+        }
+        if statements.len() > MAX_SHOWN_STATEMENTS {
+            text += "  --json lists all.\n";
+        }
+    }
+    if !learning["command"].is_null() {
+        let tables: Vec<String> = items(&learning["missing_tables"])
+            .iter()
+            .map(plain)
+            .collect();
+        let _infallible = writeln!(
+            text,
+            "\nThese tables are not in learn: {}. To add them, run this where you ran the setup, and reload the groups:\n  \
+             {}\nWith the Debian package, replace its start with `sudo gcache-setup --learn ADMIN_URL`.",
+            tables.join(", "),
+            plain(&learning["command"])
+        );
+    }
+    text
+}

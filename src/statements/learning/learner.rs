@@ -1,0 +1,282 @@
+//! The reader's decisions on which offered statements to analyze, and which learned ones to remove. Pure.
+//!
+//! None of this is replicated, so a new reader treats every statement as just read. Times are in milliseconds. The
+//! simulator includes this file by its path, because the public API is frozen.
+
+use std::collections::{BTreeMap, VecDeque};
+
+const MINUTE_MS: u64 = 60_000;
+
+/// The limits of the queue, and separately of the remembered refusals.
+const MAX_CANDIDATES: usize = 256;
+const MAX_BYTES: usize = 2 << 20;
+
+const MAX_BATCH: usize = 64;
+
+/// The rate limit for analyses and commits. A batch costs time for itself, for each candidate, and in proportion to
+/// the time of its analysis, during which other groups wait for the connection.
+const BATCH_COST_MS: u64 = 4_000;
+const CANDIDATE_COST_MS: u64 = 500;
+const TIME_COST_FACTOR: u64 = 20;
+const BURST_MS: u64 = 10 * MINUTE_MS;
+
+/// The backoff range for a refused candidate, which a migration may repair.
+const BACKOFF_MS: (u64, u64) = (2_000, 32_000);
+
+/// A full group may replace a statement that has had no read for this long. A refusal is forgotten likewise.
+const IDLE_MS: u64 = 60 * MINUTE_MS;
+
+/// The same for a statement that has had no read since it was learned.
+const UNREAD_MS: u64 = 10 * MINUTE_MS;
+
+/// An idle statement is removed after this much longer, because its dependencies cost work for each changed row.
+const EXPIRY_MS: u64 = 23 * 60 * MINUTE_MS;
+
+const FULL: &str = "the group is full, and all its statements have been read recently";
+
+/// The generalizations of one shape, the most general first. Each has a name and SQL, and there is at least one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Candidate(pub(crate) Vec<(String, String)>);
+
+impl Candidate {
+    pub(crate) fn name(&self) -> &str {
+        &self.0[0].0
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.iter().map(|(_, sql)| sql.len()).sum()
+    }
+}
+
+/// Why a statement is not learned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Violation {
+    pub(crate) reason: String,
+    /// The tables that `learn` lacks, if that is the reason.
+    pub(crate) missing_tables: Vec<String>,
+}
+
+impl<T: Into<String>> From<T> for Violation {
+    fn from(reason: T) -> Self {
+        Self {
+            reason: reason.into(),
+            missing_tables: Vec::new(),
+        }
+    }
+}
+
+struct Refused {
+    sql: String,
+    violation: Violation,
+    offered_at: u64,
+    retry_at: u64,
+    backoff_ms: u64,
+}
+
+/// An amount of the replicated state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) statements: usize,
+    pub(crate) sql_bytes: usize,
+    pub(crate) derivation_bytes: usize,
+}
+
+impl Size {
+    fn checked_sub(self, other: Self) -> Option<Self> {
+        Some(Self {
+            statements: self.statements.checked_sub(other.statements)?,
+            sql_bytes: self.sql_bytes.checked_sub(other.sql_bytes)?,
+            derivation_bytes: self.derivation_bytes.checked_sub(other.derivation_bytes)?,
+        })
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            statements: self.statements + other.statements,
+            sql_bytes: self.sql_bytes + other.sql_bytes,
+            derivation_bytes: self.derivation_bytes + other.derivation_bytes,
+        }
+    }
+}
+
+struct Learned {
+    size: Size,
+    idle_from: u64,
+}
+
+/// A change of the learned statements.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Update {
+    /// Names and SQL.
+    pub(crate) added: Vec<(String, String)>,
+    pub(crate) removed: Vec<String>,
+}
+
+/// The offers and reads that frontends have reported for one group.
+#[derive(Default)]
+pub(crate) struct Learner {
+    definition: u64,
+    queue: VecDeque<Candidate>,
+    refused: BTreeMap<String, Refused>,
+    learned: BTreeMap<String, Learned>,
+    /// When the whole burst is available again.
+    refilled_at: u64,
+}
+
+impl Learner {
+    /// Forgets the refusals of an earlier definition.
+    pub(crate) fn define(&mut self, definition: u64) {
+        if std::mem::replace(&mut self.definition, definition) != definition {
+            self.refused.clear();
+        }
+    }
+
+    /// Applies the committed statements. Must precede each batch.
+    pub(crate) fn track(&mut self, committed: impl Iterator<Item = (String, Size)>, now: u64) {
+        let known = std::mem::take(&mut self.learned);
+        for (name, size) in committed {
+            let idle_from = known.get(&name).map_or(now + IDLE_MS, |it| it.idle_from);
+            self.refused.remove(&name);
+            self.learned.insert(name, Learned { size, idle_from });
+        }
+    }
+
+    pub(crate) fn record_read(&mut self, name: &str, now: u64) {
+        if let Some(learned) = self.learned.get_mut(name) {
+            learned.idle_from = now + IDLE_MS;
+        }
+    }
+
+    /// Queues a candidate, unless it was refused recently or the queue is full. Frontends repeat their offers.
+    pub(crate) fn offer(&mut self, candidate: Candidate, now: u64) {
+        if let Some(refused) = self.refused.get_mut(candidate.name()) {
+            refused.offered_at = now;
+            if now < refused.retry_at {
+                return;
+            }
+        }
+        if self.queue.len() < MAX_CANDIDATES
+            && self.queue.iter().map(Candidate::bytes).sum::<usize>() < MAX_BYTES
+            && self.queue.iter().all(|it| it.name() != candidate.name())
+        {
+            self.queue.push_back(candidate);
+        }
+    }
+
+    /// When there is a batch to take, or a statement expires.
+    pub(crate) fn next_step_at(&self) -> Option<u64> {
+        let expiries = self.learned.values().map(|it| it.idle_from + EXPIRY_MS);
+        expiries.chain(self.next_batch_at()).min()
+    }
+
+    fn next_batch_at(&self) -> Option<u64> {
+        (!self.queue.is_empty()).then(|| self.refilled_at.saturating_sub(BURST_MS))
+    }
+
+    /// The candidates to analyze now. Refuses those for which the group has no place.
+    pub(crate) fn take_batch(&mut self, free: Size, now: u64) -> Vec<Candidate> {
+        if self.next_batch_at().is_none_or(|at| now < at) {
+            return Vec::new();
+        }
+        let mut batch: Vec<_> = self
+            .queue
+            .drain(..self.queue.len().min(MAX_BATCH))
+            .collect();
+        batch.retain(|it| !self.learned.contains_key(it.name()));
+        if free.statements == 0 && self.longest_idle(now).is_none() {
+            batch
+                .drain(..)
+                .for_each(|it| self.refuse(&it, FULL.into(), now));
+        } else if !batch.is_empty() {
+            let cost = BATCH_COST_MS + CANDIDATE_COST_MS * batch.len() as u64;
+            self.refilled_at = self.refilled_at.max(now) + cost;
+        }
+        batch
+    }
+
+    /// Records the analysis of a batch.
+    pub(crate) fn analyzed(&mut self, began_at: u64, now: u64) {
+        self.refilled_at += TIME_COST_FACTOR * now.saturating_sub(began_at);
+    }
+
+    pub(crate) fn refuse(&mut self, candidate: &Candidate, violation: Violation, now: u64) {
+        let (name, sql) = candidate.0[0].clone();
+        let earlier_ms = self.refused.get(&name).map_or(0, |it| it.backoff_ms);
+        let backoff_ms = (2 * earlier_ms).clamp(BACKOFF_MS.0, BACKOFF_MS.1);
+        let refused = Refused {
+            sql,
+            violation,
+            offered_at: now,
+            retry_at: now + backoff_ms,
+            backoff_ms,
+        };
+        self.refused.insert(name, refused);
+        while self.refused.len() > MAX_CANDIDATES
+            || self.refused.values().map(|it| it.sql.len()).sum::<usize>() > MAX_BYTES
+        {
+            let oldest = self.refused.iter().min_by_key(|(_, it)| it.offered_at);
+            let oldest = oldest.map(|(name, _)| name.clone()).unwrap_or_default();
+            self.refused.remove(&oldest);
+        }
+    }
+
+    /// The name, SQL and cause of the refused statements that clients still send.
+    pub(crate) fn refusals(
+        &self,
+        now: u64,
+    ) -> impl Iterator<Item = (&String, &String, &Violation)> {
+        let recent = self
+            .refused
+            .iter()
+            .filter(move |(_, it)| now < it.offered_at + IDLE_MS);
+        recent.map(|(name, it)| (name, &it.sql, &it.violation))
+    }
+
+    /// Removes the expired statements, and adds the accepted ones that fit into `free` or in place of idle ones.
+    pub(crate) fn plan(
+        &mut self,
+        accepted: Vec<((String, String), Size)>,
+        mut free: Size,
+        now: u64,
+    ) -> Update {
+        let mut update = Update::default();
+        for (name, expired) in self
+            .learned
+            .extract_if(.., |_, it| it.idle_from + EXPIRY_MS <= now)
+        {
+            free = free.plus(expired.size);
+            update.removed.push(name);
+        }
+        for ((name, sql), size) in accepted {
+            let idle = self.learned.values().filter(|it| it.idle_from <= now);
+            let can_fit = idle
+                .fold(free, |sum, it| sum.plus(it.size))
+                .checked_sub(size)
+                .is_some();
+            while can_fit
+                && free.checked_sub(size).is_none()
+                && let Some(idle) = self.longest_idle(now)
+                && let Some(replaced) = self.learned.remove(&idle)
+            {
+                free = free.plus(replaced.size);
+                update.removed.push(idle);
+            }
+            if let Some(rest) = free.checked_sub(size) {
+                let idle_from = now + UNREAD_MS;
+                self.learned
+                    .insert(name.clone(), Learned { size, idle_from });
+                update.added.push((name, sql));
+                free = rest;
+            } else {
+                self.refuse(&Candidate(vec![(name, sql)]), FULL.into(), now);
+            }
+        }
+        update
+    }
+
+    fn longest_idle(&self, now: u64) -> Option<String> {
+        let idle = self.learned.iter().filter(|(_, it)| it.idle_from <= now);
+        idle.min_by_key(|(_, it)| it.idle_from)
+            .map(|(name, _)| name.clone())
+    }
+}
