@@ -51,6 +51,7 @@ impl StatementGroup {
             base.derivation.clone()?,
             statements,
         );
+        state.reads_all_columns = is_continued;
         let accepted = state.record(statements.texts(), outcomes, now);
         // Results that were loaded under other settings must have other keys.
         let published = group

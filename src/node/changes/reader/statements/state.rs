@@ -99,6 +99,8 @@ pub(super) struct State {
     /// The analyses of the statements that are being learned, by name and SQL, which save their admission another.
     pub(super) vetted: BTreeMap<(String, String), ResolvedGroup>,
     read_by_id: Mutex<ReadColumns>,
+    /// Set for a while after a takeover, because the predecessor's [`ReadColumns`] are unknown.
+    pub(super) reads_all_columns: bool,
 }
 
 /// The columns of each dependency's rule. They never shrink, because a frontend with an older view can still read a
@@ -123,6 +125,7 @@ impl State {
             listed: BTreeMap::new(),
             vetted: BTreeMap::new(),
             read_by_id: Mutex::default(),
+            reads_all_columns: false,
         };
         state.define(source);
         state
@@ -309,7 +312,9 @@ impl State {
             } = &mut rule.action
             {
                 *of = DependencyId::Admitted(id);
-                read.clone_from(&read_by_id.0[&id]);
+                *read = read_by_id.0[&id]
+                    .clone()
+                    .filter(|_| !self.reads_all_columns);
                 *logged = logged_by_id.get(&id).cloned();
             }
             rule

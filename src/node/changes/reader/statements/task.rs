@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ use crate::topology::view::View;
 
 /// How long a refused revision waits for the new definition that would explain the refusal.
 const DEFINITION_WAIT: Duration = Duration::from_secs(5);
+
+/// Beyond `max_staleness`, how long after a takeover a node may still be covered by a former reader's barriers.
+const FORMER_READER_MARGIN: Duration = Duration::from_secs(30);
 
 /// Admits the statements of one start.
 pub(in crate::node::changes::reader) struct AdmissionTask<'a> {
@@ -50,8 +54,27 @@ impl<'a> AdmissionTask<'a> {
             result = boxed(self.publish()) => result,
             result = boxed(self.admit()) => result,
             result = boxed(self.learn()) => result,
+            result = boxed(self.narrow_after_takeover()) => result,
         };
         error
+    }
+
+    /// Lets the rules ignore unread columns again, once no node can serve a statement that a former reader has withdrawn.
+    async fn narrow_after_takeover(&self) -> Result<Infallible, FollowError> {
+        if self.group.0.borrow().reads_all_columns {
+            let group = self
+                .shared
+                .committer
+                .context
+                .view()
+                .cache_group(self.start.group)
+                .cloned();
+            let staleness = group.and_then(|it| Some(it.definition.follow.as_ref()?.max_staleness));
+            sleep(staleness.unwrap_or_default() + FORMER_READER_MARGIN).await;
+            self.group.0.send_modify(|it| it.reads_all_columns = false);
+            self.install(None).await?;
+        }
+        pending().await
     }
 
     /// Applies new definitions, and commits each revision of the roster.

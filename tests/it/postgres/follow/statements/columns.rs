@@ -115,3 +115,24 @@ async fn a_statement_that_adds_a_column_to_a_shared_dependency_waits_for_writers
     let names = invalidated(&f, &statements, "e = 2").await;
     assert!(matches!(names[..], [_, "e"]), "{names:?}");
 }
+
+/// A node with an older view can still serve the withdrawn statement under the versions of the ID that it shared.
+#[tokio::test]
+async fn a_successor_still_invalidates_for_the_columns_of_a_withdrawn_statement() {
+    let texts = ["a", "b", "c", "d", "e"]
+        .map(|it| (it, format!("SELECT {it} FROM topics WHERE forum = $1")));
+    let statements = texts.each_ref().map(|(name, sql)| (*name, &**sql));
+    let (mut f, remaining) = (
+        start(3, TOPICS, &group("shop", "", &statements)).await,
+        &statements[..4],
+    );
+    let sharer = invalidated(&f, &statements, "e = 1").await[0];
+    assert_ne!(sharer, "e");
+    f.spare().await;
+    f.apply(&group("shop", "", remaining)).await;
+    let (reader, generation) = (f.reader().await, f.generation("shop").await);
+    f.cluster.stop(reader).await;
+    f.current().await;
+    assert!(invalidated(&f, remaining, "e = 2").await.contains(&sharer));
+    assert_eq!(f.generation("shop").await, generation);
+}
