@@ -1,6 +1,7 @@
 //! `gcache group`: subcommands and dispatch.
 
 mod apply;
+mod export;
 pub(super) mod findings;
 mod history;
 pub(super) mod init;
@@ -15,6 +16,7 @@ mod verify;
 use clap::Subcommand;
 
 use self::apply::{GroupFile, change, rollback};
+use self::export::export;
 use self::history::history;
 use self::init::{Init, init};
 use self::list::list;
@@ -73,8 +75,19 @@ pub(super) enum GroupCommand {
     ///
     /// Lists the application's statements with the time that gcache saves, the time that remains, its cause and the
     /// remedy, worst first. The driver hooks measure this. In their `verify` mode, the saving is a prediction.
+    /// For a group with `learn`, it also lists the learned and the refused statements.
     #[command(after_help = examples(&["gcache group report shop", "gcache group report shop --minutes 60 --json"]))]
     Report(Report),
+    /// Print a group's listed and learned statements as TOML
+    ///
+    /// To fix the list, put the output in the groups file in place of `learn`. The statements keep their results.
+    #[command(after_help = examples(&["gcache group export shop"]))]
+    Export {
+        /// Statement group
+        name: String,
+        #[command(flatten)]
+        operator: OperatorArgs,
+    },
     /// List the retained revisions and their notes
     #[command(after_help = examples(&["gcache group history"]))]
     History {
@@ -119,6 +132,7 @@ pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::List { operator } => list(&operator).await,
         GroupCommand::Show { name, operator } => show(&name, &operator).await,
         GroupCommand::Report(args) => report(&args).await,
+        GroupCommand::Export { name, operator } => export(&name, &operator).await,
         GroupCommand::History { operator } => history(&operator).await,
         GroupCommand::Rollback { number, operator } => rollback(number, &operator).await,
         GroupCommand::Reset { name, operator } => reset(&name, &operator).await,
