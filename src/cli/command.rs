@@ -17,6 +17,7 @@ use super::loadgen::args::Loadgen;
 use super::man::Man;
 use super::metrics::MetricsArgs;
 use super::monitoring::args::Monitoring;
+use super::provision::Setup;
 use super::ring::RingCommand;
 use super::serve::combined::Serve;
 use super::serve::dev::Dev;
@@ -57,6 +58,18 @@ pub(super) enum Command {
         "gcache dev --port 9998 --admin-port 2113",
     ]))]
     Dev(Dev),
+    /// Prepare a database and gcache for an application
+    ///
+    /// Checks the server, prints the SQL with its WAL cost, and runs it after confirmation. It creates a read-only
+    /// role, publishes the tables, writes a group that learns their statements, and prints the application's lines.
+    /// The administrator's password is not stored. Run it again to add tables.
+    ///
+    /// With the Debian package, `gcache-setup --learn URL` runs this and starts `gcache.service`.
+    #[command(after_help = examples(&[
+        "gcache setup --origin postgres://postgres@localhost/app",
+        "gcache setup --origin postgres://postgres@localhost/app --undo",
+    ]))]
+    Setup(Setup),
     /// Run a node and a frontend in one process
     ///
     /// Serves HTTP and the Redis protocol on loopback, and keeps its state in --data-dir. Without --seeds, it is a
@@ -65,7 +78,7 @@ pub(super) enum Command {
     ///
     /// SIGHUP reloads the groups file, tokens, certificates and the log filter. An invalid groups file changes nothing.
     ///
-    /// With the Debian package, `gcache-setup URL [TABLE]...` configures this command as `gcache.service` and starts it.
+    /// With the Debian package, `gcache-setup` configures this command as `gcache.service` and starts it.
     #[command(after_help = examples(&[
         "gcache serve --origin postgres://localhost/app --groups groups.toml",
         "gcache serve --config serve.toml --groups groups.toml",

@@ -26,6 +26,7 @@ mod memory;
 mod metrics;
 mod monitoring;
 mod print;
+mod provision;
 mod redact;
 mod ring;
 mod scrape;
@@ -102,6 +103,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
             | Command::Frontend(_)
             | Command::Dev(_)
             | Command::DatabaseRole(_)
+            | Command::Setup(_)
             | Command::Group(group::GroupCommand::Init(_))
             | Command::Changes(changes::ChangesCommand::Sql(_))
     );
@@ -154,6 +156,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
         Command::Sizing(args) => run(1, sizing::sizing(args)),
         Command::Metrics(args) => metrics::list(args.json),
         Command::DatabaseRole(args) => run(1, database_role::provision(&args)),
+        Command::Setup(args) => run(1, provision::setup(&args)),
         Command::Monitoring(args) => monitoring::unpack(&args),
         Command::Completions(args) => completions::print(&args),
         Command::Man(args) => man::write(&args),

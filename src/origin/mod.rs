@@ -19,7 +19,7 @@ pub use self::postgres::changes::ChangeSource;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::Reader;
-pub(crate) use self::postgres::role::{ReaderAccess, provision_reader};
+pub(crate) use self::postgres::role::{Administrator, ReaderAccess, provision_reader};
 pub(crate) use self::postgres::{OUTPUT_SETTINGS, PgError, catalog, changes};
 
 use std::future::Future;

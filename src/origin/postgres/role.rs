@@ -1,5 +1,6 @@
 //! Creates or updates the nodes' read-only role, and verifies its privileges.
 
+mod administrator;
 mod login;
 
 use std::time::Duration;
@@ -8,8 +9,9 @@ use postgres_protocol::password::scram_sha_256;
 use postgres_types::Type;
 use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Error, Transaction};
+use tokio_postgres::{Client, Config, Error, Transaction};
 
+pub(crate) use self::administrator::Administrator;
 use self::login::{connect, describe};
 use super::pool::dial::connector::Connector;
 use super::url;
@@ -62,15 +64,7 @@ pub(crate) async fn provision_reader(
     for schema in schemas {
         check_name("schema", schema)?;
     }
-    let address = url::resolve(url.expose())?;
-    let tls = Connector::new(&address).map_err(|error| error.to_string())?;
-    let mut config = address.config.clone();
-    if let Some(user) = &section.user {
-        config.user(user);
-    }
-    if let Some(password) = &section.password {
-        config.password(password.expose());
-    }
+    let (address, tls, mut config) = login_config(url, section)?;
     let mut session = connect(&config, &address.endpoints, &tls).await?;
     let changes = apply(&mut session.client, reader, schemas);
     let result = timeout(STATEMENTS_TIMEOUT, changes).await.map_err(|_| {
@@ -106,6 +100,23 @@ pub(crate) async fn provision_reader(
     Ok(access)
 }
 
+/// Applies the credentials in `section` to `url`.
+fn login_config(
+    url: &config::PostgresUrl,
+    section: &config::OriginConfig,
+) -> Result<(url::Address, Connector, Config), String> {
+    let address = url::resolve(url.expose())?;
+    let tls = Connector::new(&address).map_err(|error| error.to_string())?;
+    let mut config = address.config.clone();
+    if let Some(user) = &section.user {
+        config.user(user);
+    }
+    if let Some(password) = &section.password {
+        config.password(password.expose());
+    }
+    Ok((address, tls, config))
+}
+
 fn check_name(kind: &str, name: &str) -> Result<(), String> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
         return Err(format!(
@@ -138,27 +149,39 @@ enum ApplyError {
 /// Keeps users' objects from shadowing the catalog's, and makes `regclass` print qualified names.
 const CATALOG_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
 
+/// Begins a transaction, and fails if `role` exists and is not a dedicated reader.
+async fn begin<'c>(client: &'c mut Client, role: &str) -> Result<Transaction<'c>, ApplyError> {
+    let transaction = client.transaction().await?;
+    // Compiling these catalog queries takes longer than running them.
+    transaction
+        .batch_execute(&format!("{CATALOG_SEARCH_PATH}; SET LOCAL jit = off"))
+        .await?;
+    if let Some(conflict) = select(&transaction, CONFLICT, role).await?.pop() {
+        return Err(ApplyError::Conflict(conflict));
+    }
+    Ok(transaction)
+}
+
 /// Makes all changes in one transaction.
 async fn apply(
     client: &mut Client,
     reader: &Reader,
     schemas: &[String],
 ) -> Result<ApplyOutput, ApplyError> {
-    let mut transaction = client.transaction().await?;
-    // Compiling these catalog queries takes longer than running them.
-    transaction
-        .batch_execute(&format!("{CATALOG_SEARCH_PATH}; SET LOCAL jit = off"))
-        .await?;
     let role = reader.name.as_str();
-    if let Some(conflict) = select(&transaction, CONFLICT, role).await?.pop() {
-        return Err(ApplyError::Conflict(conflict));
-    }
+    let mut transaction = begin(client, role).await?;
     let is_password_set = create_or_update(&mut transaction, reader).await?;
     let database = transaction
         .query_one("SELECT current_database()::text", &[])
         .await?
         .get::<_, String>(0);
-    grant(&transaction, role, &database, schemas).await?;
+    let statements = grants(&transaction, role, &database, schemas)
+        .await?
+        .join(";\n");
+    // Event triggers on the grants inherit the search path. The names in the grants are qualified.
+    let statements =
+        format!("SET LOCAL search_path TO DEFAULT;\n{statements};\n{CATALOG_SEARCH_PATH}");
+    transaction.batch_execute(&statements).await?;
     let access = inspect(&transaction, role, schemas).await?;
     const CAN_CONNECT: &str =
         "SELECT '' WHERE has_database_privilege($1::name, current_database(), 'CONNECT')";
@@ -188,6 +211,16 @@ async fn select(
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 
+/// `digest` has only base64, digits and separators, so there is nothing to escape.
+fn role_statements(verb: &str, role: &str, digest: &str) -> [String; 2] {
+    let role = quote_identifier(role);
+    // NOCREATEDB is omitted: since PostgreSQL 16, only a role that has an attribute may set or clear it.
+    [
+        format!("{verb} ROLE {role} LOGIN PASSWORD '{digest}'"),
+        format!("ALTER ROLE {role} SET default_transaction_read_only = on"),
+    ]
+}
+
 /// Returns whether the password was set. Before PostgreSQL 16, only a superuser may alter a role with REPLICATION, and
 /// that must not prevent the grants.
 async fn create_or_update(
@@ -201,14 +234,8 @@ async fn create_or_update(
     } else {
         "ALTER"
     };
-    let role = quote_identifier(&reader.name);
-    // Base64, digits and separators: nothing to escape.
     let digest = scram_sha_256(reader.password.as_bytes());
-    // NOCREATEDB is omitted: since PostgreSQL 16, only a role that has an attribute may set or clear it.
-    let statements = format!(
-        "{verb} ROLE {role} LOGIN PASSWORD '{digest}';
-         ALTER ROLE {role} SET default_transaction_read_only = on"
-    );
+    let statements = role_statements(verb, &reader.name, &digest).join(";\n");
     let savepoint = transaction.transaction().await?;
     match savepoint.batch_execute(&statements).await {
         Ok(()) => savepoint.commit().await.map(|()| true),
@@ -226,21 +253,21 @@ async fn create_or_update(
 const TABLES: &str = "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname::text = ANY($1)";
 
-/// Grants the privileges that the session is allowed to grant. PostgreSQL only warns about a database or schema grant
-/// that is not allowed.
-async fn grant(
+/// The statements that grant the privileges that the session is allowed to grant. PostgreSQL only warns about a
+/// database or schema grant that is not allowed.
+async fn grants(
     transaction: &Transaction<'_>,
     role: &str,
     database: &str,
     schemas: &[String],
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     let (role, database) = (quote_identifier(role), quote_identifier(database));
     let mut statements = vec![format!("GRANT CONNECT ON DATABASE {database} TO {role}")];
     for schema in schemas {
         let schema = quote_identifier(schema);
+        statements.push(format!("GRANT USAGE ON SCHEMA {schema} TO {role}"));
         statements.push(format!(
-            "GRANT USAGE ON SCHEMA {schema} TO {role};
-             ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT SELECT ON TABLES TO {role}"
+            "ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT SELECT ON TABLES TO {role}"
         ));
     }
     // ON ALL TABLES would fail as a whole on one table of another owner. A repeated grant would rewrite the table's
@@ -254,10 +281,7 @@ async fn grant(
         let table: &str = row.get(0);
         statements.push(format!("GRANT SELECT ON {table} TO {role}"));
     }
-    // Event triggers on the grants inherit the search path. The names above are qualified.
-    statements.insert(0, "SET LOCAL search_path TO DEFAULT".to_owned());
-    statements.push(CATALOG_SEARCH_PATH.to_owned());
-    transaction.batch_execute(&statements.join(";\n")).await
+    Ok(statements)
 }
 
 async fn inspect(

@@ -10,6 +10,7 @@
 mod dialect;
 mod environment;
 mod error;
+mod login;
 mod parts;
 #[cfg(test)]
 mod tests;
@@ -20,12 +21,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use tokio_postgres::Config;
 use tokio_postgres::config::{self, ChannelBinding, Host};
 
 pub(super) use self::environment::resolve;
 use self::error::UrlError;
+use self::login::ESCAPED;
+pub(super) use self::login::with_login;
 use self::parts::Parts;
 use self::tls::DefaultFiles;
 pub(super) use self::tls::{Root, SslMode, Tls};
@@ -191,11 +194,6 @@ impl Address {
 
     /// The URL for display, with only hosts, ports and database.
     pub(super) fn describe(&self) -> String {
-        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-            .remove(b'-')
-            .remove(b'.')
-            .remove(b'_')
-            .remove(b'~');
         let format_endpoint = |Endpoint { host, port, .. }: &Endpoint| match host {
             Host::Tcp(name) => match name.parse() {
                 Ok(IpAddr::V6(address)) => format!("[{address}]:{port}"),

@@ -73,7 +73,7 @@ fn variable(name: &str) -> Option<std::ffi::OsString> {
 }
 
 /// Adds the missing parameters, and records the variables that supplied any.
-fn complete(parts: &mut Parts, used: &mut Vec<&'static str>) -> Result<(), String> {
+pub(super) fn complete(parts: &mut Parts, used: &mut Vec<&'static str>) -> Result<(), String> {
     let mut inherit = |parts: &mut Parts, source, name, value: Option<Vec<u8>>| {
         let Some(value) = value.filter(|_| !parts.has(name)) else {
             return Ok(());

@@ -76,6 +76,11 @@ impl Parts {
         self.values.contains_key(name)
     }
 
+    /// The parameters that remain.
+    pub(super) fn into_values(self) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
+        self.values.into_iter()
+    }
+
     /// Returns the notices. Fails if a parameter was not interpreted, so that none is ever ignored by accident.
     pub(super) fn finish(self) -> Result<Vec<String>, UrlError> {
         match self.values.keys().next() {

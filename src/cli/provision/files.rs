@@ -1,0 +1,281 @@
+//! The files of `gcache setup`. A repeated setup keeps what the user has added to them.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use toml::de::{DeTable, DeValue};
+
+use super::Setup;
+use crate::cli::failure::Failure;
+use crate::cli::group::init::{FOLLOWED_TTL, token, toml_text};
+use crate::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
+use crate::file;
+use crate::origin::{Administrator, Reader};
+use crate::security::read_token_file;
+use crate::statements::keys::sha256_hex;
+use crate::statements::learning::Learning;
+use crate::topology::model::group::GroupDefinition;
+
+/// The first line of a configuration whose role the setup has created, and may therefore change and drop.
+const CONFIG_HEADER: &str =
+    "# Written by gcache setup. It has the password of gcache's database role.";
+
+/// The files as they were at the start.
+pub(super) struct Files {
+    group: String,
+    includes_secrets: bool,
+    pub(super) config_path: PathBuf,
+    pub(super) groups_path: PathBuf,
+    token_path: PathBuf,
+    config: Option<String>,
+    groups_text: String,
+    pub(super) groups: Vec<(String, GroupDefinition)>,
+}
+
+/// What the files are to contain.
+pub(super) struct Contents {
+    config: String,
+    groups_text: String,
+    pub(super) definition: GroupDefinition,
+    /// `None` if the group exists, and its token is not in the token file.
+    pub(super) token: Option<String>,
+}
+
+fn read(path: &Path) -> Result<Option<String>, Failure> {
+    match file::read_text(path, MAX_GROUPS_BYTES as u64) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text
+            .map(Some)
+            .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display()))),
+    }
+}
+
+fn parse(path: &Path, text: &str) -> Result<Vec<(String, GroupDefinition)>, Failure> {
+    if DeTable::parse(text).is_ok_and(|it| it.get_ref().is_empty()) {
+        return Ok(Vec::new());
+    }
+    Ok(parse_groups(SourceFile {
+        name: &path.display().to_string(),
+        text,
+    })?)
+}
+
+/// Calls `use_value` with the value at `path` in a TOML text, and with the range of its bytes.
+fn find<T>(
+    text: &str,
+    path: &[&str],
+    use_value: impl FnOnce(&DeValue<'_>, std::ops::Range<usize>) -> Option<T>,
+) -> Option<T> {
+    let root = DeTable::parse(text).ok()?;
+    let (first, rest) = path.split_first()?;
+    let mut value = root.get_ref().get(*first)?;
+    for key in rest {
+        let DeValue::Table(table) = value.get_ref() else {
+            return None;
+        };
+        value = table.get(*key)?;
+    }
+    use_value(value.get_ref(), value.span())
+}
+
+impl Files {
+    pub(super) fn read(args: &Setup) -> Result<Self, Failure> {
+        let dir = args.dir.strip_prefix(".").unwrap_or(&args.dir);
+        if !args.dir.is_dir() {
+            return Err(Failure::Usage(format!(
+                "--dir {} is not a directory",
+                args.dir.display()
+            )));
+        }
+        let groups_path = dir
+            .parent()
+            .filter(|_| args.service)
+            .unwrap_or(dir)
+            .join("groups.toml");
+        let (config_path, groups_text) = (
+            dir.join("gcache.toml"),
+            read(&groups_path)?.unwrap_or_default(),
+        );
+        Ok(Self {
+            group: args.group.clone(),
+            includes_secrets: args.include_secrets,
+            config: read(&config_path)?,
+            groups: parse(&groups_path, &groups_text)?,
+            token_path: dir.join(format!("{}.token", args.group)),
+            config_path,
+            groups_path,
+            groups_text,
+        })
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let [config, groups, token] =
+            [&self.config_path, &self.groups_path, &self.token_path].map(|it| it.display());
+        format!("{config}, {groups} and {token}")
+    }
+
+    fn definition(&self) -> Option<&GroupDefinition> {
+        Some(&self.groups.iter().find(|(name, _)| *name == self.group)?.1)
+    }
+
+    pub(super) fn learning(&self) -> Option<&Learning> {
+        self.definition()?.learning().map(|it| &**it)
+    }
+
+    /// The role of an earlier setup of this database.
+    pub(super) fn reader(&self, administrator: &Administrator) -> Result<Option<Reader>, Failure> {
+        let Some(text) = &self.config else {
+            return Ok(None);
+        };
+        let url = find(text, &["origin", "url"], |it, _| {
+            it.as_str().map(str::to_owned)
+        });
+        let url = url.filter(|_| text.lines().any(|it| it == CONFIG_HEADER));
+        let reader = url
+            .ok_or_else(|| "it is not from gcache setup".to_owned())
+            .and_then(|it| administrator.reader_in(&it));
+        let failed = |cause| {
+            Failure::Failed(format!(
+                "cannot use {}: {cause}; choose another --dir",
+                self.config_path.display()
+            ))
+        };
+        reader.map(Some).map_err(failed)
+    }
+
+    /// The files with which the group learns `tables`, as the role of `url`.
+    pub(super) fn contents(
+        &self,
+        url: &str,
+        tables: BTreeSet<String>,
+    ) -> Result<Contents, Failure> {
+        let (group, learn) = (
+            &self.group,
+            toml_text::array_field("learn", tables.into_iter()),
+        );
+        let stored = match read_token_file(&self.token_path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            list => list
+                .map_err(|error| error.to_string())
+                .and_then(token::checked),
+        };
+        let mut stored = stored
+            .map_err(|cause| Failure::Usage(format!("{}: {cause}", self.token_path.display())))?;
+        let (groups_text, token) = if let Some(definition) = self.definition() {
+            let digests: Vec<_> = definition
+                .tokens
+                .iter()
+                .map(|it| it.map(|byte| format!("{byte:02x}")).concat())
+                .collect();
+            stored.retain(|it| digests.contains(&sha256_hex(it.as_bytes())));
+            (self.edited(&learn)?, stored.pop())
+        } else {
+            let token = stored
+                .pop()
+                .map_or_else(token::random, Ok)
+                .map_err(|error| Failure::Failed(error.to_string()))?;
+            let (digest, secrets) = (sha256_hex(token.as_bytes()), self.includes_secrets);
+            let earlier = self.groups_text.trim_end();
+            let text = format!(
+                "{earlier}{}[groups.{group}]\nttl = \"{FOLLOWED_TTL}\"\nfollow = true\ntoken_sha256 = \"{digest}\"\n\
+                 # The token can read these tables, except for secrets unless learn_secrets is true.\n\
+                 {learn}learn_secrets = {secrets}\n",
+                if earlier.is_empty() { "" } else { "\n\n" }
+            );
+            (text, Some(token))
+        };
+        let definition = parse(&self.groups_path, &groups_text)?
+            .into_iter()
+            .find(|(name, _)| name == group);
+        Ok(Contents {
+            config: format!(
+                "{CONFIG_HEADER}\n[origin]\n{}",
+                toml_text::field("url", url)
+            ),
+            definition: definition.expect("the text has the group").1,
+            groups_text,
+            token,
+        })
+    }
+
+    /// The groups file with the field `learn` in place of the existing one.
+    fn edited(&self, learn: &str) -> Result<String, Failure> {
+        let mut text = self.groups_text.clone();
+        let span =
+            |text: &str, field| find(text, &["groups", &self.group, field], |_, span| Some(span));
+        let range = span(&text, "learn").ok_or_else(|| {
+            let (path, group) = (self.groups_path.display(), &self.group);
+            Failure::Failed(format!("{path} has the group {group} without learn; add that field, or choose another --group"))
+        })?;
+        let mut value = learn.trim_start_matches("learn = ").trim_end().to_owned();
+        if self.includes_secrets && span(&text, "learn_secrets").is_none() {
+            value += "\nlearn_secrets = true";
+        }
+        text.replace_range(range, &value);
+        if let Some(range) = span(&text, "learn_secrets").filter(|_| self.includes_secrets) {
+            text.replace_range(range, "true");
+        }
+        Ok(text)
+    }
+
+    pub(super) fn write_config(&self, contents: &Contents) -> Result<(), Failure> {
+        if self.config.is_some() {
+            Ok(())
+        } else {
+            replace(&self.config_path, &contents.config, 0o600)
+        }
+    }
+
+    pub(super) fn write_group(&self, contents: &Contents) -> Result<(), Failure> {
+        if let Some(token) = contents
+            .token
+            .as_ref()
+            .filter(|_| !self.token_path.exists())
+        {
+            replace(&self.token_path, &format!("{token}\n"), 0o600)?;
+        }
+        replace(&self.groups_path, &contents.groups_text, 0o644)
+    }
+
+    /// Deletes the configuration last, so that a failed undo can be repeated.
+    pub(super) fn delete(&self) -> Result<(), Failure> {
+        for path in [&self.token_path, &self.groups_path, &self.config_path] {
+            if let Err(error) = fs::remove_file(path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(Failure::Failed(format!(
+                    "cannot delete {}: {error}",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Writes a file atomically. An existing one keeps its permissions and owner, and a link keeps its target.
+fn replace(path: &Path, text: &str, new_mode: u32) -> Result<(), Failure> {
+    let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let temporary = target.with_extension(format!("{:016x}.tmp", fastrand::u64(..)));
+    let write = || {
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(new_mode)
+            .open(&temporary)?;
+        if let Ok(old) = fs::metadata(&target) {
+            file.set_permissions(old.permissions())?;
+            fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        }
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &target)
+    };
+    write().map_err(|error| {
+        let _already_failed = fs::remove_file(&temporary);
+        Failure::Failed(format!("cannot write {}: {error}", path.display()))
+    })
+}
