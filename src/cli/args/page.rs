@@ -3,7 +3,7 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-use super::help::EXAMPLES;
+use super::help::{EXAMPLES, NETWORK};
 use crate::cli::command::Args;
 
 /// Ends the hand-written part of the page.
@@ -15,6 +15,9 @@ const LINE_WIDTH: usize = 120;
 /// The number of commands that must have an identical section for it to be printed once, under "Shared options".
 const MIN_SHARED_USES: usize = 3;
 
+/// The network flags that most commands with settings have, which get a shared section of their own.
+const PROCESS_ARGS: [&str; 3] = ["host", "admin_port", "zone"];
+
 /// The arguments under one heading of a command's help.
 #[derive(Clone, PartialEq)]
 struct Section {
@@ -22,13 +25,8 @@ struct Section {
     rows: String,
 }
 
-impl Section {
-    fn table(&self) -> String {
-        format!(
-            "| Name | Default | Description |\n|---|---|---|\n{}",
-            self.rows
-        )
-    }
+fn table(rows: &str) -> String {
+    format!("| Name | Default | Description |\n|---|---|---|\n{rows}")
 }
 
 /// A command with its full name, such as `gcache ring show`.
@@ -45,7 +43,11 @@ fn page() -> String {
     let mut page = format!("\n## Commands\n\n{}", index("gcache", &root));
     page.push_str("\n## Shared options\n");
     for section in &shared {
-        page.push_str(&format!("\n### {}\n\n{}", section.heading, section.table()));
+        page.push_str(&format!(
+            "\n### {}\n\n{}",
+            section.heading,
+            table(&section.rows)
+        ));
     }
     for entry in &entries {
         page.push_str(&describe(entry, &shared));
@@ -114,17 +116,19 @@ fn describe(entry: &Entry, shared: &[Section]) -> String {
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
     let usage: Vec<&str> = usage.collect();
-    blocks.push(format!("```text\n{}\n```\n", usage.join("\n")));
-    if command.has_subcommands() {
-        blocks.push(index(path, command));
+    if command.get_positionals().next().is_some() {
+        blocks.push(format!("```text\n{}\n```\n", usage.join("\n")));
     }
-    let mut links = Vec::new();
+    let (mut links, mut rows) = (Vec::new(), String::new());
     for section in sections(command) {
         if shared.contains(&section) {
             links.push(link(&section.heading));
         } else {
-            blocks.push(format!("**{}**\n\n{}", section.heading, section.table()));
+            rows.push_str(&section.rows);
         }
+    }
+    if !rows.is_empty() {
+        blocks.push(table(&rows));
     }
     if !links.is_empty() {
         blocks.push(format!("Shared options: {}.\n", links.join(", ")));
@@ -142,6 +146,7 @@ fn sections(command: &Command) -> Vec<Section> {
     let mut sections: Vec<Section> = Vec::new();
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "help") {
         let heading = match arg.get_help_heading() {
+            Some(NETWORK) if PROCESS_ARGS.contains(&arg.get_id().as_str()) => "Process",
             Some(heading) => heading,
             None if arg.is_positional() => "Arguments",
             None => "Options",
