@@ -10,6 +10,7 @@ pub(crate) mod fronted;
 pub(crate) mod grown;
 pub(crate) mod grpc;
 pub(crate) mod layout;
+pub(crate) mod learning;
 pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod pgbouncer;

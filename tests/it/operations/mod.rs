@@ -6,6 +6,7 @@ mod reload;
 mod repair;
 mod rollout;
 mod serve;
+mod setup;
 
 use serde_json::Value;
 

@@ -9,6 +9,7 @@ mod cluster;
 mod database;
 mod faults;
 mod groups;
+mod learning;
 mod limits;
 mod logs;
 mod oracle;

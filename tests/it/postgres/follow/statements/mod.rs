@@ -8,6 +8,7 @@ mod generic_plans;
 mod init;
 mod isolation;
 mod large;
+mod learning;
 mod loads;
 mod plan;
 mod reads;

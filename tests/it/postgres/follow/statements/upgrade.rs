@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{SHOP, STATEMENTS, group};
 use crate::harness::followed::{Followed, Options};
+use crate::harness::learning::{Application, TOKEN, learning_group};
 use crate::testkit::process::{GCACHE, STATEMENTS_RELEASE, release_executable};
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
@@ -109,4 +110,41 @@ async fn a_group_of_the_statements_release_and_this_one_gets_its_comparison_by_f
     f.apply(&group("shop", "", &STATEMENTS)).await;
     commit_reaches(&f, &[1]).await;
     assert_eq!(f.generation("shop").await, generation);
+}
+
+#[tokio::test]
+async fn a_cluster_of_the_statements_release_and_this_one_learns_only_after_finalizing() {
+    let mut f = start().await;
+    f.cluster.cli = (*GCACHE).into();
+    f.cluster.stop(0).await;
+    f.cluster.run(0);
+    f.cluster.complete(NODES).await;
+    let groups = learning_group("['reviews']");
+    f.cluster.write("learning.toml", &groups);
+    let refused = f
+        .cluster
+        .operate(&["group", "apply", "learning.toml"])
+        .await;
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert_eq!(f.cluster.state().await.revision(), 1);
+
+    roll(&mut f, Path::new(*GCACHE)).await;
+    let refused = f
+        .cluster
+        .operate(&["group", "apply", "learning.toml"])
+        .await;
+    assert!(refused.stderr.contains("finalize"), "{refused:?}");
+    f.cluster.json(&["cluster", "finalize"]).await;
+    f.apply(&groups).await;
+    let mut app = until("the frontend has the group", async || {
+        let mut client = Client::connect(f.cluster.resp(1)).await;
+        let reply = client.call(&format!("AUTH {TOKEN}")).await;
+        (reply == Reply::simple("OK"))
+            .then_some(Application(client))
+            .ok_or(reply)
+    })
+    .await;
+    app.until_hit("SELECT count(*) FROM reviews", &[], r#"[["2"]]"#)
+        .await;
+    commit_reaches(&f, &[1]).await;
 }
