@@ -2,8 +2,9 @@
 """Compares statement groups with PostgreSQL. Needs the Python packages of tests/foreign.
 
 invalidation.py reads random statements between random transactions, and revalidation.py does so with slow ones.
-spellings.py sends GCACHE.QUERY many spellings of listed statements. A seed determines its statements, arguments and
-transactions. Odd seeds run on three nodes, and even seeds on `gcache serve`.
+learning.py has a group learn them, with the first seed of each topology. spellings.py sends GCACHE.QUERY many spellings
+of listed statements. A seed determines its statements, arguments and transactions.
+Odd seeds run on three nodes, and even seeds on `gcache serve`.
 """
 
 import argparse
@@ -14,6 +15,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 import invalidation
+import learning
 import revalidation
 import spellings
 from deployment import Deployment
@@ -45,6 +47,8 @@ def main():
                 slow_counts = revalidation.check(site, seed)
                 print(f"seed {seed}, {command}: {revalidation.SUMMARY.format_map(slow_counts)}", flush=True)
                 totals += counts + slow_counts
+            for seed in own_seeds[:1]:
+                print(f"seed {seed}, {command}: {learning.SUMMARY.format_map(learning.check(site, seed))}", flush=True)
         print(f"total: {invalidation.SUMMARY.format_map(totals)}")
         for bug, description in (BUGS | {bug: it[0] for bug, it in COLUMN_BUGS.items()}).items():
             random, directed = totals[bug, "random"], totals[bug, "directed"]

@@ -11,6 +11,7 @@ from pathlib import Path
 from . import (  # noqa: F401
     arguments,
     declines,
+    deployment,
     freshness,
     modes,
     reports,
@@ -62,6 +63,7 @@ def tests(site, options):
         stack = "released" if options.released else "newest"
         check = partial(transfers.check, site, language, stack, options.operations, options.seed)
         yield "defaults", f"defaults/{stack}/{language}/transfers", check
+        yield "defaults", f"defaults/{stack}/{language}/deployment", partial(deployment.check, site, language, stack)
 
 
 def main():
