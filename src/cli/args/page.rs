@@ -18,6 +18,9 @@ const MIN_SHARED_USES: usize = 3;
 /// The network flags that most commands with settings have, which get a shared section of their own.
 const PROCESS_ARGS: [&str; 3] = ["host", "admin_port", "zone"];
 
+/// The heading of positional arguments, which are never shared.
+const ARGUMENTS: &str = "Arguments";
+
 /// The arguments under one heading of a command's help.
 #[derive(Clone, PartialEq)]
 struct Section {
@@ -82,7 +85,7 @@ fn shared(entries: &[Entry]) -> Vec<Section> {
             .iter()
             .filter(|other| *other == section)
             .count();
-        if uses >= MIN_SHARED_USES && !shared.contains(section) {
+        if uses >= MIN_SHARED_USES && section.heading != ARGUMENTS && !shared.contains(section) {
             shared.push(section.clone());
         }
     }
@@ -113,12 +116,6 @@ fn describe(entry: &Entry, shared: &[Section]) -> String {
     for paragraph in about.to_string().split("\n\n") {
         blocks.push(wrap(&format!("{}.", paragraph.trim_end_matches('.'))));
     }
-    let usage = command.clone().render_usage().to_string();
-    let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
-    let usage: Vec<&str> = usage.collect();
-    if command.get_positionals().next().is_some() {
-        blocks.push(format!("```text\n{}\n```\n", usage.join("\n")));
-    }
     let (mut links, mut rows) = (Vec::new(), String::new());
     for section in sections(command) {
         if shared.contains(&section) {
@@ -133,22 +130,30 @@ fn describe(entry: &Entry, shared: &[Section]) -> String {
     if !links.is_empty() {
         blocks.push(format!("Shared options: {}.\n", links.join(", ")));
     }
-    if let Some(examples) = command.get_after_help() {
-        let examples = examples.to_string().replace("\n  ", "\n");
-        let examples = examples.trim_start_matches(EXAMPLES);
-        blocks.push(format!("```sh{examples}\n```\n"));
-    }
+    blocks.extend(first_example(entry));
     format!("\n{}", blocks.join("\n"))
 }
 
-/// The arguments of a command by heading, without `--help`.
+/// The first example of a command's help, unless it is only the command's name.
+fn first_example(entry: &Entry) -> Option<String> {
+    let examples = entry.command.get_after_help()?.to_string();
+    let examples = examples.trim_start_matches(EXAMPLES).replace("\\\n", "");
+    let words: Vec<_> = examples.trim().lines().next()?.split_whitespace().collect();
+    let example = words.join(" ");
+    (example != entry.path).then(|| format!("```sh\n{example}\n```\n"))
+}
+
+/// The visible arguments of a command by heading, without `--help`.
 fn sections(command: &Command) -> Vec<Section> {
     let mut sections: Vec<Section> = Vec::new();
-    for arg in command.get_arguments().filter(|arg| arg.get_id() != "help") {
+    for arg in command
+        .get_arguments()
+        .filter(|arg| arg.get_id() != "help" && !arg.is_hide_set())
+    {
         let heading = match arg.get_help_heading() {
             Some(NETWORK) if PROCESS_ARGS.contains(&arg.get_id().as_str()) => "Process",
             Some(heading) => heading,
-            None if arg.is_positional() => "Arguments",
+            None if arg.is_positional() => ARGUMENTS,
             None => "Options",
         };
         match sections
