@@ -88,8 +88,8 @@ pub(super) const PART: Part = Part {
                     &["hit", "load", "uncached", "unmatched", "failed"],
                 ),
             ],
-            "Reads of statement groups. An `uncached` result could not be cached, and `unmatched` SQL is not listed. \
-             Node metrics count the lookups of versions too",
+            "Reads of statement groups. An `uncached` result could not be cached, and `unmatched` SQL is neither \
+             listed nor learned. Node metrics count the lookups of versions too",
         ),
         counter(
             "gcache_frontend_hot_answers_total",
