@@ -4,11 +4,14 @@
 // With `--prometheus URL` it only shows what that one has, such as the local ECS's.
 // With `--calm` there are no faults: it ends after ten ordinary minutes, and fails if an alert fired: `just alerts-silent`.
 import { execFileSync, spawn } from 'node:child_process';
+import { createHash, randomBytes } from 'node:crypto';
 import fs from 'node:fs';
 import os from 'node:os';
 import path from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseArgs } from 'node:util';
+import pg from 'pg';
+import hook from '../../clients/node-postgres/index.cjs';
 import { fixtures, line } from './fixtures.mjs';
 import { history, sums } from './results.mjs';
 import { serve } from './serve.mjs';
@@ -55,12 +58,20 @@ ttl = "500ms"
 stale = "0s"
 `;
 
-/** A group for the Change Stream dashboard, and the pgbench script that changes its rows. */
+const TOKEN = randomBytes(32).toString('hex');
+
+/** Groups for the Change Stream dashboard, and the pgbench script that changes their rows. */
 const FOLLOWED = `
 [groups.balances]
 table = "pgbench_accounts"
 key_column = "aid"
 value_column = "abalance"
+ttl = "1h"
+follow = true
+
+[groups.app]
+learn = ["pgbench_accounts", "payments"]
+token_sha256 = "${createHash('sha256').update(TOKEN).digest('hex')}"
 ttl = "1h"
 follow = true
 `;
@@ -72,6 +83,11 @@ update pgbench_accounts set abalance = abalance + 1 where aid = :aid;
 /** Rows that take long enough for others to ask for them meanwhile. */
 const SLOW_TELLERS = `create view slow_tellers as
   select tid, tbalance + length(pg_sleep(0.03)::text) as tbalance from pgbench_tellers`;
+
+const CUSTOMERS = 200;
+const PAYMENTS = `create table payments as
+  select aid, day, random() * 100 as amount from generate_series(1, ${CUSTOMERS}) aid, generate_series(1, 1000) day;
+  alter table payments add primary key (aid, day); analyze payments`;
 
 const { values: flags } = parseArgs({ options: {
   port: { type: 'string', default: '3000' },
@@ -126,7 +142,7 @@ async function postgres() {
   const child = start('postgres', 'tests/postgres', ['--port', '0', '--until-eof'], { stdio: ['pipe', 'pipe', 'pipe'] });
   const url = await new Promise((found) => child.stdout.once('data', (text) => found(String(text).trim())));
   execFileSync('pgbench', ['--initialize', '--quiet', '--scale', '1', url], { stdio: 'ignore' });
-  execFileSync('psql', ['--quiet', '--command', SLOW_TELLERS, '--command', 'create publication gcache for table pgbench_accounts', url], { stdio: 'ignore' });
+  execFileSync('psql', ['--quiet', '--command', SLOW_TELLERS, '--command', PAYMENTS, '--command', 'create publication gcache for table pgbench_accounts, payments', url], { stdio: 'ignore' });
   return url;
 }
 
@@ -174,6 +190,25 @@ async function others(url) {
     // Requests fail during faults and the outage.
     await Promise.allSettled(asked.map(async (one) => (await one).arrayBuffer()));
     await sleep(100);
+  }
+}
+
+/** An application whose requests read through the driver hook. */
+async function application(origin) {
+  const url = `redis://:${TOKEN}@${FRONTENDS[0].address}:9379`;
+  hook.install(pg, { mode: 'serve', group: 'app', roles: [new URL(origin).username], url });
+  const pool = new pg.Pool({ connectionString: origin, max: 1 });
+  pool.on('error', (error) => end(1, `application: ${error.message}`));
+  const request = async () => {
+    for (let read = 0; read < 5; read += 1) {
+      const customer = [Math.ceil(Math.random() * CUSTOMERS)];
+      await pool.query('select abalance from pgbench_accounts where aid = $1', customer);
+      await pool.query('select day, amount from payments where aid = $1 order by amount desc limit 3', customer);
+    }
+  };
+  while (!isEnding) {
+    await hook.scope(request);
+    await sleep(50);
   }
 }
 
@@ -258,6 +293,7 @@ async function main() {
   const script = path.join(folder, 'update.sql');
   fs.writeFileSync(script, UPDATE);
   start('writes', 'pgbench', ['--no-vacuum', '--rate', '20', '--time', '86400', '--file', script, origin]);
+  void application(origin);
   console.log(`dashboards: ${page}   Prometheus: http://${PROMETHEUS}   logs: ${folder}\nCtrl-C ends it all.`);
   const disturb = (rounds) => {
     load('accounts', 110_000, 400, 'uniform');
