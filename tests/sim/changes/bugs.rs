@@ -130,6 +130,10 @@ bugs! {
         /// A revision leaves the start in its term, so that an earlier reader's slot can continue it.
         RevisionKeepsTerm: continuing_a_revision_from_an_older_copy_is_caught,
     }
+    admissions::learning::run => "forbidden" {
+        /// An update of the learned statements is committed under any definition.
+        UpdateOfOtherDefinition: learning_under_an_outdated_definition_is_caught,
+    }
     admissions::run => "unreachable" {
         /// A `TRUNCATE` resets the whole group.
         TruncateResetsGroup: resetting_other_tables_statements_is_caught,

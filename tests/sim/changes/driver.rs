@@ -14,6 +14,7 @@ use gcache::topology::model::changes::Started;
 use gcache::topology::model::follow::ResetReason;
 
 use super::admissions::Admitter;
+use super::admissions::learning::Learning;
 use super::bugs::Bug;
 use super::database::{Record, Source, Table, Update};
 use super::nodes::SpareSlot;
@@ -35,6 +36,7 @@ pub(super) struct Session {
     pub(super) term: u64,
     /// Set while [`ACCOUNTS`] is extracted with admissions.
     pub(super) admitter: Option<Admitter>,
+    pub(super) learning: Learning,
     /// Whether a mapping query is outstanding, which `Reader::mapped` would complete instead of a withdrawal.
     pub(super) is_mapping: bool,
     /// The transactions that the creation of the slot waits for.
@@ -196,6 +198,7 @@ impl World {
             slot: None,
             term,
             admitter: None,
+            learning: Learning::default(),
             is_mapping: false,
             blockers: self.database.running(),
             cursor: 0,

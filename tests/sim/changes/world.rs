@@ -204,13 +204,24 @@ impl World {
 
     /// A history of one group with admissions.
     pub(super) fn with_admissions(seed: u64, bug: Option<Bug>) -> Self {
+        Self::with_faults(seed, bug, Self::enable_admissions)
+    }
+
+    /// The same for a group that learns.
+    pub(super) fn with_learning(seed: u64, bug: Option<Bug>) -> Self {
         Self::with_faults(seed, bug, |world| {
-            (world.statements.is_enabled, world.statements.has_admissions) = (true, true);
-            // Revisions can be slow.
-            world.is_disturbed = true;
-            world.workload.groups = vec![ACCOUNTS];
-            world.plan_admission_faults();
+            world.enable_admissions();
+            world.statements.has_learning = true;
+            world.plan_upgrade();
         })
+    }
+
+    fn enable_admissions(&mut self) {
+        (self.statements.is_enabled, self.statements.has_admissions) = (true, true);
+        // Revisions can be slow.
+        self.is_disturbed = true;
+        self.workload.groups = vec![ACCOUNTS];
+        self.plan_admission_faults();
     }
 
     /// A history whose only fault is a link to one node that needs `batch_time` for each batch of keys.

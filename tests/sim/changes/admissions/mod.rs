@@ -4,10 +4,15 @@
 
 #[path = "../../../../src/statements/admission.rs"]
 mod admission;
+#[path = "../../../../src/statements/learning/learner.rs"]
+#[expect(dead_code, reason = "the simulator has no timers and no report")]
+mod learner;
+pub(super) mod learning;
 #[path = "../../../../src/statements/roster.rs"]
 mod roster;
 mod task;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use self::admission::{Admission, Admissions};
@@ -41,8 +46,11 @@ pub(super) struct Published {
     pub(super) admissions: Rc<Admissions>,
     /// The term of the last revision that admitted a statement.
     pub(super) term: u64,
-    /// Counts the definitions. Every second one lists [`Source::NewAccounts`].
+    /// Counts the definitions. Every second one lists or may learn [`Source::NewAccounts`].
     definition: u64,
+    /// Whether the group lists only [`Source::Accounts`], and learns the others.
+    learns: bool,
+    learned: BTreeSet<String>,
 }
 
 fn name(source: Source) -> &'static str {
@@ -55,6 +63,14 @@ impl Published {
     }
 
     fn lists(&self, source: Source) -> bool {
+        if self.learns && source != Source::Accounts {
+            self.learned.contains(name(source))
+        } else {
+            self.allows(source)
+        }
+    }
+
+    fn allows(&self, source: Source) -> bool {
         source != Source::NewAccounts || self.definition % 2 == 1
     }
 }
@@ -64,6 +80,7 @@ impl World {
     pub(super) fn edit_statements(&mut self) {
         let published = &mut self.head.published;
         published.definition += 1;
+        published.learned.remove(name(Source::NewAccounts));
         Rc::make_mut(&mut published.admissions).retain(|it| it != name(Source::NewAccounts));
         self.raise_epoch();
     }

@@ -142,10 +142,9 @@ impl World {
             Roster::new(),
         );
         for source in Source::ALL {
-            let Some(admission) = published
-                .admission(source)
-                .filter(|_| !self.disturbs_statement(200))
-            else {
+            let Some(admission) = published.admission(source).filter(|_| {
+                !self.disturbs_statement(200) && (!published.learns || published.lists(source))
+            }) else {
                 continue;
             };
             let analyzed = self.analyze(source);
@@ -165,6 +164,9 @@ impl World {
             );
             if is_continued {
                 self.count("restored statement");
+                if published.learned.contains(name(source)) {
+                    self.count("learned statement restored");
+                }
             }
         }
         session.admitter = Some(Admitter {
@@ -259,6 +261,12 @@ impl World {
                 roster.remove(name(Source::NewAccounts));
             }
             roster.mark_changed();
+        }
+        for source in Source::ALL
+            .into_iter()
+            .filter(|it| applied.published.learns && !applied.published.lists(*it))
+        {
+            roster.remove(name(source));
         }
         let is_done = |revision: &mut u64| {
             roster.is_committed(*revision) || self.has(Bug::ResetBeforeWithdrawal)

@@ -80,6 +80,9 @@ impl World {
         let mut admission = None;
         if self.statements.has_admissions {
             derivation = self.dice.pick(&Source::ALL).expect("a statement");
+            if self.statements.has_learning {
+                self.report_read(node, derivation);
+            }
             admission = self.nodes[node]
                 .applied
                 .published

@@ -57,6 +57,7 @@ const EXPECTED: [&str; 18] = [
 pub(super) struct Statements {
     pub(super) is_enabled: bool,
     pub(super) has_admissions: bool,
+    pub(super) has_learning: bool,
     /// If set, no entry is ever lost, and none is invalidated after this time.
     pub(super) quiet_from: Option<Micros>,
     pub(super) revisions_stalled_until: Micros,
@@ -66,7 +67,7 @@ pub(super) struct Statements {
     pub(super) entries: Entries,
     reads: Vec<StatementRead>,
     /// The requests that have had a hit since `quiet_from`.
-    warm: BTreeSet<(Key, usize)>,
+    pub(super) warm: BTreeSet<(Key, usize)>,
 }
 
 /// The version that a statement reads for the argument `row`, and that a change of this row deletes.
