@@ -113,13 +113,13 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
     names = [name for name in SIDES if name in options.sides and (name != "cachalot" or application.supports_cachalot)]
     if not names:
         return "None of the chosen sides applies.\n", True
-    bindings = {SIDES[name].is_prepared for name in names if SIDES[name].has_gcache}
+    bindings = {SIDES[name].is_prepared for name in names if SIDES[name].needs_recording}
     recordings = {is_prepared: record(application, dataset, options, is_prepared) for is_prepared in bindings}
     with ExitStack() as stack:
         running = []
         # The first side chooses the length of the warm-up for all.
         for name in sorted(names, key=lambda name: not SIDES[name].has_gcache):
-            recording = recordings[SIDES[name].is_prepared] if SIDES[name].has_gcache else None
+            recording = recordings[SIDES[name].is_prepared] if SIDES[name].needs_recording else None
             running.append(stack.enter_context(closing(sides.run(application, dataset, name, options, recording))))
             results[name] = next(running[-1])
             options = replace(options, warmup=results[name].warmup)

@@ -26,23 +26,43 @@ def report(gcache: Gcache) -> dict[str, Any]:
     return dict(gcache.control("group", "report", GROUP, "--minutes=60"))
 
 
+def list_statements(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path) -> None:
+    origin, statements = f"--origin={database.url_of('cache')}", supervisor.directory / f"{GROUP}.sql"
+    shutil.copy(recording, statements)
+    flags = [f"--statements={statements}", f"--token-file={GROUP}.token", "--include-secrets"]
+    done = supervisor.run(executable, "group", "init", origin, *flags)
+    (supervisor.directory / "groups.toml").write_text(done.stdout)
+    supervisor.log("group-init").write_text(done.stderr)
+    database.sql(supervisor.run(executable, "changes", "sql", "groups.toml", origin).stdout)
+
+
+def set_up(supervisor: Supervisor, executable: Path, database: Postgres) -> None:
+    """The statements are counted by role, so gcache then runs as the dataset's `cache`, and not as the new one."""
+    done = supervisor.run(executable, "setup", f"--origin={database.url}", "--include-secrets", "--yes")
+    supervisor.log("setup").write_text(done.stdout + done.stderr)
+    database.sql("ALTER ROLE cache REPLICATION")
+
+
 def start(
-    supervisor: Supervisor, executable: Path, database: Postgres, network: Network, recording: Path, is_cluster: bool
+    supervisor: Supervisor,
+    executable: Path,
+    database: Postgres,
+    network: Network,
+    recording: Path | None,
+    is_cluster: bool,
 ) -> list[Gcache]:
-    """Generates the group, prepares the database, and starts gcache. Its files are in the supervisor's directory.
+    """Prepares the group and the database, and starts gcache. Without a recording, the group learns its statements.
 
     Returns its processes. The first is on the application's host, and serves the hook.
     """
-    origin = f"--origin={database.url_of('cache')}"
-    statements, groups = supervisor.directory / f"{GROUP}.sql", supervisor.directory / "groups.toml"
-    shutil.copy(recording, statements)
-    (token := supervisor.directory / f"{GROUP}.token").write_text(TOKEN)
-    # Eight sides take turns, so the default of an hour would expire results after a few minutes of a side's traffic.
-    flags = [f"--statements={statements}", f"--token-file={token}", "--include-secrets", "--ttl=8h"]
-    done = supervisor.run(executable, "group", "init", origin, *flags)
-    groups.write_text(done.stdout.replace("follow = true", "follow = true\nnear_cache = true", int(is_cluster)))
-    supervisor.log("group-init").write_text(done.stderr)
-    database.sql(supervisor.run(executable, "changes", "sql", groups, origin).stdout)
+    (supervisor.directory / f"{GROUP}.token").write_text(TOKEN)
+    if recording:
+        list_statements(supervisor, executable, database, recording)
+    else:
+        set_up(supervisor, executable, database)
+    groups = supervisor.directory / "groups.toml"
+    # The sides take turns, so the default of an hour would expire results after a few minutes of a side's traffic.
+    groups.write_text(groups.read_text().replace('ttl = "1h"', 'ttl = "8h"' + "\nnear_cache = true" * is_cluster, 1))
     if is_cluster:
         return start_hosts(supervisor, executable, network, groups)
     origin = f"--origin={network.database_url('cache')}"

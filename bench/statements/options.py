@@ -14,10 +14,15 @@ class Side(NamedTuple):
     cache: Literal["cachalot", "serve", "cluster"] | None = None
     is_prepared: bool = False
     hook_mode: Literal["serve", "verify"] = "serve"
+    learns: bool = False
 
     @property
     def has_gcache(self) -> bool:
         return self.cache in ("serve", "cluster")
+
+    @property
+    def needs_recording(self) -> bool:
+        return self.has_gcache and not self.learns
 
 
 SIDES = {
@@ -26,6 +31,7 @@ SIDES = {
     "prepared": Side("Prepared", is_prepared=True),
     "cachalot": Side("django-cachalot", "cachalot"),
     "serve": Side("`serve`", "serve"),
+    "learn": Side("`serve`, learning", "serve", learns=True),
     "cluster": Side("Three nodes", "cluster"),
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),

@@ -126,12 +126,12 @@ def run(
     output.mkdir(parents=True)
     with Supervisor() as supervisor:
         supervisor.callback(details.copy_files, supervisor.directory, output)
-        wal_level = "logical" if recording else "replica"
+        wal_level = "logical" if side.has_gcache else "replica"
         database = start_database(supervisor, wal_level, dataset / "postgres", *DATABASE_FLAGS)
         network = Network(supervisor, database, options.round_trip)
         proxy = Proxy(supervisor, network.database_port) if name == "ceiling" else None
         plain, hook, cache_pids = Setup(dataset / "files", proxy.port if proxy else network.database_port), None, []
-        if recording:
+        if side.has_gcache:
             processes = guide.start(supervisor, options.gcache, database, network, recording, side.cache == "cluster")
             gcache, cache_pids = processes[0], [it.process.pid for it in processes]
             hook = guide.hook_options(gcache, side.hook_mode)
