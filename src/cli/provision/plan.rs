@@ -117,7 +117,7 @@ impl Plan {
         );
         let plural = if count == 1 { "" } else { "s" };
         let question = format!(
-            "Run this SQL for {count} table{plural}, and write {}?",
+            "The group will have {count} table{plural}. Run this SQL, and write {}?",
             files.describe()
         );
         context.confirm(&sql, &self.warnings, &question)?;

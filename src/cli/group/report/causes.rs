@@ -28,7 +28,7 @@ pub(super) fn explain(
          conditions reject the changed rows"
     } else {
         "if the writes change only columns that it does not read, or it is slow and rejects their rows, give the table \
-         REPLICA IDENTITY FULL; otherwise none"
+         REPLICA IDENTITY FULL unless it has that; otherwise none"
     };
     let (cause, remedy) = match outcome {
         Outcome::Unmatched => return unmatched(sql, analysis),
@@ -48,7 +48,8 @@ pub(super) fn explain(
         }
         Outcome::Miss | Outcome::Hit | Outcome::VerifiedHit => (
             "no result was cached for the arguments",
-            "none while the cache warms up; if `gcache top` shows evictions, raise node.memory",
+            "none while the cache warms up; avoid arguments that never repeat, such as the current time; if \
+             `gcache top` shows evictions, raise node.memory",
         ),
         Outcome::Arguments => (
             "an argument is binary or too long",

@@ -75,12 +75,14 @@ pub(super) fn text(learning: &Value) -> String {
             .iter()
             .map(plain)
             .collect();
+        let command = plain(&learning["command"]);
         let _infallible = writeln!(
             text,
             "\nThese tables are not in learn: {}. To add them, run this where you ran the setup, and reload the groups:\n  \
-             {}\nWith the Debian package, replace its start with `sudo gcache-setup --learn ADMIN_URL`.",
+             {}\nWith the Debian package, run this instead:\n  {}",
             tables.join(", "),
-            plain(&learning["command"])
+            command,
+            command.replacen("gcache setup --origin", "sudo gcache-setup --learn", 1)
         );
     }
     text

@@ -87,7 +87,7 @@ impl Checker<'_> {
             NodeEnum::ColumnRef(it) => self.reference(&names(&it.fields)),
             NodeEnum::FuncCall(it) => {
                 require(is_built_in(&it.funcname, FUNCTIONS), || {
-                    shown("function", &it.funcname)
+                    shown("function", &it.funcname) + ", and only if it is immutable"
                 })?;
                 self.visit_all(&it.args)?;
                 self.visit_all(&it.agg_order)?;
