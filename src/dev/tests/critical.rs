@@ -12,7 +12,7 @@ use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved. There is no load probe, because the nodes share their workers and must never be drained.
-const CRITICAL: [&str; 33] = [
+const CRITICAL: [&str; 34] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -46,6 +46,7 @@ const CRITICAL: [&str; 33] = [
     "timer lag monitor",
     "worker scaler",
     "usage forwarder",
+    "offer forwarder",
 ];
 
 /// The number of test cases that run concurrently.
