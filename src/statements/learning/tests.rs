@@ -141,14 +141,15 @@ fn code_and_syntax_outside_the_allowlist_are_refused() {
 
 #[test]
 fn an_expression_that_postgresql_expands_exponentially_is_refused() {
-    for template in [
-        "(X BETWEEN SYMMETRIC id AND id)",
-        "(id BETWEEN SYMMETRIC X AND id)",
-        "((SELECT X) IN (id, id))",
+    for (template, depth) in [
+        ("(X BETWEEN SYMMETRIC id AND id)", 16),
+        ("(id BETWEEN SYMMETRIC X AND id)", 16),
+        ("((SELECT X) IN (id, id, id, id, id, id, id, id))", 5),
     ] {
         let nested =
             |depth| (0..depth).fold("id".to_owned(), |inner, _| template.replace('X', &inner));
-        let [shallow, deep] = [2, 14].map(|depth| format!("SELECT {} FROM users", nested(depth)));
+        let [shallow, deep] =
+            [2, depth].map(|depth| format!("SELECT {} FROM users", nested(depth)));
         assert_eq!(
             reasons(&[&shallow, &deep], false),
             ["", "it is too complex"]
