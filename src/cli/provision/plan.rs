@@ -234,7 +234,7 @@ async fn choose_role(
     match stored {
         Some(reader) if reader.name == name => Ok((reader, !exists)),
         Some(reader) => Err(Failure::Usage(format!("{path} has the role {}; omit --role", reader.name))),
-        // A new password would lock out whoever uses it.
+        // Resetting the password would break the role's existing clients.
         None if exists => Err(context.failed(&format!(
             "the role {name} exists, but {path} does not; run this where you ran the setup, or choose another --role"
         ))),
