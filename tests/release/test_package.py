@@ -113,3 +113,19 @@ class Deb(unittest.TestCase):
             self.assertRegex(contents, rf"(?m)root/root +[1-9].* \./usr/{re.escape(path)}$")
         # dpkg would delete an empty data directory that the package owns.
         self.assertNotIn("./var", contents)
+
+    def test_the_packaged_manual_has_no_dead_links(self) -> None:
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        output(PACKAGE / "build", "--quick", GCACHE, directory)
+        output("dpkg-deb", "--extract", *directory.glob("*.deb"), directory / "root")
+        manual = directory / "root/usr/share/doc/gcache"
+        links = [
+            (page.relative_to(manual), target)
+            for page in manual.rglob("*.md")
+            for target in re.findall(r"\]\(([^):#\s]+)[#)]", page.read_text())
+        ]
+        self.assertIn((Path("README.md"), "docs/images/processes.svg"), links)
+        self.assertEqual([(page, target) for page, target in links if not (manual / page.parent / target).exists()], [])
+        self.assertIn(
+            "Benchmarks (`bench/README.md` in the source repository)", (manual / "docs/README.md").read_text()
+        )
