@@ -349,6 +349,12 @@ async fn a_script_that_the_owner_cannot_run_comes_with_the_reason() {
         "owner owns the table plain, platform owns the table users; run the setup as a superuser";
     assert!(ended.stderr.contains(owners), "{ended:?}");
 
+    let as_superuser = ["changes", "sql", "--origin", postgres.url(), "groups.toml"];
+    let start = Start::new("sql", database.folder.path());
+    let ended = start.gcache(&as_superuser).ended().await;
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    assert!(!ended.stderr.contains("run the setup as"), "{ended:?}");
+
     postgres.sql("grant platform to owner");
     let ended = database.try_script(&file, &["groups.toml"]).await;
     let grant = ended

@@ -28,7 +28,7 @@ struct Owner {
     database: String,
 }
 
-/// A warning unless one role owns everything that the script alters, and can run it.
+/// A warning unless the session is a superuser's, or one role owns everything that the script alters and can run it.
 ///
 /// # Errors
 /// The database is unavailable.
@@ -50,6 +50,9 @@ pub(super) async fn warning(
     let owners: Vec<Owner> = session
         .documents(include_str!("owners.sql"), &parameters)
         .await?;
+    if owners.is_empty() {
+        return Ok(None);
+    }
     let is_able =
         |owner: &Owner| owner.can_create_publication || missing.create_publication.is_none();
     let candidates = owners.iter().filter(|owner| owner.owns_all);

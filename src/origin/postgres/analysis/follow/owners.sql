@@ -1,4 +1,5 @@
 -- Describes, as JSON, each distinct owner of the tables with the OIDs in $1 and of the publication named $2.
+-- Returns no rows to a superuser, who can alter all of them.
 WITH owners AS (
   SELECT oid, min(object) AS object
   FROM (
@@ -16,4 +17,4 @@ SELECT pg_catalog.json_build_object(
   'can_create_publication', pg_catalog.has_database_privilege(o.oid, pg_catalog.current_database(), 'CREATE'),
   'database', pg_catalog.current_database()
 )::text
-FROM owners o ORDER BY o.object
+FROM owners o WHERE pg_catalog.current_setting('is_superuser') = 'off' ORDER BY o.object
