@@ -196,7 +196,8 @@ impl Server {
         if !self.limits_slot_wal {
             warnings.push(
                 "max_slot_wal_keep_size is unlimited; set it above changes.max_retained, as a second guard against \
-                 a full disk"
+                 a full disk. For the default of 4GiB: ALTER SYSTEM SET max_slot_wal_keep_size = '6GB'; \
+                 SELECT pg_reload_conf();"
                     .to_owned(),
             );
         }
