@@ -29,6 +29,9 @@ const MAX_SHOWN_CHARS: usize = 220;
 /// The text omits a cause with less than this share of its statement's remaining time.
 const MIN_SHOWN_SHARE: f64 = 0.2;
 
+/// With fewer reads, first loads and connection checks can outweigh the hits.
+const MIN_REPRESENTATIVE_READS: f64 = 1000.0;
+
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Report {
     /// Statement group
@@ -222,10 +225,14 @@ fn text(report: &Value) -> String {
          {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for token queries.\n",
         report["hits"],
         report["reads"],
-        100.0 * saving,
+        // Adding zero turns -0 into 0.
+        (100.0 * saving).round() + 0.0,
         time(&report["saved_seconds"]),
         time(&report["token_seconds"]),
     );
+    if number(&report["reads"]) < MIN_REPRESENTATIVE_READS {
+        text += "So few reads say little about the saving. Repeat the report under realistic traffic.\n";
+    }
     let statements = report["statements"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);

@@ -69,7 +69,9 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
         assert!(text.contains(words), "{words}: {text}");
     }
     assert!(
-        !["4711", "Ann", "\u{1b}"].iter().any(|it| text.contains(it)),
+        !["4711", "Ann", "\u{1b}", "few reads"]
+            .iter()
+            .any(|it| text.contains(it)),
         "{text}"
     );
     assert_eq!(
@@ -98,4 +100,19 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
     );
     let verified = json!([{ "sql": LISTED, "outcomes": { "verified-hit": [7000, 1000] } }]);
     assert_eq!(add(&f, verified, 17_100).await["is_prediction"], true);
+}
+
+#[tokio::test]
+async fn a_report_of_few_reads_has_a_caveat_and_no_negative_zero() {
+    let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
+    let usage = json!([
+        { "sql": LISTED, "outcomes": { "invalidated": [10, 1_000_000] } },
+        { "sql": "", "outcomes": { "token": [1, 1000] } },
+    ]);
+    add(&f, usage, 10).await;
+    let text = f.cluster.operate(&["group", "report", "shop"]).await.stdout;
+    assert!(
+        text.contains("saves 0%") && text.contains("few reads"),
+        "{text}"
+    );
 }
