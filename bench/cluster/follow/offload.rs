@@ -18,8 +18,11 @@ use crate::testkit::resp::{self, Client, Reply};
 
 /// Reads and writes are uniform over the same keys.
 const KEYS: i64 = 1_000;
-const READS_PER_SECOND: u32 = 4_000;
-const WRITES_PER_SECOND: [u32; 4] = [4, 200, 800, 2_000];
+
+/// Two slow cores can sustain these rates, together with gcache and the clients.
+const READS_PER_SECOND: u32 = 2_000;
+const WRITES_PER_SECOND: [u32; 4] = [2, 100, 400, 1_000];
+
 const READERS: u32 = 16;
 const WRITERS: u32 = 4;
 const WARM_UP: Duration = Duration::from_secs(1);
