@@ -2,6 +2,7 @@
 
 import signal
 import sys
+import time
 import unittest
 from pathlib import Path
 
@@ -25,3 +26,12 @@ class Harness(unittest.TestCase):
             signal.raise_signal(signal.SIGTERM)
         self.assertEqual(server.returncode, -signal.SIGKILL)
         self.assertFalse(supervisor.directory.exists())
+
+    def test_repeated_signals_do_not_end_the_script_before_its_server(self):
+        for _ in range(5):
+            with Supervisor() as supervisor:
+                postgres = Postgres(supervisor).start()
+                script, deadline = supervisor.servers["postgres"], time.monotonic() + 60
+                while script.poll() is None and time.monotonic() < deadline:
+                    script.terminate()
+                self.assertFalse((postgres.directory / "data/postmaster.pid").exists())
