@@ -70,7 +70,7 @@ def draw(report: str) -> str:
     notes = [
         "gcache serve with recorded statements and a TTL of 8 h; four clients, 5% writes and a background writer.",
         "All processes share one machine, without TLS or fsync. Shorter is better.",
-        'Each bar is relative to no cache in its own run. "Prepared, with gcache" is from an older build.',
+        "Each bar is from a single run, and relative to no cache in that run.",
     ]
     parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
     height = y + 4 + MARGIN * len(notes)
