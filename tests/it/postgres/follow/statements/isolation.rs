@@ -82,15 +82,26 @@ async fn a_migration_resets_only_the_statements_whose_results_can_differ() {
     })
     .await;
 
-    let migration = f.connect().await;
-    let steps = "begin; alter table reviews alter title type varchar using 'new'; commit; begin; lock reviews";
-    migration.batch_execute(steps).await.unwrap();
+    let (migration, next) = (f.connect().await, f.connect().await);
+    let step = "begin; alter table reviews alter title type varchar using 'new'";
+    migration.batch_execute(step).await.unwrap();
+    // The next lock must be first in the queue, or gcache could analyze the table between the two.
+    let commit = async {
+        let is_first = "select cardinality(pg_blocking_pids(pid)) = 1 from pg_stat_activity \
+            where query = 'begin; lock reviews'";
+        until_eq("the next lock is queued", "t".to_owned(), async || {
+            f.sql(is_first)
+        })
+        .await;
+        migration.batch_execute("commit").await
+    };
+    tokio::try_join!(next.batch_execute("begin; lock reviews"), commit).unwrap();
     until_waiting(&f, &["all", "many", "titles"]).await;
     assert_hit(&f, "names").await;
     // The locked table does not hold up the return of another table's statement.
     f.sql("alter table users alter name type varchar using 'Bea'");
     f.cached("shop", "names", r#"[{"name":"Bea"}]"#).await;
-    migration.batch_execute("commit").await.unwrap();
+    next.batch_execute("commit").await.unwrap();
     f.cached("shop", "titles/7", NEW).await;
 }
 
