@@ -1,4 +1,4 @@
-//! A TCP proxy in front of PostgreSQL, which can switch servers, lose changes and count round trips.
+//! A TCP proxy in front of PostgreSQL, which can switch servers, lose changes, hold requests and count round trips.
 //!
 //! Its clients must not use TLS. It runs on threads, so that it keeps working while a test blocks.
 
@@ -29,6 +29,9 @@ struct State {
     muted: Option<(u32, Instant)>,
     /// A text, and the number of round trips that have sent it.
     counted: Option<(&'static str, usize)>,
+    /// The text of the next request to hold.
+    hold: Option<&'static str>,
+    is_holding: bool,
 }
 
 impl Relay {
@@ -40,6 +43,8 @@ impl Relay {
             port: Some(port(server)),
             muted: None,
             counted: None,
+            hold: None,
+            is_holding: false,
         }));
         let shared = Arc::clone(&state);
         spawn(move || {
@@ -69,6 +74,19 @@ impl Relay {
         previous.map_or(0, |(_, count)| count)
     }
 
+    /// Holds the next request that contains `text`, and thus its connection, until [`Self::release`].
+    pub(crate) fn hold(&self, text: &'static str) {
+        self.state.lock().hold = Some(text);
+    }
+
+    pub(crate) fn is_holding(&self) -> bool {
+        self.state.lock().is_holding
+    }
+
+    pub(crate) fn release(&self) {
+        self.state.lock().is_holding = false;
+    }
+
     /// Makes the running replication streams lose a table's updates, as a WAL sender before PostgreSQL 17.5 can.
     pub(crate) fn lose_updates(&self, table_oid: u32) {
         self.state.lock().muted = Some((table_oid, Instant::now()));
@@ -77,6 +95,7 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
+        self.release();
         self.state.lock().port = None;
         let _woken = TcpStream::connect(self.address);
     }
@@ -108,11 +127,18 @@ fn forward_requests(
 ) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 20];
     while let length @ 1.. = client.read(&mut buffer)? {
+        let contains = |text: &str| String::from_utf8_lossy(&buffer[..length]).contains(text);
         let is_counted = state.lock().counted.as_mut().is_some_and(|(text, count)| {
-            let has_text = String::from_utf8_lossy(&buffer[..length]).contains(*text);
+            let has_text = contains(text);
             *count += usize::from(has_text);
             has_text
         });
+        if state.lock().hold.take_if(|text| contains(text)).is_some() {
+            state.lock().is_holding = true;
+            while state.lock().is_holding {
+                sleep(Duration::from_millis(10));
+            }
+        }
         if is_counted {
             // Pipelined requests accumulate meanwhile, and are read together.
             sleep(Duration::from_millis(10));

@@ -1,5 +1,6 @@
 //! A schema change that causes no database error still reaches every node.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,7 +9,8 @@ use tokio::time::Instant;
 use crate::harness::fronted::{Fronted, path, server, table};
 use crate::harness::grown::Grown;
 use crate::testkit::http::ask;
-use crate::testkit::wait::until;
+use crate::testkit::relay::Relay;
+use crate::testkit::wait::{until, until_eq};
 
 /// The documented limit.
 const PROPAGATION_LIMIT: Duration = Duration::from_secs(15);
@@ -100,4 +102,46 @@ async fn group_reset_discards_the_plan() {
         .sql("alter table t alter k type text using 'k' || k");
     fronted.dev.json(&["group", "reset", "t"]).await;
     fronted.get("t", "k1").await.assert_value("v");
+}
+
+#[tokio::test]
+async fn a_slow_check_does_not_replace_a_newer_plan() {
+    const LAST_PLANNING_QUERY: &str = "quote_ident(p.proname)";
+    let sql = "create table t (k int primary key, v text); insert into t select n, n from generate_series(1, 50) n; \
+        create role cache login password 'sesame'; grant select on t to cache";
+    let (folder, postgres) = server(sql, &[], None);
+    let relay = Relay::start((Ipv4Addr::LOCALHOST, 0), &postgres);
+    let address = relay.address();
+    let url = format!("postgres://cache:sesame@{address}/postgres?sslmode=disable");
+    let group = table("t", "t", "k", "v");
+    let fronted = Fronted::before(folder, postgres, &url, &group, &["origin.timeout=8s"]).await;
+    fronted.get("t", "1").await.assert_value("1");
+    let plans = || {
+        fronted
+            .postgres
+            .statements(&format!("%{LAST_PLANNING_QUERY}%"))
+    };
+
+    relay.hold(LAST_PLANNING_QUERY);
+    fronted.postgres.sql("alter table t add column unused int");
+    until_eq("a check is held", true, async || relay.is_holding()).await;
+    fronted
+        .postgres
+        .sql("alter table t drop constraint t_pkey; insert into t select k, 'again' from t");
+    until_eq("a load has seen the duplicates", 502, async || {
+        ask(fronted.dev.http, "DELETE", "/v1/t/2").await;
+        fronted.get("t", "2").await.status
+    })
+    .await;
+    let before = plans();
+    relay.release();
+    until_eq("the check has finished", true, async || plans() > before).await;
+
+    for key in 3..=50 {
+        assert_eq!(
+            fronted.get("t", &key.to_string()).await.status,
+            502,
+            "{key}"
+        );
+    }
 }

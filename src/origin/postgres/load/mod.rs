@@ -117,6 +117,8 @@ pub(super) struct GroupState {
     share: GroupBudget,
     /// Locked during planning.
     cached_plan: tokio::sync::Mutex<Option<CachedPlan>>,
+    /// When the cached plan was started or invalidated. Changes only while `cached_plan` is locked.
+    planned_at: Mutex<Option<Instant>>,
     /// The latest plan's schema. Separate from `cached_plan`, which stays locked while planning waits for a table lock.
     schema: Mutex<Arc<Schema>>,
     /// Set when a replica rejects the statement, as for an unlogged table. The next successful check clears it.

@@ -28,6 +28,8 @@ pub(in crate::origin::postgres) struct CachedPlan {
     source: GroupSource,
     generation: Generation,
     schema: Arc<Schema>,
+    /// When planning began to read the catalog.
+    started_at: Instant,
 }
 
 impl CachedPlan {
@@ -77,6 +79,7 @@ impl OriginState {
         let attempt = |lane| async move {
             let slot = self.acquire_slot(server, lane).await?;
             let build = async {
+                let started_at = Instant::now();
                 // Read first, so that a change during planning is detected later.
                 let schema = Schema::read(&slot, &group.definition.source).await?;
                 let mut plan = boxed(Plan::build(&slot, &group.definition)).await?;
@@ -91,6 +94,7 @@ impl OriginState {
                     source: group.definition.source.clone(),
                     generation: group.generation,
                     schema: Arc::new(schema),
+                    started_at,
                 })
             };
             discard_on_cancel(&slot, build).await
@@ -141,7 +145,10 @@ impl OriginState {
 
     /// Invalidates a plan that the database no longer accepts, because a table was changed or replaced.
     pub(in crate::origin::postgres) async fn invalidate_plan(&self, group: GroupId) {
-        *self.group_state(group).cached_plan.lock().await = None;
+        let state = self.group_state(group);
+        let mut cached_plan = state.cached_plan.lock().await;
+        *cached_plan = None;
+        *state.planned_at.lock() = Some(Instant::now());
     }
 
     /// Rebuilds the plan, which also checks the role's privileges.
@@ -173,6 +180,12 @@ impl OriginState {
         };
         state.is_primary_only.store(false, Ordering::Relaxed);
         let mut cached_plan = state.cached_plan.lock().await;
+        // A check plans without the lock, so a load may meanwhile have seen a newer schema.
+        let is_superseded = *state.planned_at.lock() > Some(plan.started_at);
+        let has_same_source = |cached: &CachedPlan| cached.source == plan.source;
+        if is_superseded && cached_plan.as_ref().is_none_or(has_same_source) {
+            return Ok(());
+        }
         self.close_replaced(cached_plan.as_ref(), &plan);
         store_plan(&state, &mut cached_plan, group, plan);
         Ok(())
@@ -205,6 +218,7 @@ fn store_plan(
         .lock()
         .record(&group.definition.source, plan);
     *state.schema.lock() = Arc::clone(&cached.schema);
+    *state.planned_at.lock() = Some(cached.started_at);
     let has_warned = cached_plan
         .as_ref()
         .is_some_and(|previous| previous.plan.lacks_index && previous.source == cached.source);
