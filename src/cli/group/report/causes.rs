@@ -100,10 +100,14 @@ pub(super) fn not_learned(
 ) -> (String, &'static str) {
     let name = name_of(sql).unwrap_or_default();
     if let Some(refusal) = refused.iter().find(|it| it.name == name) {
-        return (
-            format!("it is not learned, because {}", refusal.reason),
-            "see the refused statements below",
-        );
+        let remedy = if refusal.missing_tables.is_empty() {
+            "rewrite the statement, or leave it uncached; if the cause is a view, a secret column or an immutable \
+             function, you can add it to the group's statements"
+        } else {
+            "add the tables to learn, with the command at the end of this report"
+        };
+        let cause = format!("it is not learned, because {}", refusal.reason);
+        return (cause, remedy);
     }
     let (cause, remedy) = match analysis {
         Some((_, Err(_))) => return unmatched(sql, analysis),

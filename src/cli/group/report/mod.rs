@@ -231,7 +231,8 @@ fn text(report: &Value) -> String {
         time(&report["token_seconds"]),
     );
     if number(&report["reads"]) < MIN_REPRESENTATIVE_READS {
-        text += "So few reads say little about the saving. Repeat the report under realistic traffic.\n";
+        text += "So few reads say little about the saving. Repeat the report under realistic traffic. Hooks report \
+                 every 10 s, so the latest reads may be missing.\n";
     }
     let statements = report["statements"]
         .as_array()
@@ -240,8 +241,10 @@ fn text(report: &Value) -> String {
         let (remaining, saved) = (time(&it["remaining_seconds"]), time(&it["saved_seconds"]));
         let name = it["name"].as_str().unwrap_or(if it["sql"].is_null() {
             "other statements"
-        } else {
+        } else if report["learning"].is_null() {
             "not listed"
+        } else {
+            "not learned"
         });
         let _infallible = writeln!(text, "\n{name}: {remaining} remain, {saved} saved");
         if let Some(sql) = it["sql"].as_str() {

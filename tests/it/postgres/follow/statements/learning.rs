@@ -24,6 +24,24 @@ async fn report(f: &Followed) -> Value {
     f.cluster.json(&["group", "report", "app"]).await["learning"].take()
 }
 
+/// Reports unmatched reads of `statements` as a hook would, and returns the text of `group report`.
+async fn text_report_with_unmatched(f: &Followed, statements: [&str; 2]) -> String {
+    let usage = statements.map(|sql| json!({ "sql": sql, "outcomes": { "unmatched": [5, 5000] } }));
+    let request = resp::encode(&["GCACHE.REPORT", "app", &json!(usage).to_string()]);
+    let mut app = connect(f).await;
+    app.0.send(&request).await;
+    assert_eq!(app.0.reply().await, Reply::simple("OK"));
+    until("the report has arrived", async || {
+        let text = f.cluster.must(&["group", "report", "app"]).await;
+        if text.contains("of 10 reads") {
+            Ok(text)
+        } else {
+            Err(text)
+        }
+    })
+    .await
+}
+
 async fn learned(f: &Followed) -> Vec<Value> {
     report(f).await["learned"]
         .as_array()
@@ -182,11 +200,15 @@ async fn a_token_reads_only_the_tables_of_learn_and_postgresql_never_sees_the_re
     .await;
     let state = String::from_utf8_lossy(&f.cluster.state().await.encode()).into_owned();
     assert!(state.contains("name = $1 OR name = $2"));
-    let text = f.cluster.must(&["group", "report", "app"]).await;
-    assert!(
-        text.contains("gcache setup --origin ADMIN_URL --group app -- hidden"),
-        "{text}"
-    );
+    let text = text_report_with_unmatched(&f, [statements[0].0, statements[3].0]).await;
+    for words in [
+        "gcache setup --origin ADMIN_URL --group app -- hidden",
+        "\nnot learned: ",
+        "remedy: add the tables to learn",
+        "remedy: rewrite the statement",
+    ] {
+        assert!(text.contains(words), "{words}: {text}");
+    }
     for output in [
         state,
         text,
