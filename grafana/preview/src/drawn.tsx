@@ -46,11 +46,11 @@ interface Drawn {
   shown: Shown;
 }
 
-function Times({ width, height, shown }: Omit<Drawn, 'frames'>) {
+function Times({ width, height, shown, margin = LEFT }: Omit<Drawn, 'frames'> & { margin?: number }) {
   const parts = [1, 2, 3, 4].map((n) => n / 5);
-  const at = (part: number) => new Date(shown.from + part * (shown.to - shown.from)).toISOString().slice(11, 16);
+  const at = (part: number) => new Date(shown.from + part * (shown.to - shown.from)).toISOString().slice(11, 19);
   return <>{parts.map((part) => (
-    <text key={part} {...text} x={LEFT + part * (width - LEFT)} y={height - 4} textAnchor="middle">{at(part)}</text>
+    <text key={part} {...text} x={margin + part * (width - margin)} y={height - 4} textAnchor="middle">{at(part)}</text>
   ))}</>;
 }
 
@@ -107,5 +107,5 @@ export function States({ frames, width, height, shown }: Drawn) {
       {runs(values).map(state)}
     </g>;
   };
-  return <svg width={width} height={height}>{frames.map(line)}<Times width={width} height={height} shown={shown} /></svg>;
+  return <svg width={width} height={height}>{frames.map(line)}<Times width={width} height={height} shown={shown} margin={margin} /></svg>;
 }
