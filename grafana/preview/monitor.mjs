@@ -68,6 +68,7 @@ key_column = "aid"
 value_column = "abalance"
 ttl = "1h"
 follow = true
+near_cache = true
 
 [groups.app]
 learn = ["pgbench_accounts", "payments"]
