@@ -68,26 +68,15 @@ async fn a_counter_invalidates_only_the_statements_that_may_read_it() {
         after("views = 1").await,
         ["sorted", "generated", "row", "ordered", "sum", "view"]
     );
-    assert_eq!(
-        after("score = 1.000000001").await,
-        ["wide", "generated", "row", "ordered", "sum", "view"]
-    );
-    assert_eq!(
-        after("body = repeat('y', 20000)").await,
-        ["wide", "generated", "row", "ordered", "sum", "view"]
-    );
-    assert_eq!(
-        after("forum = 2").await,
-        [
-            "count",
-            "wide",
-            "generated",
-            "row",
-            "ordered",
-            "sum",
-            "view"
-        ]
-    );
+    let mut expected = vec!["wide", "generated", "row", "ordered", "sum", "view"];
+    // Before version 18, the stream omits generated columns, so any update may have changed one.
+    if f.sql("select current_setting('server_version_num')::int >= 180000") == "t" {
+        expected.retain(|name| *name != "generated");
+    }
+    assert_eq!(after("score = 1.000000001").await, expected);
+    assert_eq!(after("body = repeat('y', 20000)").await, expected);
+    expected.insert(0, "count");
+    assert_eq!(after("forum = 2").await, expected);
 }
 
 #[tokio::test]
