@@ -66,8 +66,14 @@ pub(crate) fn view_with(port: u16, fields: &str) -> View {
     fixed_view(vec![member], groups.expect("valid")).expect("valid")
 }
 
-/// Starts a node with this view.
-pub(crate) fn node_with(view: View, config: &Config, listener: TcpListener, shutdown: &Shutdown) {
+/// Starts a node with this view and clock.
+pub(crate) fn node_with(
+    view: View,
+    config: &Config,
+    listener: TcpListener,
+    clock: Clock,
+    shutdown: &Shutdown,
+) {
     let value = "v".repeat(VALUE_BYTES);
     let rows: String = (0..KEYS).map(|i| format!("{},{value}\n", key(i))).collect();
     let parts = node::Parts {
@@ -80,7 +86,7 @@ pub(crate) fn node_with(view: View, config: &Config, listener: TcpListener, shut
         origin: origin::embedded("rows", &format!("k,v\n{rows}"), Faults::default())
             .expect("valid"),
         registry: Registry::new(),
-        clock: Clock::start(),
+        clock,
         shutdown: shutdown.clone(),
     };
     let _ready = node::start(config, parts);

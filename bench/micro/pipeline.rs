@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures_util::future::join_all;
+use gcache::clock::Clock;
 use gcache::net::{BACKLOG, listen};
 use gcache::rpc;
 use gcache::rpc::pipeline::Pipeline;
@@ -28,7 +29,13 @@ async fn start(shutdown: &Shutdown) -> Bench {
     let config = loopback::config(&[]);
     let listener = listen(([127, 0, 0, 1], 0).into(), "bench", BACKLOG).expect("a free port");
     let port = listener.local_addr().expect("bound").port();
-    loopback::node_with(loopback::view_of(port), &config, listener, shutdown);
+    loopback::node_with(
+        loopback::view_of(port),
+        &config,
+        listener,
+        Clock::start(),
+        shutdown,
+    );
     let bench = Bench {
         pipeline: loopback::pipeline(&config, port, shutdown).await,
         port,

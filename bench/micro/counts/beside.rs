@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
+use gcache::clock::Clock;
 use gcache::rpc::proto::GetRequest;
 use gcache::rpc::proto::cache_client::CacheClient;
 use gcache::shutdown::Shutdown;
@@ -16,6 +17,12 @@ use crate::loopback::{self, VALUE_BYTES, config};
 
 /// Keys that are asked for, again and again: enough to be in different partitions, and soon cached.
 const KEYS: usize = 64;
+
+/// Enough to load every key, and for call IDs to reach their final encoded length.
+///
+/// HTTP/2 allocates a new 8 KiB read buffer when a frame ends exactly at the end of the old one. That happens a
+/// predictable number of times only if all counted frames have the same length.
+const WARM_UP_OPERATIONS: usize = 8 * KEYS;
 
 /// A counted node is slow: fifty times slower than others. It is asked for no sign of life meanwhile, which
 /// would cost more the slower the machine is.
@@ -115,7 +122,7 @@ fn say(word: &str) -> anyhow::Result<String> {
 /// Asks a node through a pipeline, with so many calls at a time.
 async fn calls(in_flight: usize, operations: usize, port: u16) -> anyhow::Result<()> {
     let pipeline = loopback::pipeline(&config(PATIENT), port, &Shutdown::new()).await;
-    for (count, word) in [(KEYS, WARM), (operations, DONE)] {
+    for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for round in 0..count / in_flight {
             let calls = (0..in_flight).map(|call| {
                 let key = loopback::key((round * in_flight + call) % KEYS);
@@ -132,7 +139,7 @@ async fn calls(in_flight: usize, operations: usize, port: u16) -> anyhow::Result
 async fn unary(operations: usize, port: u16) -> anyhow::Result<()> {
     let port = crate::relay::start(port)?;
     let mut client = CacheClient::connect(format!("http://127.0.0.1:{port}")).await?;
-    for (count, word) in [(KEYS, WARM), (operations, DONE)] {
+    for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for i in 0..count {
             let request = GetRequest {
                 group: "rows".into(),
@@ -155,7 +162,15 @@ fn with_node(
     let _in_runtime = runtime.enter();
     let listener = gcache::net::listen(([127, 0, 0, 1], 0).into(), "counts", 16)?;
     let port = listener.local_addr()?.port();
-    loopback::node_with(source.view(port), &config(&[]), listener, &Shutdown::new());
+    // Otherwise a reply's length would change with its entry's age. See `WARM_UP_OPERATIONS`.
+    let clock = Clock::stopped();
+    loopback::node_with(
+        source.view(port),
+        &config(&[]),
+        listener,
+        clock,
+        &Shutdown::new(),
+    );
     let frontend: u16 = say(&port.to_string())?.trim().parse()?;
     let stream = TcpStream::connect(("127.0.0.1", frontend))?;
     stream.set_nodelay(true)?;
@@ -198,7 +213,7 @@ fn resp_gets(
         (0..5).map(|_| reply()).collect()
     })?;
     let value = "v".repeat(VALUE_BYTES);
-    for (count, word) in [(KEYS, WARM), (operations, DONE)] {
+    for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for first in (0..count).step_by(depth) {
             let pipeline: String = (first..first + depth).map(get).collect();
             (&stream).write_all(pipeline.as_bytes())?;
@@ -219,7 +234,7 @@ fn gets(mut stream: TcpStream, source: Source, operations: usize) -> anyhow::Res
         std::thread::park_timeout(Duration::from_millis(100));
     }
     source.fill(|key| ask(&mut stream, &format!("/v1/rows/{key}")))?;
-    for (count, word) in [(KEYS, WARM), (operations, DONE)] {
+    for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for i in 0..count {
             let reply = ask(
                 &mut stream,

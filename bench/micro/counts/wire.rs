@@ -78,7 +78,13 @@ fn node(view: fn(u16) -> View, how: &[&str], operations: usize, meter: &Meter) {
     frozen(async {
         let (listener, port) = listener();
         let beside = Beside::start(&[how, &[&operations.to_string(), &port.to_string()]].concat());
-        loopback::node_with(view(port), &config(&[]), listener, &Shutdown::new());
+        loopback::node_with(
+            view(port),
+            &config(&[]),
+            listener,
+            Clock::stopped(),
+            &Shutdown::new(),
+        );
         beside.asks(meter).await;
     });
 }
@@ -141,11 +147,8 @@ fn frontend_parts(source: Source, listener: TcpListener, beside: &mut Beside) ->
         entrance: frontend::Entrance::default(),
         views: Views::Given(watch::channel(Arc::new(source.view(node))).1),
         registry: Registry::new(),
-        clock: match source {
-            Source::Node => Clock::start(),
-            // No timer fires to renew the lease.
-            Source::NearCache => Clock::stopped(),
-        },
+        // No timer fires to renew the near cache's lease.
+        clock: Clock::stopped(),
         shutdown: Shutdown::new(),
     }
 }
