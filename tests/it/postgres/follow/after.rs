@@ -113,17 +113,34 @@ async fn unchanged_keys_are_hits(f: &Followed) {
         f.metric("gcache_changes_reads_total", &[&label]).await
     };
     make_hot(f, "bounded", "2").await;
-    for (after, outcome) in [("now", "waited"), (&*token, "covered")] {
-        let before = count(outcome).await;
-        until(&format!("a read after {after} is a hit"), async || {
-            let answer = f.get_after("bounded", "2", after).await;
-            assert!(!answer.cache_status().contains("hot"), "{answer:?}");
-            (is_hit(&answer) && count(outcome).await > before)
-                .then_some(())
-                .ok_or(answer)
-        })
-        .await;
-    }
+    let before = count("waited").await;
+    until("a read after now is a hit", async || {
+        let answer = f.get_after("bounded", "2", "now").await;
+        assert!(!answer.cache_status().contains("hot"), "{answer:?}");
+        (is_hit(&answer) && count("waited").await > before)
+            .then_some(())
+            .ok_or(answer)
+    })
+    .await;
+
+    // The first read with a token must reach the owner. The near cache may serve the later ones.
+    let first = f.get_after("bounded", "2", &token).await;
+    assert!(!first.cache_status().contains("hot"), "{first:?}");
+    until("a read with a token is a hit", async || {
+        let answer = f.get_after("bounded", "2", &token).await;
+        answer.assert_value("batch 2");
+        is_hit(&answer).then_some(()).ok_or(answer)
+    })
+    .await;
+    let before = count("covered").await;
+    until("the owner serves the token without waiting", async || {
+        let response = unary_get(f, "bounded", "2", Some(&token)).await;
+        response.expect("the row exists");
+        let covered = count("covered").await;
+        (covered > before).then_some(()).ok_or(covered)
+    })
+    .await;
+
     f.cached("strict", "2", "batch 2").await;
     for _ in 0..64 {
         let answer = f.get("strict", "2").await;
