@@ -23,10 +23,12 @@ from . import (  # noqa: F401
 )
 from .application import LANGUAGES, Application
 from .scenarios import LISTED, SCENARIOS
-from .site import RELEASE, Site
+from .site import RELEASE, RELEASED, Site
 
 # For each topology, the stack that runs every scenario, and those that run the basic ones.
-MATRIX = {"serve": ["newest", "oldest", "pure-python", "released"], "cluster": ["oldest", "newest", "released"]}
+MATRIX = {"serve": ["newest", "oldest", "pure-python", *RELEASED], "cluster": ["oldest", "newest", *RELEASED]}
+# What else the latest release's hooks run. Earlier hooks send no reports.
+RELEASE_SCENARIOS = ["the_report_has_each_read_of_a_listed_statement_once"]
 
 
 def parse_arguments():
@@ -56,7 +58,8 @@ def tests(site, options):
         for stack in stacks:
             for language in ["django"] if stack == "pure-python" else LANGUAGES:
                 for it in SCENARIOS:
-                    if language in it.languages and (stack == stacks[0] or it.is_basic):
+                    is_basic = it.is_basic or (stack == "released" and it.check.__name__ in RELEASE_SCENARIOS)
+                    if language in it.languages and (stack == stacks[0] or is_basic):
                         name = f"{topology}/{stack}/{language}/{it.check.__name__}"
                         yield topology, name, partial(it.run, site, language, stack)
     for language in LANGUAGES:

@@ -12,9 +12,11 @@ from resp.servers import TOKEN, issue_certificate, start_redis, start_secure_fro
 from testkit import HOST, ROOT, Gcache, Postgres, Supervisor, free_ports
 
 HERE = Path(__file__).parent
-RELEASE = "c14010a0"
+RELEASE = "e528cefc"
+# The commit and the directory of each stack's hooks.
+RELEASED = {"released": (RELEASE, "clients"), "c14010a0": ("c14010a0", "examples")}
 # What install-drivers has made, by stack.
-DRIVERS = {"oldest": "oldest", "newest": "newest", "pure-python": "newest", "released": "newest"}
+DRIVERS = {"oldest": "oldest", "newest": "newest", "pure-python": "newest"} | dict.fromkeys(RELEASED, "newest")
 # Long enough that a busy machine causes no failure or fallback.
 TIMEOUTS = ["--set=resp.deadline=1m", "--set=changes.wait=20s", "--set=pipeline.ping_timeout=1m"]
 # Not the default date order.
@@ -43,18 +45,21 @@ class Site(Supervisor):
         self.results = {}
 
     def install_hooks(self):
-        """From the packages, from their former paths, and from the release."""
+        """From the packages, from their former paths, and from the releases."""
         self.run(ROOT / "config/package/hooks", ".")
-        self.run("git", "-C", ROOT, "archive", f"--output={self.directory}/release.tar", RELEASE, "examples")
-        self.run("tar", "-xf", "release.tar")
         packages = [*self.directory.glob("*.whl"), *self.directory.glob("*.tgz")]
-        paths = ["examples/django", "examples/node-postgres"]
-        sources = {"oldest": [ROOT / it for it in paths], "released": [self.directory / it for it in paths]}
+        hooks = ["django", "node-postgres"]
+        sources = {"oldest": [ROOT / "examples" / it for it in hooks]}
+        for stack, (commit, directory) in RELEASED.items():
+            archive = self.directory / f"source-{commit}.tar"
+            self.run("git", "-C", ROOT, "archive", f"--output={archive}", commit, directory)
+            self.run("tar", "--one-top-level", "-xf", archive)
+            sources[stack] = [archive.with_suffix("") / directory / it for it in hooks]
         (self.directory / "pure-python").symlink_to("newest")
-        for stack in "oldest", "newest", "released":
+        for stack in "oldest", "newest", *RELEASED:
             python, node = sources.get(stack, packages)
             # Without an index, a dependency fails the installation.
-            flags = ["--no-index", "--no-build-isolation", *["--no-deps"] * (stack == "released")]
+            flags = ["--no-index", "--no-build-isolation", *["--no-deps"] * (stack in RELEASED)]
             self.run(prefix(stack) / "bin/python", "-m", "pip", "install", f"--target={stack}/python", *flags, python)
             self.run("npm", "install", "--offline", "--no-audit", "--install-links", f"--prefix={stack}", node)
             for module in (prefix(stack) / "node_modules").glob("[!.]*"):
