@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from record_setup import record_setup
 from rust_api import rust_api
 from surface import GROUPS, STATEMENT_GROUP, start_dev, surface
 
@@ -104,6 +105,7 @@ def record(name: str, executable: Path, tree: Path, scratch: Path) -> None:
     out = RELEASES / name
     out.mkdir(parents=True)
     record_data(executable, tree, scratch, out)
+    record_setup(executable, out)
     listings = {"surface.txt": surface(executable, tree, scratch), "rust.txt": rust_api(tree, scratch).paths()}
     for listing, items in listings.items():
         (out / listing).write_text("".join(f"{item}\n" for item in sorted(items)))

@@ -1,5 +1,6 @@
 """Lists what programs can depend on in a gcache executable and its source tree, one item per line."""
 
+import hashlib
 import json
 import re
 import socket
@@ -39,6 +40,16 @@ follow = true
 statements.players = "{STATEMENT}"
 """
 
+TOKEN = "0123456789abcdef-surface"
+
+LEARNING_GROUP = f"""
+[groups.app]
+ttl = "1h"
+follow = true
+token_sha256 = "{hashlib.sha256(TOKEN.encode()).hexdigest()}"
+learn = ["dev"]
+"""
+
 # Run in this order with --json. A command that the executable lacks contributes nothing.
 JSON_COMMANDS = [
     "group plan groups.toml", "group apply groups.toml", "group list", "group show scores", "group history",
@@ -76,13 +87,14 @@ class Dev(Gcache):
         except urllib.error.HTTPError:
             return None
 
-    def call(self, *words: str) -> str:
-        """The bulk string with which a Redis command replies; empty for any other reply."""
-        command = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-        with socket.create_connection((HOST, self.resp_port), TIMEOUT_SECONDS) as link, link.makefile("rb") as replies:
-            link.sendall(command.encode())
+
+def call(server: Gcache, *words: str, token: str = "") -> str:
+    """The bulk string with which a Redis command replies; empty for any other reply."""
+    with socket.create_connection((HOST, server.resp_port), TIMEOUT_SECONDS) as link, link.makefile("rb") as replies:
+        for command in [("AUTH", token), words] if token else [words]:
+            link.sendall((f"*{len(command)}\r\n" + "".join(f"${len(it)}\r\n{it}\r\n" for it in command)).encode())
             header = re.match(rb"\$(\d+)", replies.readline())
-            return replies.read(int(header[1])).decode() if header else ""
+        return replies.read(int(header[1])).decode() if header else ""
 
 
 @contextmanager
@@ -181,14 +193,29 @@ def declared(tree: Path) -> Iterator[str]:
             yield from (f"proto {proto.stem}.{owner}.{name}" for name in re.findall(r"\w+ = \d+|(?<=rpc )\w+", body))
 
 
+def usage_report(dev: Dev) -> object:
+    """The report of `LEARNING_GROUP`, once it has a learned statement, a refused one, and a hook's figures for both."""
+    learned, refused = "SELECT count(*) FROM dev", "SELECT count(*) FROM teams"
+    usage = {learned: {"hit": [9, 0], "miss": [1, 900]}, refused: {"unmatched": [5, 900]}}
+    call(dev, "GCACHE.REPORT", "app", json.dumps([{"sql": it, "outcomes": usage[it]} for it in usage]), token=TOKEN)
+
+    def complete_report() -> object:
+        replies = [call(dev, "GCACHE.QUERY", "app", sql, token=TOKEN) for sql in usage]
+        report = dev.control("group", "report", "app")
+        return replies[0] and report["learning"]["refused"] and report["statements"] and report
+
+    return until("the report is complete", complete_report)
+
+
 def statement_replies(executable: Path, scratch: Path) -> Iterator[str]:
-    """The fields that driver hooks read. Runs a cluster with a database."""
-    (scratch / "statements.toml").write_text(STATEMENT_GROUP)
+    """The fields that driver hooks read, and those of the report about them. Runs a cluster with a database."""
+    (scratch / "statements.toml").write_text(STATEMENT_GROUP + LEARNING_GROUP)
     with start_dev(executable, scratch, "--groups=statements.toml", with_database=True) as dev:
         for command in (["GCACHE.SESSION", "shop"], ["GCACHE.QUERY", "shop", STATEMENT, "ARGS", "Tom"]):
-            reply = until(f"{command[0]} succeeds", partial(dev.call, *command))
+            reply = until(f"{command[0]} succeeds", partial(call, dev, *command))
             # The names of the digests depend on the PostgreSQL version.
             yield from (field for field in json_fields(command[0], reply) if ".digests." not in field)
+        yield from fields(usage_report(dev), "json group report: ")
 
 
 def hooks(tree: Path) -> Iterator[str]:
