@@ -9,6 +9,7 @@ import psycopg
 from testkit import HOST, Postgres, Supervisor, free_ports
 
 PINGS = 1000
+MAX_PING_SECONDS = 2
 
 # The one-way delay for each round trip. It is calibrated once, so that all sides have the same.
 _delays: dict[float, float] = {}
@@ -53,4 +54,5 @@ class Network:
             return time.perf_counter() - started_at
 
         with psycopg.connect(self._database.url) as near, psycopg.connect(self.database_url("postgres", port)) as far:
-            return median(ping(far) - ping(near) for _ in range(PINGS))
+            deadline = time.monotonic() + MAX_PING_SECONDS
+            return median(ping(far) - ping(near) for _ in range(PINGS) if time.monotonic() < deadline)

@@ -1,0 +1,1 @@
+"""The cost of what a group has learned, and of learning it."""
