@@ -26,6 +26,11 @@ def report(gcache: Gcache) -> dict[str, Any]:
     return dict(gcache.control("group", "report", GROUP, "--minutes=60"))
 
 
+def own_query_seconds(gcache: Gcache) -> float:
+    """Zero for a release that does not report them."""
+    return float(report(gcache).get("own_seconds", 0))
+
+
 def list_statements(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path) -> None:
     origin, statements = f"--origin={database.url_of('cache')}", supervisor.directory / f"{GROUP}.sql"
     shutil.copy(recording, statements)

@@ -61,6 +61,7 @@ class Result:
     hook_counters: dict[str, float] = field(default_factory=dict)
     # According to `group report`, if hooks reported during the measurement.
     reported_saving: float | None = None
+    own_query_seconds: float = 0
     # The backends' CPU by the outcomes of `ceiling.Execution`.
     outcome_seconds: dict[str, float] = field(default_factory=dict)
     checked: Counter[str] = field(default_factory=Counter)
@@ -169,13 +170,17 @@ def run(
         if proxy:
             proxy.reset()
         for count in turns(options):
+            # Like the CPU, gcache's own queries count only during this side's turns.
+            result.own_query_seconds -= guide.own_query_seconds(gcache) if hook else 0
             play_turn(load, list(islice(trace, count)), options.rate, database, read_cpu, result)
+            result.own_query_seconds += guide.own_query_seconds(gcache) if hook else 0
             yield result
         details.write_executed(database, output)
         result.round_trip_ms = network.measured_round_trip_ms()
         if hook:
             result.hook_counters = {key: value - counters[key] for key, value in server.hook_counters().items()}
-            result.reported_saving = details.write_report(report, guide.report(gcache), output)
+            latest = guide.report(gcache)
+            result.reported_saving = details.write_report(report, latest, result.own_query_seconds, output)
         if proxy:
             proxy.settle()
             result.outcome_seconds = details.write_repeatable(proxy, result.cpu_seconds["database"], output)
