@@ -5,8 +5,9 @@
 //! statements, and commits the accepted texts.
 
 pub(crate) mod allowlist;
+pub(crate) mod functions;
 pub(crate) mod learner;
-mod literals;
+pub(crate) mod literals;
 pub(crate) mod sightings;
 
 use std::collections::BTreeSet;

@@ -251,6 +251,32 @@ fn an_offer_has_no_value_or_comment() {
 }
 
 #[test]
+fn a_private_number_is_neither_offered_nor_reported() {
+    let cases = include_str!("../../../tests/data/literals.txt").lines();
+    for (kind, condition) in cases.filter_map(|it| it.split_once(' ').filter(|it| it.0 != "#")) {
+        let sql = format!("SELECT a FROM t WHERE {condition}");
+        let (offers, masked) = (offered(&sql), literals::mask_numbers(&sql));
+        let is_private = kind == "private";
+        assert_eq!(
+            [offers.is_empty(), masked.is_some()],
+            [is_private; 2],
+            "{sql}"
+        );
+        assert!(
+            !offers.iter().chain(&masked).any(|it| it.contains("47")),
+            "{sql}"
+        );
+    }
+}
+
+#[test]
+fn a_read_only_function_is_known_to_hooks_but_not_learned() {
+    assert_refused("the function lpad", &["SELECT lpad(name, 9) FROM users"]);
+    let sql = "SELECT COS(a), lpad(b, 9), lock(a), my.abs(a) FROM (VALUES (lock(1))) AS t (a, b)";
+    assert_eq!(functions::unlisted(sql), ["abs", "lock"]);
+}
+
+#[test]
 fn a_name_depends_on_meaning_and_not_on_spelling() {
     let name = name_of(r#"SELECT a FROM public."OrderLines" WHERE b = $1"#).unwrap();
     assert_eq!(

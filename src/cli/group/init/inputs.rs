@@ -8,6 +8,7 @@ use crate::origin::catalog::Catalog;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::words;
 use crate::statements::learning::first_table;
+use crate::statements::learning::literals::mask_numbers;
 use crate::statements::shape::{Generality, generalize};
 use crate::statements::{Derivation, MAX_STATEMENTS, Statements, TextRead, parameter_count};
 use crate::topology::model::rules::is_group_name;
@@ -111,6 +112,9 @@ pub(super) async fn select(text: &str, catalog: &Catalog) -> Result<Selection, P
             };
             if let Some(warning) = warning {
                 note(&mut selection.warnings, warning, input);
+            }
+            if warning != Some(FIXED_NUMBERS) && mask_numbers(input.sql).is_some() {
+                note(&mut selection.warnings, FIXED_NUMBERS, input);
             }
             selection.list(input, candidate);
             false

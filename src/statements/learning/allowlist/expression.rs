@@ -6,26 +6,7 @@ use pg_query::protobuf::{AExpr, AExprKind, Node, TypeName, WindowDef};
 use super::{Checker, Violation, require, unsupported};
 use crate::sql_names::spelling;
 use crate::statements::derive::{child, last_name, names};
-
-/// Built-in functions that compute their result from their arguments alone. Generators such as `repeat` are omitted.
-const FUNCTIONS: &str = "array_agg avg bool_and bool_or count every json_agg json_object_agg jsonb_agg \
-    jsonb_object_agg max min mode percentile_cont percentile_disc stddev stddev_pop stddev_samp string_agg sum var_pop \
-    var_samp variance \
-    cume_dist dense_rank first_value lag last_value lead nth_value ntile percent_rank rank row_number \
-    abs acos asin atan atan2 ceil ceiling cos degrees div exp floor ln log log10 mod pi power radians round sign sin \
-    sqrt tan trunc width_bucket \
-    ascii btrim char_length character_length chr concat concat_ws decode encode initcap left length like_escape lower \
-    ltrim md5 octet_length overlay position regexp_match regexp_replace replace reverse right rtrim sha256 \
-    similar_to_escape split_part starts_with strpos substr substring translate upper \
-    date date_bin date_part date_trunc extract make_date make_interval overlaps timezone to_char to_date to_timestamp \
-    array_append array_cat array_length array_position array_remove array_to_json array_to_string cardinality \
-    string_to_array unnest \
-    json_array_length json_build_array json_build_object json_extract_path json_extract_path_text json_typeof \
-    jsonb_array_length jsonb_build_array jsonb_build_object jsonb_extract_path jsonb_extract_path_text \
-    jsonb_strip_nulls jsonb_typeof row_to_json to_json to_jsonb \
-    phraseto_tsquery plainto_tsquery setweight to_tsquery to_tsvector ts_headline ts_rank ts_rank_cd \
-    websearch_to_tsquery \
-    daterange int4range int8range isempty numrange tsrange tstzrange num_nonnulls num_nulls";
+use crate::statements::learning::functions::is_learnable;
 
 const OPERATORS: &str = "= <> < > <= >= + - * / % ^ & | # << >> <<= >>= || ~~ !~~ ~~* !~~* ~ !~ ~* !~* ^@ -> ->> #> #>> \
     @> <@ && -|- ? ?| ?& @? @@ <-> <=> <#>";
@@ -38,6 +19,10 @@ const TYPES: &str = "bit bool bpchar bytea cidr date daterange float4 float8 ine
 /// Whether `name` is in `list`, and is not qualified with a user's schema.
 fn is_built_in(name: &[Node], list: &str) -> bool {
     matches!(names(name)[..], [name] | ["pg_catalog", name] if list.split(' ').any(|it| it == name))
+}
+
+fn is_learnable_function(name: &[Node]) -> bool {
+    matches!(names(name)[..], [name] | ["pg_catalog", name] if is_learnable(name))
 }
 
 fn check_operator(name: &[Node]) -> Result<(), Violation> {
@@ -86,7 +71,7 @@ impl Checker<'_> {
             NodeEnum::CollateClause(it) => self.visit_each([&it.arg]),
             NodeEnum::ColumnRef(it) => self.reference(&names(&it.fields)),
             NodeEnum::FuncCall(it) => {
-                require(is_built_in(&it.funcname, FUNCTIONS), || {
+                require(is_learnable_function(&it.funcname), || {
                     shown("function", &it.funcname) + ", and only if it is immutable"
                 })?;
                 self.visit_all(&it.args)?;
