@@ -48,6 +48,8 @@ pub enum Write {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     writes: Vec<Write>,
+    /// Whether the disk then rewrites its files without the deleted and overwritten rows.
+    pub(super) purges: bool,
 }
 
 impl Batch {

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rocksdb::{
-    ColumnFamilyDescriptor, DB, DBRecoveryMode, Error, ErrorKind, InfoLogger, IteratorMode,
-    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
+    BottommostLevelCompaction, ColumnFamilyDescriptor, CompactOptions, DB, DBRecoveryMode, Error,
+    ErrorKind, FlushOptions, InfoLogger, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch,
+    WriteOptions,
 };
 use tokio::time::Instant;
 
@@ -244,6 +245,19 @@ impl RocksDisk {
             .collect()
     }
 
+    /// The flush deletes the write-ahead log, and the compaction rewrites every table file.
+    fn purge(&self) -> Result<(), Error> {
+        let families = Column::ALL.map(|column| self.family(column));
+        self.db.flush_cfs_opt(&families, &FlushOptions::default())?;
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        for family in families {
+            self.db
+                .compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
+        }
+        Ok(())
+    }
+
     fn family(&self, column: Column) -> &rocksdb::ColumnFamily {
         self.db
             .cf_handle(name(column))
@@ -285,6 +299,9 @@ impl Disk for RocksDisk {
         let result = self.db.write_opt(writes, options).map_err(DiskError::new);
         if let Some((syncs, started_at)) = self.syncs.as_ref().zip(started_at) {
             syncs.record(started_at.elapsed());
+        }
+        if batch.purges && result.is_ok() {
+            return self.purge().map_err(DiskError::new);
         }
         result
     }

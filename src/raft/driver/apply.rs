@@ -6,7 +6,7 @@ use prost_for_raft::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::injected_bug::InjectedBug;
-use super::{CHECKPOINT_EVERY, Driver, Fatal, Sink};
+use super::{CHECKPOINT_EVERY, Driver, Fatal, Sink, purge};
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome, RequestId};
 use crate::raft::quorum::{conf_state, quorum, quorum_change};
@@ -76,6 +76,9 @@ impl<D: Disk> Driver<D> {
                             .ok_or_else(|| unreadable(error.to_string()));
                     }
                 };
+                if purge::is_in_command(&command) {
+                    self.purge_after = Some(self.applied);
+                }
                 let is_applied_twice = self.has_bug(InjectedBug::AppliedTwice);
                 let is_unchecked = self.has_bug(InjectedBug::UnknownCommandApplied);
                 let state = Arc::make_mut(&mut self.state);

@@ -12,6 +12,7 @@ pub(crate) mod injected_bug;
 mod open;
 pub mod orphan;
 mod peer_activity;
+mod purge;
 mod quorum;
 mod ready;
 mod requests;
@@ -83,6 +84,8 @@ pub struct Driver<D: Disk> {
     checkpoints: BTreeMap<u64, u64>,
     /// Compaction requests received in this turn.
     compactions: Vec<RequestId>,
+    /// Set while the disk has a private literal: the index after which the state may be free of it.
+    purge_after: Option<u64>,
     /// Set when a message reveals that the local log has lost entries.
     log_loss: Option<Fatal>,
     /// The error that stopped the driver.
@@ -130,6 +133,7 @@ impl<D: Disk> Driver<D> {
         self.drain_ready(effects)?;
         self.leave_joint();
         self.drain_ready(effects)?;
+        self.purge_if_due()?;
         self.compact_if_due(effects)
     }
 

@@ -8,7 +8,7 @@ use raft::RawNode;
 use super::election::Election;
 use super::injected_bug::InjectedBug;
 use super::requests::Requests;
-use super::{Driver, Settings};
+use super::{Driver, Settings, purge};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::raft::disk::Disk;
 use crate::raft::event::Role;
@@ -77,6 +77,7 @@ impl<D: Disk> Driver<D> {
         let meta = log.snapshot_meta();
         let (applied, applied_term) = (meta.index, meta.term);
         let state = decode_state(&log)?;
+        let needs_purge = purge::is_in_state(&state) || purge::is_in_retained_entries(&log);
         let config = settings.raft_config(ident.node, applied);
         let logger = settings.logger();
         let raw = RawNode::new(&config, log, &logger)
@@ -96,6 +97,7 @@ impl<D: Disk> Driver<D> {
             activity: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             compactions: Vec::new(),
+            purge_after: needs_purge.then_some(applied),
             log_loss: None,
             fatal_error: None,
         };

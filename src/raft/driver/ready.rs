@@ -15,7 +15,7 @@
 use raft::eraftpb::{HardState, Snapshot};
 
 use super::injected_bug::InjectedBug;
-use super::{Driver, Fatal, Sink};
+use super::{Driver, Fatal, Sink, purge};
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome};
 use crate::raft::snapshot;
@@ -99,6 +99,9 @@ impl<D: Disk> Driver<D> {
         let meta = received.get_metadata();
         let state = snapshot::read(meta, received.get_data())
             .map_err(|error| Fatal::Raft(error.to_string()))?;
+        if purge::is_in_state(&state) {
+            self.purge_after = Some(meta.index);
+        }
         self.state = state.into();
         self.applied = meta.index;
         self.applied_term = meta.term;

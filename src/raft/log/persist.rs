@@ -123,6 +123,19 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    /// The entries up to the snapshot that compaction has kept.
+    pub(crate) fn retained_entries(&self) -> &[Entry] {
+        let snapshot = self.snapshot_meta().index;
+        &self.entries[..self.entries.partition_point(|it| it.index <= snapshot)]
+    }
+
+    /// Removes dropped entries and replaced snapshots from the disk's files.
+    pub(crate) fn purge(&mut self) -> Result<(), DiskError> {
+        let mut batch = Batch::new();
+        batch.purges = true;
+        self.write(&batch, true)
+    }
+
     fn put_snapshot(
         &self,
         batch: &mut Batch,

@@ -1,0 +1,44 @@
+//! Erases learned statements with private literals from the disk, once the change reader has removed them.
+//!
+//! Only an older release, whose rule was weaker, commits such a statement. Ordinary compaction could keep it for months.
+
+use super::{Driver, Fatal};
+use crate::raft::disk::Disk;
+use crate::raft::log::Log;
+use crate::raft::snapshot;
+use crate::statements::learning::literals::is_private;
+use crate::topology::commands::LogCommand;
+use crate::topology::state::State;
+
+pub(super) fn is_in_command(command: &LogCommand) -> bool {
+    matches!(command, LogCommand::LearnStatements(it) if it.update.added.iter().any(|(_, sql)| is_private(sql)))
+}
+
+pub(super) fn is_in_state(state: &State) -> bool {
+    let mut groups = state.cache_groups().filter_map(|it| it.learned.as_ref());
+    groups.any(|it| it.learned().any(|(_, sql)| is_private(sql)))
+}
+
+/// Examines the entries that precede the snapshot. The others are examined when they are applied.
+pub(super) fn is_in_retained_entries<D: Disk>(log: &Log<D>) -> bool {
+    let mut entries = log.retained_entries().iter();
+    entries.any(|it| LogCommand::decode(&it.data).is_ok_and(|it| is_in_command(&it)))
+}
+
+impl<D: Disk> Driver<D> {
+    /// Replaces all applied entries with a snapshot, if the disk has a private literal that the state no longer has.
+    pub(super) fn purge_if_due(&mut self) -> Result<(), Fatal> {
+        if self.purge_after.is_none_or(|index| self.applied <= index) {
+            return Ok(());
+        }
+        self.purge_after = is_in_state(&self.state).then_some(self.applied);
+        if self.purge_after.is_none() {
+            let snapshot = snapshot::of(&self.state, self.applied, self.applied_term);
+            let log = self.raw.mut_store();
+            log.compact(snapshot, 0)?;
+            log.purge()?;
+            self.snapshot_index = self.applied;
+        }
+        Ok(())
+    }
+}
