@@ -2,6 +2,7 @@
 //
 // It takes over a query only when pg submits it, so pg's own queue, events, timeouts and decoding apply to hits, and so
 // does any instrumentation of `Client.query`.
+const { stripComments } = require("./comments.cjs");
 const { masked } = require("./literals.cjs");
 const { remember } = require("./memo.cjs");
 const { counts, nameUncached, record, reportFailure } = require("./report.cjs");
@@ -75,7 +76,7 @@ class Interceptor {
       const call = { query, effect: Effect.UNKNOWN, sql: "", outcome: "write", stopwatch: writes };
       try {
         this.#inspect(call);
-        if (call.statement && this.#mayRead(call, call.statement)) {
+        if (call.statement && this.#mayRead(call)) {
           const { route } = routeOf(call.statement.text);
           call.read = { route, key: keyOf(call.statement), budget: this.#session.budget, outcome: "session" };
           const cause = this.#session.bypassCause(call.read, timeoutMs);
@@ -92,13 +93,14 @@ class Interceptor {
   /** @param {Call} call */
   #inspect(call) {
     const { name, values, binary, rows, types, submit, prepare } = call.query;
-    const text = call.query.text || this.#client.connection.parsedStatements[name ?? ""];
+    const original = call.query.text || this.#client.connection.parsedStatements[name ?? ""];
     // A cursor or stream can send anything.
     const isPlain = submit === this.#Client.Query.prototype.submit && prepare === this.#Client.Query.prototype.prepare;
     if (!isPlain) call.stopwatch = null;
-    if (typeof text !== "string") return;
+    if (typeof original !== "string") return;
+    const text = stripComments(original);
     call.effect = Math.max(classify(text), isPlain ? Effect.NONE : Effect.UNKNOWN);
-    if (call.effect >= Effect.WRITE) this.#session.watch(customNames(text, values));
+    if (call.effect >= Effect.WRITE) this.#session.watch(customNames(original, values));
     if (call.effect > Effect.READ && /^[\s(]*select\b.*\bfrom\b/is.test(text)) {
       if (call.effect === Effect.UNKNOWN) call.readText = text;
       const isLong = text.length > MAX_CHARS;
@@ -120,15 +122,12 @@ class Interceptor {
     [call.statement, call.outcome] = [{ text, textKey, values: texts, bytes, zone: "" }, "session"];
   }
 
-  /**
-   * @param {Call} call
-   * @param {Statement} statement
-   */
-  #mayRead(call, statement) {
-    const [{ mode }, { name }] = [this.#gcache.options, call.query];
+  /** @param {Call} call */
+  #mayRead(call) {
+    const [{ mode }, { name, text }] = [this.#gcache.options, call.query];
     if (mode === "record" || this.#client.pipeline) return false;
     // A later call may give only the name, so the database must have prepared the statement.
-    return !name || this.#client.connection.parsedStatements[name] === statement.text;
+    return !name || !text || this.#client.connection.parsedStatements[name] === text;
   }
 
   /**

@@ -7,7 +7,7 @@ const PATTERNS = [
   /(?<space>(?:[ \t-\r]|--[^\r\n]*|\/\*.*?(?:\*\/|$))+)/,
   /(?<string>[eE]'(?:[^'\\]|\\.|'')*'?|(?:'[^']*'?)+|(?<tag>\$(?!\d)[\w\x80-\uffff]*\$).*?(?:\k<tag>|$))/,
   /(?<name>(?:"[^"]*"?)+)/,
-  /(?<number>\.?\d[\w.]*)/,
+  /(?<number>\.?\d(?:[eE][+-]\d|[\w.])*)/,
   /[\w$\x80-\uffff]+|::|(?:-(?!-)|[<>=!~@#&|]){0,3}[<>=]|./,
 ];
 const TOKEN = new RegExp(PATTERNS.map((pattern) => pattern.source).join("|"), "gs");

@@ -1,6 +1,7 @@
 // Removes values from SQL text, for recordings, reports and logs.
 const { FRESH, TOKEN, shorten, symbolOf } = require("./lexer.cjs");
 const { remember } = require("./memo.cjs");
+const { hasPrivateLiterals } = require("./privacy.cjs");
 
 // These match the end of the symbols before a token, of which they need this many.
 const CONTEXT = 8;
@@ -8,14 +9,9 @@ const LEFT_SIDE = /(?:(?<![0'])|(?<= [-#]>>? .))/.source;
 const COMPARED = LEFT_SIDE + / (?:[<>=]|[<>!]=|<>|i?like|between(?: (?:- )?[0'$]\d*(?: :: \S+)? and)?)/.source;
 const BEFORE_NUMBER = new RegExp(`(?: limit| offset|${COMPARED})(?: -)?$`);
 const BEFORE_STRING = new RegExp(`(?: limit| offset| (?:any|all) \\(|${COMPARED})$`);
-const BEFORE_PRIVATE_NUMBER = / (?:[<>=!]+|between(?: .* and)?)(?: -)?$/;
-const BEFORE_KEY = / (?:->>?|#>>?|\?)$/;
-const BEFORE_NAME = / (?:\w*to_ts(?:query|vector)|ts_headline|date_trunc|date_part|extract) \($/;
 // An operand of anything else is no argument for gcache.
 const AFTER_ARGUMENT = /^(?:[a-z),;]|::|$)/;
 const NUMBER = /^\d+(\.\d+)?$/;
-const PUNCTUATION = /^[eE]?'[\t-\r -/:-@[-`{-~]*'$/;
-const WORD = /^'[a-z_]+'$/;
 
 /**
  * The tokens besides spaces, and their symbols, followed by two empty ones.
@@ -66,37 +62,6 @@ const parameterizeShort = remember((text) => {
   }
   return parts.join("").trim();
 });
-
-/**
- * Whether a parameterized text has a string or a compared or listed number that may be a value.
- * @param {string} text
- */
-function hasPrivateLiterals(text) {
-  const { tokens, symbols } = split(text);
-  // What precedes each open bracket, and the commas inside it so far.
-  const brackets = [{ owner: "", commas: 0 }];
-  return tokens.some(({ 0: token }, index) => {
-    const [symbol, last, bracket] = [symbols[index], symbols[index - 1] ?? "", brackets[brackets.length - 1]];
-    const [isListed, startsItem] = [["in", "array"].includes(bracket.owner), ["(", "[", ","].includes(last)];
-    if (symbol === "(" || symbol === "[")
-      brackets.push({ owner: isListed && startsItem ? bracket.owner : last, commas: 0 });
-    else if ((symbol === ")" || symbol === "]") && brackets.length > 1) brackets.pop();
-    else if (symbol === ",") bracket.commas++;
-    else if (symbol === "select") bracket.owner = "";
-    else if (symbol === "'") {
-      const [before, next] = [contextOf(symbols, index), symbols[index + 1]];
-      const isKey = /^jsonb?_build_object$/.test(bracket.owner) && bracket.commas % 2 === 0 && startsItem;
-      const isName =
-        next === "::" ? symbols[index + 2] === "regconfig" : [",", "from"].includes(next) && BEFORE_NAME.test(before);
-      return !(isKey || BEFORE_KEY.test(before) || (isName && WORD.test(token)) || PUNCTUATION.test(token));
-    } else if (symbol === "0" && token !== "0" && token !== "0.0") {
-      // As in the `1=1` of ORMs.
-      const isConstant = token.length === 1 && symbols[index - 2] === "0";
-      return isListed || (!isConstant && BEFORE_PRIVATE_NUMBER.test(contextOf(symbols, index)));
-    }
-    return false;
-  });
-}
 
 /**
  * Drops comments and every literal, and shortens lists.

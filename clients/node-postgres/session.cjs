@@ -1,5 +1,6 @@
 // Tracks a database connection, and decides whether and after which token gcache may answer for it.
 const { Budget } = require("./costs.cjs");
+const extensions = require("./extensions.cjs");
 const { warnOnce } = require("./report.cjs");
 const { contents } = require("./results.cjs");
 const { currentBudget, isInScope } = require("./scopes.cjs");
@@ -113,7 +114,10 @@ class Session {
     if (this.#transaction) tokens.invalidate(attached?.ticket);
     if (this.#transaction >= Effect.WRITE && (status !== "T" || effect >= Effect.UNKNOWN)) {
       this.#checkedAgainst = null;
-      if (this.#transaction === Effect.DDL) lastDdlAt = performance.now();
+      if (this.#transaction === Effect.DDL) {
+        lastDdlAt = performance.now();
+        extensions.forget();
+      }
     }
     if (status === "I") this.#transaction = Effect.NONE;
     if (attached?.row?.wrote === "f") {
@@ -321,6 +325,7 @@ class Session {
     this.#failedChecks = causes.length ? this.#failedChecks + 1 : 0;
     this.#bypassUntil = this.#failedChecks > 1 ? performance.now() + RECHECK_MS : 0;
     [this.#checkedAgainst, this.#checkedAt] = [expected, since];
+    if (this.#isSuitable) await extensions.lookUpIfDue((it) => this.#trySelect(it), expected.maxStalenessMs);
     return row;
   }
 
@@ -348,14 +353,14 @@ class Session {
   /**
    * Returns the first row as text.
    * @param {string} text
-   * @param {boolean} isPause It takes none of the database's time.
+   * @param {boolean} isPause It stands in for a read, and is not reported.
    * @returns {Promise<Record<string, string>>}
    */
   async #send(text, isPause = false) {
     const sent = mark();
     const messages = await this.#wire.exchange((connection) => connection.query(text));
     const { error } = contents(messages);
-    this.#gcache.usage.add("", "token", isPause ? 0 : ownQueries.msSince(sent));
+    if (!isPause) this.#gcache.usage.add("", "token", ownQueries.msSince(sent));
     if (error || this.#wire.isClosed) throw error ?? new Error("connection closed");
     return rowOf(messages);
   }

@@ -1,6 +1,6 @@
 // Waits for a reply beyond the hook's timeout, for as long as probes show that gcache is loading the result.
 
-// A reply that takes longer is awaited in pauses, each a share of the time so far.
+// A reply that takes longer is probed. A load is awaited in pauses, each a share of the time so far.
 const PROMPT_MS = 20;
 const PAUSE_SHARE = 0.1;
 const MIN_PAUSE_MS = 5;
@@ -8,6 +8,8 @@ const MAX_PAUSE_MS = 100;
 // Shares of the hook's timeout: the interval between probes, and the time that they have to find the load.
 const PROBE_INTERVAL = 0.3;
 const PROBE_TIMEOUT = 0.6;
+// Until a load is found, the interval is at most this multiple of the time so far.
+const PROBE_BACKOFF = 2;
 
 /** A reply is overdue, although gcache answers probes. */
 class StalledError extends Error {}
@@ -46,6 +48,8 @@ class Wait {
   #loadMs = 0;
   #isProbing = false;
   #isAlive = false;
+  /** Ends a sleep. */
+  #wake = () => {};
 
   /**
    * @param {Waiter} waiter
@@ -63,11 +67,9 @@ class Wait {
   /** @param {Promise<unknown>} reply */
   async until(reply) {
     let isSettled = false;
-    await new Promise((resolve) => {
-      const timer = setTimeout(resolve, Math.min(PROMPT_MS, this.#timeoutMs * PROBE_INTERVAL));
-      const settle = () => (clearTimeout(timer), resolve((isSettled = true)));
-      reply.then(settle, settle);
-    });
+    const settle = () => ((isSettled = true), this.#wake());
+    reply.then(settle, settle);
+    await this.#sleep(Math.min(PROMPT_MS, this.#timeoutMs * PROBE_INTERVAL));
     while (!isSettled) await this.#step(performance.now());
     return reply;
   }
@@ -85,20 +87,33 @@ class Wait {
     if (now >= this.#probeAt && !this.#isProbing) this.#runProbe(now);
     const longestMs = Math.min(elapsedMs * PAUSE_SHARE, MAX_PAUSE_MS, Math.min(this.#probeAt, this.#giveUpAt) - now);
     const ms = Math.min(Math.max(longestMs, MIN_PAUSE_MS), statementTimeoutMs / 4);
-    await pause(ms).catch(failWaiter);
+    // A slow hit must cost the database nothing.
+    await (this.#loadMs ? pause(ms).catch(failWaiter) : this.#sleep(ms));
     // A stalled event loop uses up only a part of the timeout.
     this.#giveUpAt += Math.max(0, performance.now() - now - ms - this.#timeoutMs * PAUSE_SHARE);
   }
 
+  /** @type {(ms: number) => Promise<void>} */
+  #sleep(ms) {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, ms);
+      this.#wake = () => (clearTimeout(timer), resolve());
+    });
+  }
+
   get #probeAt() {
-    const regularAt = this.#probedAt + this.#timeoutMs * PROBE_INTERVAL;
+    const backoffMs = this.#loadMs ? Infinity : PROBE_BACKOFF * (this.#probedAt - this.#startedAt);
+    const regularAt = this.#probedAt + Math.min(backoffMs, this.#timeoutMs * PROBE_INTERVAL);
     return Math.min(regularAt, this.#startedAt + this.#waiter.statementTimeoutMs);
   }
 
   /** @param {number} now */
   async #runProbe(now) {
     [this.#isProbing, this.#probedAt] = [true, now];
-    if (this.#giveUpAt === Infinity) [this.#giveUpAt, this.#isAlive] = [now + this.#timeoutMs * PROBE_TIMEOUT, false];
+    if (this.#giveUpAt === Infinity) {
+      const dueAt = this.#startedAt + Math.min(this.#timeoutMs * PROBE_INTERVAL, this.#waiter.statementTimeoutMs);
+      [this.#giveUpAt, this.#isAlive] = [Math.max(now, dueAt) + this.#timeoutMs * PROBE_TIMEOUT, false];
+    }
     try {
       const ms = await this.#probe();
       if (ms !== null) [this.#loadMs, this.#giveUpAt] = [Math.max(ms, 1), Infinity];

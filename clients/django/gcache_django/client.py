@@ -2,8 +2,8 @@
 
 import json
 import math
+import os
 import re
-import threading
 import time
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -12,6 +12,7 @@ from typing import Any, Literal, NamedTuple
 from .failures import is_interruption
 from .memo import remember
 from .options import Options
+from .polling import Steps, Task
 from .report import count, log, warn_once
 from .resp import Command, ReplyError, RespPool, encode
 from .settings import Expected
@@ -88,25 +89,34 @@ class Client:
     """Safe across threads and forks. Methods decline or return None instead of failing."""
 
     def __init__(self, options: Options) -> None:
-        self.options, self.usage = options, Usage(options)
+        self._pool = RespPool(options.url, options.timeout)
+        self.options, self.usage = options, Usage(options, self._pool)
         # The hashes of texts, which can be long. A collision only sends a read to the database.
         self._unmatched: set[int] = set()
         # By the hash of a text. After a collision, gcache sends the columns again.
         self._columns: dict[int, Columns] = {}
-        self._pool = RespPool(options.url, options.timeout)
         self._session: Expected | None = None
         self._session_expires_at = self._retry_at = self._omit_wait_until = 0.0
         # While the breaker is open: a command that loads nothing, and whose success closes it.
         self._failure: Command | None = None
+        # Its attempt in progress, by process ID. A thread removes it in order to poll it.
+        self._recovery: dict[int, Task[None]] = {}
 
     def session(self) -> Expected | None:
         """The last reply to GCACHE.SESSION, or None while gcache is unavailable. It never waits."""
         if not (failure := self._failure):
             return self._session
-        if (now := time.monotonic()) >= self._retry_at:
-            self._retry_at = now + RETRY_SECONDS
-            threading.Thread(target=self._recover, args=[failure], daemon=True).start()
-        return None
+        task = self._recovery.pop(os.getpid(), None)
+        if not task and (now := time.monotonic()) >= self._retry_at:
+            self._retry_at, task = now + RETRY_SECONDS, Task(self._recover(failure))
+        if task and not task.poll():
+            self._recovery[os.getpid()] = task
+        return None if self._failure else self._session
+
+    def send_report(self, ends_request: bool = False) -> None:
+        """Sends the report if it is due. It is kept during an outage."""
+        if not self.is_down():
+            self.usage.poll(ends_request)
 
     def is_down(self) -> bool:
         return self._failure is not None and not self.session()
@@ -124,6 +134,7 @@ class Client:
             _count(error)
             # That of an invalid URL can quote a part of the token.
             return self._open_breaker(command, _reason(error) if isinstance(error, ValueError) else str(error))
+        self.usage.is_supported = bool(session and "report" in session.features)
         if session and not session.comparison:
             warn_once("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`")
             session = None
@@ -215,26 +226,26 @@ class Client:
             self._unmatched.clear()
         self._unmatched.add(hash(statement.text))
 
-    def _find_load(self, statement: Statement, limit: float) -> float | None:
-        reply = self._probe(self._command(statement, "STATUS", "CACHED", *_wait_option(limit)))
+    def _find_load(self, statement: Statement, limit: float) -> Steps[float | None]:
+        reply = yield from self._probe(self._command(statement, "STATUS", "CACHED", *_wait_option(limit)))
         return _advice(reply[1])[1] if reply and b"; collapsed" in reply[1] else None
 
-    def _probe(self, command: Command) -> Any:
+    def _probe(self, command: Command) -> Steps[Any]:
         """Raises unless gcache is working."""
         try:
-            return self._pool.send(command)
+            return (yield from self._pool.poll(lambda it: it.poll_exchange([command])))[0]
         except ReplyError as error:
-            if not (_skip_for(error) or _rejects_wait(error)):
+            if not _proves_working(error):
                 raise
             return None
 
     def _is_working(self, probe: Command) -> bool:
         try:
-            self._probe(probe)
+            self._pool.send(probe)
         except FAILURES as error:
             if is_interruption(error):
                 raise
-            return False
+            return _proves_working(error)
         return True
 
     def _fail(self, statement: Statement, error: Exception) -> Decline:
@@ -255,8 +266,9 @@ class Client:
                 reason = f"it {problem} for group {self.options.group}; {remedy}"
             log.warning("gcache is unavailable, so reads use the database: %s", reason)
 
-    def _recover(self, probe: Command) -> None:
-        if self._is_working(probe) and self._failure is probe:  # A late probe says nothing about a newer failure.
+    def _recover(self, probe: Command) -> Steps[None]:
+        yield from self._probe(probe)
+        if self._failure is probe:  # A late probe says nothing about a newer failure.
             self._failure = None
             log.warning("gcache is available again")
 
@@ -309,6 +321,10 @@ def _skip_for(error: Exception) -> str:
 
 def _rejects_wait(error: Exception) -> bool:
     return str(error).startswith("ERR syntax error")
+
+
+def _proves_working(error: Exception) -> bool:
+    return isinstance(error, ReplyError) and bool(_skip_for(error) or _rejects_wait(error))
 
 
 def _advice(status: bytes) -> tuple[str, float | None]:

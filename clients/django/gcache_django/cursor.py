@@ -16,6 +16,7 @@ from psycopg.sql import Composable
 from . import failures, report, scopes, settings, verify
 from .binding import bind
 from .client import Answer, Statement
+from .comments import strip_comments
 from .costs import Budget
 from .literals import reported
 from .results import CachedResult, RowLoader
@@ -40,6 +41,7 @@ class Call:
     query: Any
     params: Any
     budget: Budget
+    # Without comments.
     text: str = ""
     effect: Effect = Effect.UNKNOWN
     is_read: bool = False
@@ -67,6 +69,8 @@ class CachingCursor(psycopg.Cursor[Any]):
             return super().execute(query, params, **kwargs)
         call, mode = Call(query, params, scopes.budget(session.budget)), session.client.options.mode
         usage, started_at = session.client.usage, time.monotonic()
+        if started_at >= usage.poll_at:
+            session.client.send_report()
         try:
             self._look_up(session, call, kwargs)
             if call.answer and mode == "serve":
@@ -139,13 +143,13 @@ class CachingCursor(psycopg.Cursor[Any]):
                 session.client.usage.add("", "write", time.monotonic() - started_at)
 
     def _look_up(self, session: Session, call: Call, options: dict[str, Any]) -> None:
-        if (text := call.query if type(call.query) is str else self._text(call.query)) is None:
+        if (original := call.query if type(call.query) is str else self._text(call.query)) is None:
             return
-        call.text = text
+        text = call.text = strip_comments(original, call.params is not None)
         call.effect, call.is_read, route, call.outcome, call.sql = inspect(text)
         if not route:
             if call.effect >= Effect.WRITE:
-                session.watch(settings.custom_names(text, call.params))
+                session.watch(settings.custom_names(original, call.params))
             return
         if session.client.options.mode == "record":
             call.statement = self._bind(session, call, options)

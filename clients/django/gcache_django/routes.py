@@ -5,6 +5,7 @@ import time
 from typing import Any, NamedTuple
 
 from .costs import Cost
+from .extensions import trusts
 from .literals import parameterize, redact
 from .memo import remember
 from .sql import FRESH, MAX_CHARS, Effect, classify, is_query
@@ -109,11 +110,20 @@ class Inspection(NamedTuple):
 
 
 def inspect(text: str) -> Inspection:
-    return _inspect_remembered(text) if len(text) <= MAX_CHARS else _inspect(text)
+    """Takes a text without comments."""
+    trusted, calls, untrusted = _inspect_remembered(text) if len(text) <= MAX_CHARS else _inspect(text)
+    return trusted if not calls or trusts(calls) else untrusted
 
 
-def _inspect(text: str) -> Inspection:
-    if (effect := classify(text)) == Effect.READ:
+def _inspect(text: str) -> tuple[Inspection, frozenset[str], Inspection]:
+    """The inspection if the unlisted functions are read-only, their names, and the inspection otherwise."""
+    effect, calls = classify(text)
+    trusted = _with_effect(text, effect)
+    return trusted, calls, _with_effect(text, Effect.UNKNOWN) if calls else trusted
+
+
+def _with_effect(text: str, effect: Effect) -> Inspection:
+    if effect == Effect.READ:
         return Inspection(effect, True, _route_of_shape(parameterize(text)) if FROM.search(text) else None)
     if not is_query(text):
         return Inspection(effect)

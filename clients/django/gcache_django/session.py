@@ -15,7 +15,7 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
-from . import scopes, settings, tokens
+from . import extensions, scopes, settings, tokens
 from .client import Answer, Client, Decline, Statement
 from .costs import Budget, Cost
 from .report import warn_once
@@ -62,8 +62,8 @@ OPERATIONS = {
     "_set_isolation_level_gen": Effect.NONE,
 }
 # The outcomes of operations that are statements, besides a cursor's execute() and executemany().
-OUTCOMES = dict.fromkeys(["_commit_gen", "_rollback_gen", "_execute_gen", "_start_copy"], "write")
-OUTCOMES |= dict.fromkeys(["_declare_gen", "_fetch_gen"], "function")
+OUTCOMES = dict.fromkeys(["_commit_gen", "_rollback_gen", "_execute_gen", "_start_copy_gen"], "write")
+OUTCOMES |= dict.fromkeys(["_declare_gen", "_fetch_gen", "_stream_send_gen"], "function")
 # Looking up a member of an enum is slow.
 IN_TRANSACTION, USABLE = TransactionStatus.INTRANS, (TransactionStatus.IDLE, TransactionStatus.INTRANS)
 IN_PROGRESS = (TransactionStatus.ACTIVE, TransactionStatus.INTRANS, TransactionStatus.INERROR)
@@ -153,6 +153,7 @@ class Session:
             self._may_have_changed = True  # Even a plain UPDATE can run a trigger.
             if self._transaction == Effect.DDL:
                 Session.last_ddl_at = time.monotonic()
+                extensions.forget()
         if has_ended:
             self._transaction = Effect.NONE
 
@@ -241,7 +242,7 @@ class Session:
         sent_at, waiter, read.outcome = time.monotonic(), None, "unavailable"
         if self._may_sleep:
             time_out = None if read.route.is_fast(read.key) else partial(self._stand_in, TIME_OUT)
-            waiter = Waiter(self._timeouts.statement, partial(self._pause, read), time_out)
+            waiter = Waiter(self._timeouts.statement, partial(self._pause, read), time_out, lambda: read.is_cancelled)
         if scope and after != "now":
             answer = scope.answers(after).read(client, statement, waiter)
         elif answer := client.query(statement, after, waiter):
@@ -357,6 +358,8 @@ class Session:
         self._failed_checks = self._failed_checks + 1 if causes else 0
         if self._failed_checks > 1:
             self._bypass_until = time.monotonic() + RECHECK_SECONDS
+        if self._is_suitable:
+            extensions.look_up_if_due(self._try_select, expected.max_staleness)
         return row
 
     def _select_with_token(self, *columns: str) -> dict[str, str]:
@@ -391,8 +394,8 @@ class Session:
             finally:
                 self.running = None
         self._active_at = time.monotonic()
-        # A pause takes none of the database's time.
-        self.client.usage.add("", "token", 0 if begins_transaction else self._active_at - sent_at)
+        if not begins_transaction:  # A pause is part of its read.
+            self.client.usage.add("", "token", self._active_at - sent_at)
         return _row(results)
 
 

@@ -2,17 +2,25 @@
 
 import atexit
 import json
+import math
 import os
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import suppress
 
 from .options import Options
-from .resp import RespPool
+from .polling import Steps, Task
+from .resp import Command, Connection, RespPool
 from .timing import Estimator
 
 INTERVAL_SECONDS = 10
+# An idle process sends nothing, so the end of a request sends sooner, within these limits.
+MIN_INTERVAL_SECONDS = 1
+CHARS_PER_SECOND = 32 << 10
+# How long a request's end waits to connect and send, and how long the process's exit waits for the reply.
+SEND_SECONDS = 0.02
 EXIT_SECONDS = 1
+POLL_SECONDS = 0.001
 # Further statements are counted without their SQL.
 MAX_STATEMENTS = 2048
 MAX_TOTAL_CHARS = 2 << 20
@@ -30,15 +38,24 @@ class Batch:
         self.pid, self.chars = os.getpid(), 0
         # The count and the seconds, by SQL and outcome.
         self.tallies: dict[str, dict[str, list[float]]] = {}
-        self.is_last, self.is_done = threading.Event(), threading.Event()
+        self.due_at = time.monotonic() + INTERVAL_SECONDS
+        # Held by the task that sends it. Nothing waits for it.
+        self.claim = threading.Lock()
 
 
 class Usage:
-    """Has a thread only while there is something to send, and its own connection, whose failures affect no read."""
+    """Sends from the application's threads, between their statements and requests. Its failures affect no read."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, pool: RespPool) -> None:
         self._group, self._is_enabled = options.group, options.mode != "record"
-        self._pool = RespPool(options.url, options.timeout)
+        self._pool = pool
+        # Unless the last reply to GCACHE.SESSION lacked the feature.
+        self.is_supported = True
+        # From when a statement must call `poll`.
+        self.poll_at = math.inf
+        # The report in progress, by process ID. A thread removes it in order to poll it.
+        self._sending: dict[int, Task[None]] = {}
+        self._is_sent, self._early_at = False, 0.0
         self._batch: Batch | None = None
         self._estimator = Estimator()
         # By whether the read has a barrier of its own.
@@ -50,8 +67,7 @@ class Usage:
             return
         if not (batch := self._batch) or batch.pid != os.getpid():
             batch = self._batch = Batch()
-            with suppress(RuntimeError):  # The interpreter is exiting, or is out of threads.
-                threading.Thread(target=self._run, args=[batch], name="gcache-report", daemon=True).start()
+            self.poll_at = min(self.poll_at, batch.due_at)
         if (outcomes := batch.tallies.get(sql)) is None:
             if len(batch.tallies) >= MAX_STATEMENTS or batch.chars + len(sql) > MAX_TOTAL_CHARS:
                 sql = ""
@@ -71,24 +87,51 @@ class Usage:
         """The database's part of a wait for a load."""
         return max(seconds - self._hit_seconds.get(after == "now", 0), 0)
 
-    def _run(self, batch: Batch) -> None:
+    def poll(self, ends_request: bool) -> None:
+        """Continues the report in progress, and starts one that is due."""
+        now, pid = time.monotonic(), os.getpid()
+        if (task := self._sending.pop(pid, None)) and task.poll():
+            task = None
+        batch = self._own_batch()
+        if not task and batch and now >= (self._early_at if ends_request else batch.due_at):
+            task, self._is_sent = Task(self._send(batch)), False
+            while not task.poll() and ends_request and not self._is_sent and time.monotonic() < now + SEND_SECONDS:
+                time.sleep(POLL_SECONDS)
+            if ends_request:
+                interval = max(batch.chars / CHARS_PER_SECOND, MIN_INTERVAL_SECONDS) if self._is_sent else math.inf
+                self._early_at = now + min(interval, INTERVAL_SECONDS)
+        if task:
+            self._sending[pid] = task
+        self.poll_at = now + POLL_SECONDS if task else batch.due_at if batch else now + INTERVAL_SECONDS
+
+    def _own_batch(self) -> Batch | None:
+        return batch if (batch := self._batch) and batch.pid == os.getpid() else None
+
+    def _send(self, batch: Batch) -> Steps[None]:
         """Keeps the batch for as long as gcache is unreachable."""
-        while True:
-            is_last = batch.is_last.wait(INTERVAL_SECONDS)
-            with suppress(Exception):
-                session = json.loads(self._pool.send(("GCACHE.SESSION", self._group)))
+
+        def exchange(connection: Connection) -> Steps[object]:
+            if self._batch is batch:
+                self._batch = None
+            commands: list[Command] = [("GCACHE.REPORT", self._group, report) for report in _encode(batch)]
+            return connection.poll_exchange(commands, self._set_sent)
+
+        batch.due_at = time.monotonic() + INTERVAL_SECONDS
+        if self.is_supported and batch.claim.acquire(blocking=False):
+            try:
+                yield from self._pool.poll(exchange)
+            finally:
                 if self._batch is batch:
-                    self._batch = None
-                if "report" in session.get("features", ()):
-                    for report in _encode(batch):
-                        self._pool.send(("GCACHE.REPORT", self._group, report))
-            if is_last or self._batch is not batch:
-                return batch.is_done.set()
+                    batch.claim.release()
+
+    def _set_sent(self) -> None:
+        self._is_sent = True
 
     def _finish(self) -> None:
-        if (batch := self._batch) and batch.pid == os.getpid():
-            batch.is_last.set()
-            batch.is_done.wait(EXIT_SECONDS)
+        deadline, batch = time.monotonic() + EXIT_SECONDS, self._own_batch()
+        tasks = [self._sending.pop(os.getpid(), None), Task(self._send(batch)) if batch else None]
+        while (tasks := [it for it in tasks if it and not it.poll()]) and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
 
 
 def _encode(batch: Batch) -> Iterator[str]:

@@ -13,6 +13,7 @@ from . import (  # noqa: F401
     declines,
     deployment,
     freshness,
+    hosts,
     modes,
     reports,
     sessions,

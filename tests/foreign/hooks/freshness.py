@@ -98,13 +98,18 @@ def reflects_each_commit(app):
         reflects(app, rename_elsewhere(app))
 
 
+def unique(text):
+    """The same statement for gcache, but one whose answer a hook cannot reuse."""
+    return text + f"{uuid.uuid4().int:b}".replace("0", " ").replace("1", "\t")
+
+
 def shares_a_token(app):
     def has_one_token():
         app.sql(UNLISTED)
         app.relay.afters.clear()
         for key in 1, 3:
             rename_elsewhere(app)
-            app.sql(f"{NAME} /* {uuid.uuid4()} */", key)
+            app.sql(unique(NAME), key)
         return len(app.relay.afters) == 2 and app.relay.afters[0] == app.relay.afters[1] != "now"
 
     until("two reads share a token", has_one_token)
@@ -142,7 +147,7 @@ def a_read_without_a_shared_token_takes_the_faster_route(app):
     def lookups(text):
         app.relay.afters.clear()
         for _ in range(20):
-            app.sql(f"{text} /* {uuid.uuid4()} */", 1)
+            app.sql(unique(text), 1)
         return app.relay.afters.count("now")
 
     with app.context("POST"):

@@ -105,8 +105,8 @@ def verify_reports_while_it_runs_and_splits_a_large_report(app):
     # The report is a prediction once verified hits outnumber those of earlier scenarios.
     needed = report()["hits"] + 500
     until("there are enough hits", lambda: app.call("scoped", "repeat", 500, [NAME, 1]) or app.count("hits") > needed)
-    until("all are reported", lambda: count() == 40, 30)
-    until("it is a prediction", lambda: report()["is_prediction"], 30)
+    until("all are reported", lambda: app.sql("SELECT 1") and count() == 40, 30)
+    until("it is a prediction", lambda: app.sql("SELECT 1") and report()["is_prediction"], 30)
     hits = app.count("hits")
     [(verified, micros)] = [tally for (_, outcome), tally in reported(app).items() if outcome == "verified-hit"]
     assert verified == hits and micros > 0
@@ -115,7 +115,7 @@ def verify_reports_while_it_runs_and_splits_a_large_report(app):
 @scenario()
 def a_failing_report_delays_no_read_or_exit(app):
     app.relay.tamper = lambda command, reply: b"" if command[0] == b"GCACHE.REPORT" else reply
-    until("a report is sent", lambda: app.relay.reports, 30)
+    until("a report is sent", lambda: app.sql("SELECT 1") and app.relay.reports, 30)
     served(app)
     assert not app.count("errors")
     started_at = time.monotonic()

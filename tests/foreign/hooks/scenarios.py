@@ -30,6 +30,8 @@ INLINED = """SELECT json_build_object('a', doc->'a', 'b', coalesce(doc#>>'{{a,0}
     WHERE price < {} AND id BETWEEN {} AND 3 AND (id, label) NOT IN ({}) AND id IN ({})"""
 LISTED += [(OPTIONAL, "a", "b"), (LOCAL, 1), (AMONG.format("%s"), str(uuid.UUID(int=1))), (COUNTED, 1)]
 LISTED += [(CLOCK, "HH24", 1), (INLINED.format(0.5, 2, "(1, 'a')", "(1), (2)"),)]
+DISTANCE = "SELECT cos(radians(id)) AS distance FROM items WHERE name = %s"
+LISTED += [(DISTANCE, "one")]
 UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 

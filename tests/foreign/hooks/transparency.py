@@ -109,9 +109,11 @@ def a_lost_connection_fails_a_read_as_usual(app):
 def a_connection_that_ends_between_two_pauses_keeps_its_error(app):
     """The stopped application receives the end of a pause together with the server's last error."""
     backend = "FROM pg_stat_activity WHERE usename = 'app' AND query LIKE '%pg_sleep(0%'"
+    status, database = b"gcache; fwd=miss; collapsed; load=1", app.site.database
 
-    def terminate(_):
-        app.relay.tamper, database = None, app.site.database
+    def terminate(command, reply):
+        if b"AFTER" not in command:
+            return b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status) if b"CACHED" in command else reply
         until("it pauses", lambda: database.execute(f"SELECT {backend} AND state = 'active'").rowcount)
         app.process.send_signal(signal.SIGSTOP)
         try:
@@ -121,7 +123,7 @@ def a_connection_that_ends_between_two_pauses_keeps_its_error(app):
             app.process.send_signal(signal.SIGCONT)
         return b"$-1\r\n"
 
-    app.relay.tamper = queries_only(terminate)
+    app.relay.tamper = terminate
     error = app.call("scoped", "sql", "main", NAME, [1])["error"]
     assert error == "57P01" or "due to administrator command" in error, error
 

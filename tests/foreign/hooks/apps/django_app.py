@@ -59,6 +59,8 @@ settings.configure(
     GCACHE=OPTIONS,
     USE_TZ=True,
 )
+thread_starts = []
+sys.addaudithook(lambda event, _: event.startswith("_thread.start") and thread_starts.append(event))
 django_startup.run()
 django.setup()
 
@@ -349,6 +351,23 @@ def estimate(waits):
 
     estimator = Estimator()
     return [1000 * estimator.database_seconds(sql, outcome, ms / 1000) for sql, outcome, ms in waits]
+
+
+def privacy(text):
+    from gcache_django.literals import has_private_literals, parameterize, reported
+
+    return has_private_literals(parameterize(text)), reported(text, False)
+
+
+def started_threads():
+    return len(thread_starts)
+
+
+def copy_and_stream():
+    with connections["main"].cursor() as cursor:
+        with cursor.cursor.copy("COPY items TO STDOUT") as copy:
+            list(copy)
+        list(cursor.cursor.stream("SELECT id FROM items"))
 
 
 def handle(method, view):

@@ -257,6 +257,11 @@ const calls = {
     return nameOf(clients.main, 1);
   },
 
+  privacy(text) {
+    const { hasPrivateLiterals, parameterize } = require("gcache-pg/literals.cjs");
+    return [hasPrivateLiterals(parameterize(text)), require("gcache-pg/routes.cjs").routeOf(text).route.reportedSql({})];
+  },
+
   estimate(waits) {
     const estimator = new (require("gcache-pg/timing.cjs").Estimator)();
     return waits.map((wait) => estimator.databaseMs(...wait));
