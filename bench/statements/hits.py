@@ -1,7 +1,8 @@
-"""Measures the server CPU of a statement hit, beside PostgreSQL and the query cache of Pgpool-II."""
+"""Measures the server CPU of a statement hit, beside PostgreSQL and Pgpool-II, and the hooks' CPU for comments."""
 
 import json
 import shutil
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,16 +11,21 @@ from statistics import median
 
 import psycopg
 import redis
+from psycopg.conninfo import conninfo_to_dict
 from testkit import HOST, TIMEOUT_SECONDS, Failure, Gcache, Postgres, Supervisor, free_ports, run
 
 from .network import Network
 from .obsolete import TOKEN
 from .servers import cpu_seconds, start_database, start_hosts
+from .vendure.server import PACKAGES, install
 
 CONNECTIONS = 16
 ROWS = 1000
 ROUNDS = 7
 ROUND_SECONDS = 1
+WARM_UP_ROUNDS = 3
+READS_PER_SCOPE = 10
+APPLICATION_SECONDS = 600
 COLUMNS = [f"attribute_number_{number:02}" for number in range(44)]
 TABLE = f"""CREATE TABLE catalogue_product (id int PRIMARY KEY, {", ".join(f"{it} int DEFAULT 7" for it in COLUMNS)});
     INSERT INTO catalogue_product (id) SELECT generate_series(1, {ROWS}); ANALYZE catalogue_product"""
@@ -115,16 +121,21 @@ def start_pgpool(supervisor: Supervisor, database: Postgres) -> tuple[str, int]:
     return f"postgres://app:gcache@{HOST}:{port}/postgres", process.pid
 
 
-def start_sides(supervisor: Supervisor, executable: Path) -> dict[str, tuple[list[Connection], list[int]]]:
-    """Returns each side's connections, and the processes whose CPU counts for it."""
+def start_serve(supervisor: Supervisor, executable: Path) -> tuple[Postgres, Path, Gcache]:
+    """Also returns its database and its groups file."""
     database, groups = start_database(supervisor, "logical"), supervisor.directory / "groups.toml"
     database.sql(TABLE, "app")
     group = f'ttl = "1h"\nfollow = true\nstatements.product = {json.dumps(STATEMENT)}\n'
     groups.write_text(f"[groups.plain]\n{group}[groups.near]\nnear_cache = true\n{group}")
-    origin, url = f"--origin={database.url_of('cache')}", database.url_of("app")
+    origin = f"--origin={database.url_of('cache')}"
     database.sql(supervisor.run(executable, "changes", "sql", groups, origin).stdout)
-    pgpool_url, pgpool = start_pgpool(supervisor, database)
-    serve = Gcache(supervisor, executable, "serve", origin, f"--groups={groups}").wait_ready()
+    return database, groups, Gcache(supervisor, executable, "serve", origin, f"--groups={groups}").wait_ready()
+
+
+def start_sides(supervisor: Supervisor, executable: Path) -> dict[str, tuple[list[Connection], list[int]]]:
+    """Returns each side's connections, and the processes whose CPU counts for it."""
+    database, groups, serve = start_serve(supervisor, executable)
+    url, (pgpool_url, pgpool) = database.url_of("app"), start_pgpool(supervisor, database)
     hosts = start_hosts(supervisor, executable, Network(supervisor, database, 0), groups)
     token, cluster = database.sql(TOKEN), [database.pid, *(host.process.pid for host in hosts)]
     sides: dict[str, tuple[Callable[[], Connection], list[int]]] = {
@@ -138,12 +149,44 @@ def start_sides(supervisor: Supervisor, executable: Path) -> dict[str, tuple[lis
     return {name: ([connect() for _ in range(CONNECTIONS)], pids) for name, (connect, pids) in sides.items()}
 
 
+def comment_table(executable: Path) -> str:
+    """The application's CPU for a hit at the driver, without a comment and with a unique one."""
+    install()  # Vendure's packages include pg.
+    script = Path(__file__).with_name("commented")
+    commands = {"Django": [sys.executable, "-P", f"{script}.py"], "node-postgres": ["node", f"{script}.cjs"]}
+    lines = ["| Hook | Application's CPU per hit | With a unique trace comment | Ratio, median and range |"]
+    lines.append("| --- | --: | --: | --: |")
+    with Supervisor() as supervisor:
+        database, _, serve = start_serve(supervisor, executable)
+        options = {
+            "hook": {"mode": "serve", "group": "plain", "roles": ["app"], "url": f"redis://{HOST}:{serve.resp_port}"},
+            "database": conninfo_to_dict(database.url_of("app")),
+            "packages": str(PACKAGES),
+            "statement": STATEMENT,
+            "rows": ROWS,
+            "page": READS_PER_SCOPE,
+            "rounds": WARM_UP_ROUNDS + ROUNDS,
+        }
+        # Without WAIT, gcache declines no load.
+        with redis.Redis(HOST, serve.resp_port, protocol=2) as client:
+            for row in range(1, ROWS + 1):
+                client.execute_command("GCACHE.QUERY", "plain", STATEMENT, "AFTER", "now", "ARGS", row)
+        for name, command in commands.items():
+            rounds = json.loads(run(*command, json.dumps(options), timeout=APPLICATION_SECONDS).stdout)[WARM_UP_ROUNDS:]
+            if not all(map(all, rounds)):
+                raise Failure(f"{name}: a round had too few hits")
+            times = " | ".join(f"{median(it):.0f} µs" for it in zip(*rounds, strict=True))
+            ratios = [commented / plain for plain, commented in rounds]
+            lines.append(f"| {name} | {times} | {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) |")
+    return "\n".join(lines)
+
+
 def report(executable: Path) -> str:
     if not shutil.which("pgpool"):
         raise Failure("the part 'hits' needs pgpool on the PATH; Debian has it in the package pgpool2")
     with Supervisor() as supervisor:
         sides = start_sides(supervisor, executable)
-        for connections, _ in [*sides.values()] * 3:
+        for connections, _ in [*sides.values()] * WARM_UP_ROUNDS:
             read_rows(connections)
         rounds = [{name: reads_per_cpu_second(name, *side) for name, side in sides.items()} for _ in range(ROUNDS)]
     lines = ["| System | Thousand reads per server CPU second | ÷ Pgpool-II, median and range |", "| --- | --: | --: |"]
@@ -151,5 +194,6 @@ def report(executable: Path) -> str:
         ratios = [rates[name] / rates[PGPOOL] for rates in rounds]
         ratio = "" if name == PGPOOL else f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
         lines.append(f"| {name} | {median(rates[name] for rates in rounds) / 1000:.1f} | {ratio} |")
+    lines += ["", comment_table(executable)]
     version = run("pgpool", "--version").stderr.split()[2]
     return f"Pgpool-II {version}, {ROUNDS} interleaved rounds of {ROUND_SECONDS} s.\n\n" + "\n".join(lines) + "\n"
