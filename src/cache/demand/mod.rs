@@ -21,6 +21,7 @@ use super::request::{Request, Role};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::permits::NumberHasher;
+use crate::statements::keys::dependency_prefix;
 
 /// Mean number of lookups per sample.
 const MEAN_STRIDE: u32 = 32;
@@ -56,7 +57,7 @@ pub struct Estimate {
 /// Estimated ratios at one cache size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SizeRatios {
-    /// The fraction of lookups that do not wait for a load.
+    /// The fraction of lookups that do not wait for a load. Lookups of a statement's versions do not count.
     pub hit_ratio: f64,
     /// Origin loads per lookup.
     pub load_ratio: f64,
@@ -177,6 +178,8 @@ struct Sample {
 #[derive(Default)]
 struct GroupSample {
     calls: f64,
+    /// The calls other than those for a statement's versions, which are neither hits nor loads.
+    reads: f64,
     counts: Counts,
     /// Counts per simulated size, including the current one.
     mini: [Counts; MiniCache::COUNT],
@@ -356,14 +359,16 @@ impl Sample {
     fn record_lookup(&mut self, request: &Request<'_>, found: &LookupResult, sampling: Sampling) {
         let _seconds = self.age(request.now);
         let group = self.groups.entry(request.group.0.into()).or_default();
-        if sampling.weight > 0 {
+        let is_read = dependency_prefix(request.key).is_none();
+        group.calls += f64::from(sampling.weight);
+        if sampling.weight > 0 && is_read {
             let (is_hit, loads) = match found {
                 LookupResult::Fresh(_) => (true, false),
                 LookupResult::Stale { refresh, .. } => (true, refresh.is_some()),
                 LookupResult::Lead { .. } => (false, true),
                 LookupResult::Wait { .. } | LookupResult::Refused { .. } => (false, false),
             };
-            group.calls += f64::from(sampling.weight);
+            group.reads += f64::from(sampling.weight);
             group.counts.record(is_hit, loads, sampling.weight.into());
         }
         if sampling.is_key_sampled {
@@ -377,7 +382,7 @@ impl Sample {
         {
             let is_hit = matches!(outcome, Outcome::Hit | Outcome::Refresh);
             let loads = matches!(outcome, Outcome::Load | Outcome::Refresh);
-            counts.record(is_hit, loads, weight);
+            counts.record(is_read && is_hit, is_read && loads, weight);
         }
     }
 
@@ -416,6 +421,7 @@ impl Counts {
 impl GroupSample {
     fn halve(&mut self) {
         self.calls /= 2.0;
+        self.reads /= 2.0;
         self.counts.halve();
         self.mini.iter_mut().for_each(Counts::halve);
         self.hot.halve();
@@ -427,7 +433,7 @@ impl GroupSample {
         let at_size = |mini: &Counts| {
             let current = &self.mini[MiniCache::CURRENT];
             SizeRatios {
-                hit_ratio: share(self.counts.hits + mini.hits - current.hits, self.calls),
+                hit_ratio: share(self.counts.hits + mini.hits - current.hits, self.reads),
                 load_ratio: share(self.counts.loads + mini.loads - current.loads, self.calls),
             }
         };

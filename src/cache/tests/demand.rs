@@ -1,6 +1,7 @@
 //! Edge cases of the sizing and hot key estimates. `tests/sim/demand.rs` checks their accuracy.
 
 use super::*;
+use crate::statements::keys::{DependencyId, version_key};
 
 /// Cycles through more keys than fit, deleting each immediately if `is_deleted`. Returns the estimated hit ratio at the
 /// largest size, where all keys would fit.
@@ -25,6 +26,26 @@ fn cyclic_hit_ratio(is_deleted: bool) -> f64 {
 fn a_key_that_was_taken_back_is_a_miss_with_any_memory() {
     assert!(cyclic_hit_ratio(false) > 0.6, "only the first lookups miss");
     assert!(cyclic_hit_ratio(true) < 0.01);
+}
+
+#[test]
+fn the_versions_of_a_result_that_always_misses_are_no_hits() {
+    let mut fixture = Fixture::new();
+    fixture.rules.ttl_ms = 600_000;
+    let version = version_key(DependencyId::Admitted(1), [].into_iter());
+    let version = str::from_utf8(&version).unwrap();
+    fixture.load_value(version, "value");
+    for _ in 0..2_000 {
+        fixture.advance(20);
+        assert!(matches!(fixture.lookup(version), LookupResult::Fresh(_)));
+        fixture.load_value("result", "value");
+        fixture.delete("result");
+    }
+    let present = fixture.cache.estimates(fixture.now)[&GROUP].present;
+    assert!(
+        present.hit_ratio < 0.01 && present.load_ratio > 0.4,
+        "{present:?}"
+    );
 }
 
 #[test]

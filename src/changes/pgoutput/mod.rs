@@ -57,6 +57,7 @@ pub(crate) struct Extractor {
     widened: HashSet<ResetScope>,
     /// The highest position of a commit or keepalive.
     position: Lsn,
+    ignored_updates: u64,
     is_started: bool,
     is_reply_requested: bool,
 }
@@ -100,6 +101,11 @@ impl Extractor {
     /// Whether the server has requested a status update since the last call.
     pub(crate) fn take_reply_request(&mut self) -> bool {
         std::mem::take(&mut self.is_reply_requested)
+    }
+
+    /// The number of row updates since the last call that kept all compared columns of at least one dependency.
+    pub(crate) fn take_ignored_updates(&mut self) -> u64 {
+        std::mem::take(&mut self.ignored_updates)
     }
 
     /// Consumes the next bytes of the stream, which may be split anywhere, and appends their events.
@@ -203,12 +209,14 @@ impl Extractor {
     }
 
     fn extract_row(&mut self, xid: u32, plan: &Plan, events: &mut Vec<Event>) {
+        let mut is_ignored = false;
         for (scope, target) in &plan.targets {
             let (scope, group) = (*scope, scope.group);
             let keys = match target {
                 Target::Columns(columns)
                     if keys::is_unaffected(self.decoder.row(), plan, columns) =>
                 {
+                    is_ignored = true;
                     continue;
                 }
                 Target::Columns(columns) => {
@@ -241,6 +249,7 @@ impl Extractor {
                 Err(reason) => events.extend(self.reset_once(xid, scope, reason)),
             }
         }
+        self.ignored_updates += u64::from(is_ignored);
     }
 
     fn reset_once(&mut self, xid: u32, scope: ResetScope, reason: ResetReason) -> Option<Event> {

@@ -1,18 +1,19 @@
 //! Reads a statement group: first the versions of a request's dependencies, then the result under their digest.
 
 mod batch;
+mod metrics;
 mod query;
 
 use bytes::{Buf, Bytes};
-use metrics::Counter;
 use tokio::time::Instant;
 
+pub(super) use self::metrics::StatementMetrics;
+use self::metrics::{Reason, ResultLabel};
 use super::{FillMode, RequestContext, Routed, Router, near_cache_key};
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::Millis;
-use crate::metrics::{ByGroup, Registry};
 use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::local::{StatementEntry, into_reply};
 use crate::rpc::proto::{Answer, Role, Status, Via};
@@ -22,50 +23,6 @@ use crate::statements::keys::{Format, ResultKey, Stamp, cached_hash};
 use crate::statements::request::{Request, RequestError};
 use crate::statements::versions::{RESULT_HEADER_BYTES, Version, Versions};
 use crate::topology::model::group::CacheGroup;
-
-/// The `result` label of a read.
-#[derive(Clone, Copy)]
-enum ResultLabel {
-    Hit,
-    Load,
-    Uncached,
-    Unmatched,
-    Failed,
-}
-
-#[derive(Clone)]
-pub(super) struct StatementMetrics {
-    registry: Registry,
-    reads: ByGroup<[Counter; 5]>,
-}
-
-impl StatementMetrics {
-    pub(super) fn new(registry: &Registry) -> Self {
-        Self {
-            registry: registry.clone(),
-            reads: ByGroup::default(),
-        }
-    }
-
-    pub(super) fn register_group(&self, group: &CacheGroup) {
-        if group.definition.statements().is_some() {
-            self.add(group, ResultLabel::Hit, 0);
-        }
-    }
-
-    fn add(&self, group: &CacheGroup, served: ResultLabel, reads: u64) {
-        let register = |name: &str| {
-            ["hit", "load", "uncached", "unmatched", "failed"].map(|result| {
-                let labels = [("group", name), ("result", result)];
-                self.registry
-                    .counter("gcache_frontend_statement_reads_total", &labels)
-            })
-        };
-        self.reads.with_group(group, register, |counters| {
-            counters[served as usize].increment(reads)
-        });
-    }
-}
 
 /// How a client reads a statement.
 #[derive(Clone, Copy)]
@@ -95,14 +52,14 @@ impl Router {
         read: Option<TextRead<'_>>,
     ) -> Option<Bytes> {
         let (Some(statements), Some(derivation)) = (group.statements(), &group.derivation) else {
-            self.metrics.statements.add(group, ResultLabel::Uncached, 1);
+            self.metrics
+                .statements
+                .count(group, ResultLabel::Uncached(Reason::Starting));
             return None;
         };
         let key = read.and_then(|read| statements.key_of(derivation, read));
         if key.is_none() {
-            self.metrics
-                .statements
-                .add(group, ResultLabel::Unmatched, 1);
+            self.metrics.statements.count(group, ResultLabel::Unmatched);
             if let Some(read) = read.filter(|_| statements.learning().is_some()) {
                 (self.offers).unmatched(
                     group.id,
@@ -139,8 +96,10 @@ impl Router {
         };
         let outcome = read.run(key, when_full).await.map(|(served, routed)| {
             let null = (format == Format::Table).then(|| read.decline(&routed));
-            null.flatten()
-                .map_or((served, routed), |null| (ResultLabel::Uncached, null))
+            match null.flatten() {
+                Some(null) => (served.declined(&routed), null),
+                None => (served, routed),
+            }
         });
         let (served, result) = match outcome {
             Ok((served, mut routed)) => {
@@ -156,8 +115,8 @@ impl Router {
             Err(error) => (ResultLabel::Failed, Err(error)),
         };
         // A hook repeats a prefetch that has missed as an ordinary read.
-        if !matches!(served, ResultLabel::Uncached) || !mode.is_cached_only() {
-            self.metrics.statements.add(group, served, 1);
+        if !matches!(served, ResultLabel::Uncached(_)) || !mode.is_cached_only() {
+            self.metrics.statements.count(group, served);
         }
         result
     }
@@ -204,12 +163,12 @@ impl StatementRead<'_> {
             Some(routed) => (ResultLabel::Load, routed),
             None if self.format == Format::Table || self.mode.is_cached_only() => {
                 return Ok((
-                    ResultLabel::Uncached,
+                    ResultLabel::Uncached(self.uncached_reason(&request)),
                     local(Status::NotCached, String::new()),
                 ));
             }
             None => (
-                ResultLabel::Uncached,
+                ResultLabel::Uncached(self.uncached_reason(&request)),
                 self.entry(ReadMode::BYPASS, &self.result_key(&request, None))
                     .await?,
             ),
@@ -218,8 +177,24 @@ impl StatementRead<'_> {
         if self.wait_until.is_none() {
             router.record_load_time(group, &routed.reply.answer, started_at);
         }
-        router.count_local_hits((routed.reply.answer.mark() == Mark::NearCache).into());
+        if routed.reply.answer.mark() == Mark::NearCache {
+            router.count_local_hits(1);
+            router.metrics.statements.count_near_hit(group);
+        }
         Ok((served, routed))
+    }
+
+    /// Why [`cached`](Self::cached) has returned `None`.
+    fn uncached_reason(&self, request: &Request<'_>) -> Reason {
+        if !self.mode.allows_cached() {
+            Reason::Bypass
+        } else if request.id().is_none() {
+            Reason::Starting
+        } else if self.format == Format::Objects && self.version_keys(request).is_none() {
+            Reason::Arguments
+        } else {
+            Reason::Unverified
+        }
     }
 
     /// Returns the result or an error response, or `None` if no stored versions vouch for a result.

@@ -118,7 +118,7 @@ pub(super) const PART: Part = Part {
             "gcache_cache_estimated_hit_ratio",
             &[GROUP, SIZE],
             "Estimated hit ratio of the group over the last few minutes if the node's memory budget were multiplied \
-             by `size`. A hit is a lookup that waits for no load",
+             by `size`. A hit is a lookup that waits for no load. Lookups of a statement's versions do not count",
         ),
         gauge(
             "gcache_cache_estimated_load_ratio",

@@ -53,6 +53,17 @@ pub(super) const PART: Part = Part {
             "Keys that the node invalidated because their rows changed, whether or not they were cached",
         ),
         counter(
+            "gcache_changes_ignored_updates_total",
+            &[],
+            "Row updates that the reader ignored for at least one statement, because they changed none of its columns",
+        ),
+        counter(
+            "gcache_changes_revalidations_total",
+            &[GROUP, one_of("result", &["hit", "load"])],
+            "Attempts to revalidate a statement's invalidated result. `hit`: the result was kept; `load`: it had to be \
+             loaded again",
+        ),
+        counter(
             "gcache_changes_refreshed_keys_total",
             &[GROUP],
             "Hot keys that the node began to reload after a change, in groups with `on_change` set to `refresh`",

@@ -92,6 +92,34 @@ pub(super) const PART: Part = Part {
              listed nor learned. Node metrics count the lookups of versions too",
         ),
         counter(
+            "gcache_frontend_statement_uncached_reads_total",
+            &[
+                GROUP,
+                one_of(
+                    "reason",
+                    &[
+                        "starting",
+                        "arguments",
+                        "bypass",
+                        "unverified",
+                        "declined",
+                        "too-large",
+                        "overloaded",
+                        "timeout",
+                    ],
+                ),
+            ],
+            "The `uncached` reads of statement groups. `starting`: the statement is new or being reset; `arguments`: \
+             one is invalid or a relative date; `bypass`: the client asked for that; `unverified`: no result could be \
+             proved current, as while the change stream lags; `declined`: a load would cost more than it saves",
+        ),
+        counter(
+            "gcache_frontend_statement_near_hits_total",
+            &[GROUP],
+            "Hits of statement groups in the frontend's near cache. Both `gcache_frontend_statement_reads_total` and \
+             `gcache_frontend_hot_answers_total` include them",
+        ),
+        counter(
             "gcache_frontend_hot_answers_total",
             &[],
             "Lookups served from the frontend's near cache. Node metrics do not count them",

@@ -13,6 +13,7 @@ pub(super) struct ReaderMetrics {
     pub(super) spare_ready: Gauge,
     pub(super) retained_bytes: Gauge,
     pub(super) pending_bytes: Gauge,
+    pub(super) ignored_updates: Counter,
     pub(super) invalidation: Histogram,
     registry: Registry,
 }
@@ -30,6 +31,7 @@ impl ReaderMetrics {
             spare_ready: gauge("gcache_changes_spare_ready"),
             retained_bytes: gauge("gcache_changes_retained_bytes"),
             pending_bytes: gauge("gcache_changes_pending_bytes"),
+            ignored_updates: registry.counter("gcache_changes_ignored_updates_total", &[]),
             invalidation: registry.histogram("gcache_changes_invalidation_seconds", &[]),
             registry: registry.clone(),
         }

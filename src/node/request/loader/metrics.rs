@@ -46,6 +46,8 @@ pub(super) struct Metrics {
     waiters: Histogram,
     received_bytes: Counter,
     groups: ByGroup<GroupMetrics>,
+    /// Only for statement groups. Indexed by whether the result was kept.
+    revalidations: ByGroup<[Counter; 2]>,
 }
 
 /// The metrics of one group.
@@ -135,12 +137,29 @@ impl Metrics {
             waiters: registry.histogram("gcache_node_flight_waiters", &[]),
             received_bytes: registry.counter("gcache_origin_received_bytes_total", &[]),
             groups: ByGroup::default(),
+            revalidations: ByGroup::default(),
         }
     }
 
     /// Registers a group's counters with the value 0.
     pub(super) fn register_group(&self, group: &CacheGroup) {
         self.with_group(group, |_| ());
+        if group.definition.statements().is_some() {
+            self.add_revalidations(group, false, 0);
+        }
+    }
+
+    pub(super) fn add_revalidations(&self, group: &CacheGroup, is_kept: bool, count: u64) {
+        let register = |name: &str| {
+            ["load", "hit"].map(|result| {
+                let labels = [("group", name), ("result", result)];
+                self.registry
+                    .counter("gcache_changes_revalidations_total", &labels)
+            })
+        };
+        self.revalidations.with_group(group, register, |counters| {
+            counters[usize::from(is_kept)].increment(count);
+        });
     }
 
     fn with_group(&self, group: &CacheGroup, update: impl FnOnce(&GroupMetrics)) {

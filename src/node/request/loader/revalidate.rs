@@ -136,6 +136,7 @@ impl<'a> ResultLoad<'a> {
             }
             None => false,
         };
+        (self.shared.metrics).add_revalidations(self.group, is_unaffected, 1);
         let (mut records, statement) = (self.parts.records.lock(), self.stamp.derivation);
         if is_unaffected {
             let record = Record {

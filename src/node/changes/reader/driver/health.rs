@@ -66,6 +66,8 @@ impl Schedule {
 
 impl Driver {
     pub(super) fn tick(&mut self) -> Result<(), ReaderError> {
+        let ignored = self.stream.extractor().take_ignored_updates();
+        self.context.metrics.ignored_updates.increment(ignored);
         self.check_database()?;
         if self.distrusted_at.is_some_and(|at| !self.awaits_spare(at)) {
             return Err(ReaderError::Distrusted);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{SHOP, STATEMENTS, group, query};
 use crate::harness::followed::{Followed, Options};
+use crate::harness::metrics;
 use crate::testkit::resp::{self, Reply};
 use crate::testkit::wait::{until, until_eq};
 
@@ -115,6 +116,18 @@ async fn results_that_are_too_large_or_never_reused_are_declined_only_by_text() 
     })
     .await;
     assert_eq!(f.get_after("shop", "names", "now").await.status, 200);
+    read(&f, LARGE, "ARGS many").await;
+    let count = async |name: &str, labels: &[&str]| {
+        let name = format!("gcache_frontend_statement_{name}_total");
+        metrics::sum(f.cluster.frontend_admin(0), &name, labels).await as u64
+    };
+    for label in [r#"reason="declined""#, r#"reason="arguments""#] {
+        assert!(count("uncached_reads", &[label]).await > 0, "{label}");
+    }
+    assert_eq!(
+        count("uncached_reads", &[]).await,
+        count("reads", &[r#"result="uncached""#]).await
+    );
     until("the statement returns", async || {
         let reply = read(&f, NAMES, waiting).await;
         (reply.contains("hit") && !reply.contains("skip"))
