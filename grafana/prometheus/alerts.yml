@@ -318,7 +318,7 @@ groups:
       - alert: GcacheHitRatioFell
         expr: |
           gcache:hit_ratio:rate5m < 0.7 * (gcache:hit_ratio:rate5m offset 1h)
-          and on (cluster, group) sum by (cluster, group) (gcache:calls:rate1m) > 10
+          and on (cluster, group) gcache:reads:rate5m > 10
           or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheHitRatioFell"}
         for: 5m
         labels: { severity: ticket }

@@ -44,24 +44,36 @@ groups:
   - name: gcache
     interval: 15s
     rules:
-      # Lookups by outcome.
+      # Lookups by outcome, including those of statements' versions.
       - record: gcache:calls:rate1m
         expr: sum by (cluster, group, outcome) (rate(gcache_node_calls_total[1m]))
-      # Fraction of lookups that did not wait for the database.
+      # Reads of keys and statements. A statement's read also looks up its versions, so the frontends' count replaces
+      # the nodes' for such a group. A group that no longer has statements keeps their counters, at a rate of 0.
+      - record: gcache:reads:rate5m
+        expr: |
+          sum by (cluster, group) (
+            rate(gcache_node_calls_total{outcome!~"deleted|expired|not-owner|refused"}[5m])
+            unless on (cluster, group) rate(gcache_frontend_statement_reads_total[5m]) > 0
+            or rate(gcache_frontend_statement_reads_total[5m])
+          )
+      # Fraction of reads that did not wait for the database.
       - record: gcache:hit_ratio:rate5m
         expr: |
-          sum by (cluster, group) (rate(gcache_node_calls_total{outcome=~"hit|negative-hit|stale|stale-if-error"}[5m]))
-          / sum by (cluster, group) (rate(gcache_node_calls_total{outcome!~"deleted|expired|not-owner|refused"}[5m]))
+          sum by (cluster, group) (
+            rate(gcache_node_calls_total{outcome=~"hit|negative-hit|stale|stale-if-error"}[5m])
+            unless on (cluster, group) rate(gcache_frontend_statement_reads_total[5m]) > 0
+            or rate(gcache_frontend_statement_reads_total{result="hit"}[5m])
+          ) / gcache:reads:rate5m
       # Fraction of misses that joined a load already in progress.
       - record: gcache:coalesced:ratio_rate5m
         expr: |
           sum by (cluster, group) (rate(gcache_node_calls_total{outcome="collapsed"}[5m]))
           / sum by (cluster, group) (rate(gcache_node_calls_total{outcome=~"miss|collapsed"}[5m]))
-      # Keys loaded from the database per lookup.
+      # Keys or results loaded from the database per read.
       - record: gcache:origin_share:ratio_rate5m
         expr: |
           sum by (cluster, group) (rate(gcache_origin_loaded_keys_total[5m]))
-          / sum by (cluster, group) (rate(gcache_node_calls_total{outcome!~"deleted|expired|not-owner|refused"}[5m]))
+          / gcache:reads:rate5m
       # Largest ratio of a member's partitions to its share by memory.
       - record: gcache:partition_imbalance:ratio
         expr: |

@@ -141,6 +141,32 @@ tests:
               summary: "The hit ratio of group users (30%) is below 70% of its value an hour ago"
               runbook_url: https://gcache.example/docs/runbooks.md#gcachehitratiofell
               dashboard_url: http://localhost:3000/d/gcache-overview?var-cluster=c
+  - name: GcacheHitRatioFell, for declined statements whose versions still hit
+    interval: 30s
+    input_series:
+      - series: 'gcache_node_calls_total{cluster="c",node="n1",group="app",outcome="hit"}'
+        values: 0+4000x140 560000+3300x60
+      - series: 'gcache_frontend_statement_reads_total{cluster="c",node="f1",group="app",result="hit"}'
+        values: 0+1000x140 140000+300x60
+      - series: 'gcache_frontend_statement_reads_total{cluster="c",node="f1",group="app",result="uncached"}'
+        values: 0x140 0+700x60
+      # Too few reads for an alert, however many versions they have.
+      - series: 'gcache_node_calls_total{cluster="c",node="n1",group="quiet",outcome="hit"}'
+        values: 0+4000x200
+      - series: 'gcache_frontend_statement_reads_total{cluster="c",node="f1",group="quiet",result="hit"}'
+        values: 0+100x140 14000x60
+      - series: 'gcache_frontend_statement_reads_total{cluster="c",node="f1",group="quiet",result="load"}'
+        values: 0x140 0+100x60
+    alert_rule_test:
+      - { eval_time: 65m, alertname: GcacheHitRatioFell }
+      - eval_time: 85m
+        alertname: GcacheHitRatioFell
+        exp_alerts:
+          - exp_labels: { severity: ticket, cluster: c, group: app }
+            exp_annotations:
+              summary: "The hit ratio of group app (30%) is below 70% of its value an hour ago"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcachehitratiofell
+              dashboard_url: http://localhost:3000/d/gcache-overview?var-cluster=c
   - name: GcacheCacheTooSmall
     interval: 30s
     input_series:
