@@ -14,7 +14,7 @@ const SUCCESSFUL_LOADS: [&str; 3] = ["found", "absent", "bad-key"];
 #[derive(Clone, Debug, Default, Serialize, PartialEq)]
 pub(super) struct GroupRow {
     pub(super) name: String,
-    /// Lookups at nodes, which exclude hits in a frontend's near cache.
+    /// Reads of a statement group. Otherwise lookups at nodes, which exclude hits in a frontend's near cache.
     pub(super) calls_per_second: f64,
     pub(super) hit_ratio: Option<f64>,
     /// Failed loads, and lookups that returned a cached failure.
@@ -49,10 +49,11 @@ pub(super) fn failed_loads(series: &Selection<'_>) -> f64 {
 }
 
 fn row(name: &str, series: &Selection<'_>) -> GroupRow {
+    let reads = series.reads(series);
     GroupRow {
         name: name.to_owned(),
-        calls_per_second: series.lookups(),
-        hit_ratio: series.hit_ratio(),
+        calls_per_second: reads.per_second,
+        hit_ratio: reads.hit_ratio(),
         failed_per_second: failed_loads(series),
         shed_per_second: series.rate("gcache_node_refused_calls_total")
             + series.rate("gcache_frontend_refused_calls_total"),
@@ -101,5 +102,31 @@ gcache_cache_group_entries{group="a"} 7"#;
             ..GroupRow::default()
         };
         assert_eq!(Stats::new(&[], &rates, &["idle", "a"]).groups, [busy, idle]);
+    }
+
+    #[test]
+    fn a_statement_counts_once_however_many_versions_it_looks_up() {
+        let node = r#"gcache_process_info{node="n1",role="node"} 1
+gcache_node_calls_total{group="app",outcome="hit"} 25
+gcache_node_calls_total{group="app",outcome="miss"} 2
+gcache_node_calls_total{group="app",outcome="refused"} 4
+gcache_node_calls_total{group="rows",outcome="hit"} 6
+gcache_node_calls_total{group="rows",outcome="miss"} 2"#;
+        let frontend = r#"gcache_frontend_statement_reads_total{group="app",result="hit"} 2
+gcache_frontend_statement_reads_total{group="app",result="load"} 2
+gcache_frontend_statement_reads_total{group="app",result="uncached"} 4
+gcache_frontend_statement_near_hits_total{group="app"} 1
+gcache_frontend_hot_answers_total{node="f1"} 1"#;
+        let before = ["n1", "f1"].map(|name| scrape(name, "other 1"));
+        let after = [scrape("n1", node), scrape("f1", frontend)];
+        let rates = rates(&before, &after, Duration::from_secs(1));
+        let stats = Stats::new(&[], &rates, &["app", "rows"]);
+        let groups = (stats.groups.iter()).map(|it| (it.calls_per_second, it.hit_ratio));
+        assert_eq!(
+            groups.collect::<Vec<_>>(),
+            [(8.0, Some(0.25)), (8.0, Some(0.75))]
+        );
+        assert_eq!((stats.totals.reads, stats.hit_ratio), (16.0, Some(0.5)));
+        assert_eq!(stats.processes[0].hit_ratio, Some(0.75));
     }
 }

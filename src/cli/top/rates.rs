@@ -1,12 +1,13 @@
 //! Turns two scrapes of each process into rates, and aggregates series. Pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::roster::{Address, address};
 use crate::cli::scrape::{Sample, Scrape};
 
 const LOOKUPS: &str = "gcache_node_calls_total";
+pub(super) const STATEMENT_READS: &str = "gcache_frontend_statement_reads_total";
 
 /// Outcomes of lookups that did not wait for the origin.
 const HITS: [&str; 4] = ["hit", "negative-hit", "stale", "stale-if-error"];
@@ -24,6 +25,20 @@ pub(super) struct Series<'a> {
 /// Series to aggregate.
 #[derive(Default)]
 pub(super) struct Selection<'a>(pub(super) Vec<Series<'a>>);
+
+/// The reads of keys and statements.
+#[derive(Clone, Copy)]
+pub(super) struct Reads {
+    pub(super) per_second: f64,
+    hits_per_second: f64,
+}
+
+impl Reads {
+    /// `None` without reads.
+    pub(super) fn hit_ratio(self) -> Option<f64> {
+        (self.per_second > 0.0).then(|| self.hits_per_second / self.per_second)
+    }
+}
 
 /// Returns the series at each address of `after`. Rates are 0 where there is no earlier scrape to compare with.
 pub(super) fn rates<'a>(
@@ -112,11 +127,22 @@ impl Selection<'_> {
         self.rate_where(LOOKUPS, "outcome", |outcome| outcome == expected)
     }
 
-    /// Returns the hit ratio at nodes, or `None` if there were no lookups.
-    pub(super) fn hit_ratio(&self) -> Option<f64> {
-        let hits = self.rate_where(LOOKUPS, "outcome", |outcome| HITS.contains(&outcome));
-        let lookups = self.lookups();
-        (lookups > 0.0).then(|| hits / lookups)
+    /// Returns the reads in this part of `cluster`. A statement's read also looks up its versions, so the frontends'
+    /// count replaces the nodes' for such a group.
+    pub(super) fn reads(&self, cluster: &Selection<'_>) -> Reads {
+        // A group that no longer has statements keeps their counters, at a rate of 0.
+        let statement_groups: BTreeSet<&str> = (cluster.0.iter())
+            .filter(|it| it.sample.name == STATEMENT_READS && it.rate > 0.0)
+            .map(|it| it.sample.label("group"))
+            .collect();
+        let others =
+            (self.0.iter()).filter(|it| !statement_groups.contains(it.sample.label("group")));
+        let others = Self(others.copied().collect());
+        Reads {
+            per_second: others.lookups() + self.rate(STATEMENT_READS),
+            hits_per_second: others.rate_where(LOOKUPS, "outcome", |it| HITS.contains(&it))
+                + self.rate_where(STATEMENT_READS, "result", |it| it == "hit"),
+        }
     }
 
     /// Returns the upper bound of the bucket that contains the p99 read latency, or `None` if there were no reads.
@@ -164,7 +190,8 @@ mod tests {
             let after = [scrape("n1", &after)];
             let rates = rates(&[scrape("n1", &before)], &after, INTERVAL);
             let node = rates.values().next().unwrap();
-            assert_eq!((node.lookups(), node.hit_ratio()), expected, "{before}");
+            let reads = node.reads(node);
+            assert_eq!((reads.per_second, reads.hit_ratio()), expected, "{before}");
         }
     }
 

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use super::rates::Selection;
-
-const READS: &str = "gcache_frontend_statement_reads_total";
+use super::rates::{STATEMENT_READS, Selection};
 
 /// The statistics of a statement group, without the lookups of its versions.
 #[derive(Clone, Debug, Default, Serialize, PartialEq)]
@@ -21,14 +19,18 @@ pub(super) struct StatementRow {
 
 /// Returns a row for each statement group that a frontend reports, sorted by name.
 pub(super) fn statement_rows(all: &Selection<'_>) -> Vec<StatementRow> {
-    let reads = || all.0.iter().filter(|series| series.sample.name == READS);
+    let reads = || {
+        all.0
+            .iter()
+            .filter(|series| series.sample.name == STATEMENT_READS)
+    };
     let groups: BTreeSet<&str> = reads().map(|series| series.sample.label("group")).collect();
     let rows = groups.into_iter().map(|group| {
         let rate = |result: &str| {
             let series = reads().filter(|it| {
                 [it.sample.label("group"), it.sample.label("result")] == [group, result]
             });
-            Selection(series.copied().collect()).rate(READS)
+            Selection(series.copied().collect()).rate(STATEMENT_READS)
         };
         StatementRow {
             group: group.to_owned(),

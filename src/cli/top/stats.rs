@@ -24,7 +24,7 @@ pub(super) struct Stats {
     pub(super) leaders: Vec<String>,
     pub(super) requests_per_second: f64,
     pub(super) failed_per_second: f64,
-    /// None without lookups.
+    /// None without reads.
     pub(super) hit_ratio: Option<f64>,
     pub(super) p99_seconds: Option<f64>,
     pub(super) origin_keys_per_second: f64,
@@ -81,6 +81,8 @@ impl Stats {
         rates: &BTreeMap<Address, Selection<'_>>,
         groups: &[&str],
     ) -> Self {
+        let series = rates.values().flat_map(|selection| &selection.0);
+        let all = Selection(series.copied().collect());
         let (mut processes, mut leaders) = (Vec::new(), Vec::new());
         for selection in rates.values() {
             for info in identities(selection) {
@@ -93,7 +95,7 @@ impl Stats {
                 if process_series.value("gcache_raft_leader_info") > 0.0 {
                     leaders.push(name.to_owned());
                 }
-                processes.push(Row::new(info, &process_series));
+                processes.push(Row::new(info, &process_series, &all));
             }
         }
         for process in roster {
@@ -108,13 +110,11 @@ impl Stats {
             }
         }
         processes.sort_by_cached_key(|row| (!row.is_node(), row.name.clone()));
-        let series = rates.values().flat_map(|selection| &selection.0);
-        let all = Selection(series.copied().collect());
         Self {
             leaders,
             requests_per_second: requests(&all),
             failed_per_second: failed_requests(&all),
-            hit_ratio: all.hit_ratio(),
+            hit_ratio: all.reads(&all).hit_ratio(),
             p99_seconds: all.p99(LATENCY_BUCKETS),
             origin_keys_per_second: all.rate(LOADED_KEYS),
             // Both the source and the destination node count each move.
@@ -145,7 +145,7 @@ fn failed_requests(series: &Selection<'_>) -> f64 {
 }
 
 impl Row {
-    fn new(info: &Sample, series: &Selection<'_>) -> Self {
+    fn new(info: &Sample, series: &Selection<'_>, cluster: &Selection<'_>) -> Self {
         let common = Self {
             name: info.label("node").to_owned(),
             role: info.label("role").to_owned(),
@@ -177,7 +177,7 @@ impl Row {
         Self {
             state,
             calls_per_second: series.lookups(),
-            hit_ratio: series.hit_ratio(),
+            hit_ratio: series.reads(cluster).hit_ratio(),
             failed_per_second: series.calls("refused") + failed_loads(series),
             ..common
         }

@@ -2,15 +2,13 @@
 
 use serde::Serialize;
 
-use super::rates::Selection;
+use super::rates::{STATEMENT_READS, Selection};
 use crate::metrics::LOADED_KEYS;
-
-const STATEMENT_READS: &str = "gcache_frontend_statement_reads_total";
 
 /// The totals of a cluster.
 #[derive(Clone, Debug, Default, Serialize, PartialEq)]
 pub(super) struct Totals {
-    /// The reads of all groups, and the hits in near caches, which are not counted by group.
+    /// The reads of all groups, and the near-cache hits of keys, which are not counted by group.
     pub(super) reads: f64,
     pub(super) loads: f64,
     /// Statements that gcache has sent on its own account, and keys that it has reloaded to check them.
@@ -45,7 +43,8 @@ impl Totals {
         groups.sort_by(|left, right| right.reads.total_cmp(&left.reads));
         let sum =
             |field: fn(&GroupTotals) -> f64| groups.iter().fold(0.0, |sum, it| sum + field(it));
-        let reads = sum(|it| it.reads) + all.value("gcache_frontend_hot_answers_total");
+        let reads = sum(|it| it.reads) + all.value("gcache_frontend_hot_answers_total")
+            - all.value("gcache_frontend_statement_near_hits_total");
         let (loads, probes) = (
             sum(|it| it.loads),
             all.value("gcache_origin_probes_total") + all.value("gcache_changes_checks_total"),
