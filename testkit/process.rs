@@ -34,6 +34,9 @@ pub(crate) const FOLLOW_RELEASE: &str = "8e120a28";
 /// The first release with statement groups.
 pub(crate) const STATEMENTS_RELEASE: &str = "c14010a0";
 
+/// The first release with groups that learn their statements.
+pub(crate) const LEARNING_RELEASE: &str = "e528cefc";
+
 /// The commits of the releases after the oldest, one per line.
 const LATER_RELEASES: &str = include_str!("../tests/data/previous-release");
 

@@ -8,6 +8,8 @@ mod release_a1f2860;
 mod release_c14010a0;
 #[path = "../../data/releases/dddd134/program.rs"]
 mod release_dddd134;
+#[path = "../../data/releases/e528cefc/program.rs"]
+mod release_e528cefc;
 
 #[test]
 fn the_program_of_a1f2860_runs() {
@@ -27,6 +29,11 @@ fn the_program_of_8e120a28_runs() {
 #[test]
 fn the_program_of_c14010a0_runs() {
     release_c14010a0::main();
+}
+
+#[test]
+fn the_program_of_e528cefc_runs() {
+    release_e528cefc::main();
 }
 
 /// Callers spawn these futures. rustdoc does not show whether they are `Send`, so the compiler checks it here.

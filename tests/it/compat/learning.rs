@@ -1,0 +1,227 @@
+//! Upgrades from the first release with `gcache setup` and learning groups. `.ci/record_setup.py` wrote the fixtures.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::followed::{Followed, Options};
+use crate::harness::fronted::server;
+use crate::harness::grown::Grown;
+use crate::harness::learning::{Application, TOKEN, learning_group};
+use crate::testkit::address::RESP;
+use crate::testkit::postgres::Postgres;
+use crate::testkit::process::{GCACHE, LEARNING_RELEASE, Start, release_executable};
+use crate::testkit::processes::Processes;
+use crate::testkit::resp::{self, Reply};
+use crate::testkit::wait::until;
+
+const NODES: usize = 3;
+
+/// Parts of the statements that the release has learned, and this version refuses.
+const REFUSED: [&str; 2] = ["7001230001", "ROLLUP"];
+
+/// A part of the statement whose updates the release misses.
+const WHOLE_ROW: &str = "items::text";
+
+const SETUP_FILES: [&str; 3] = ["gcache.toml", "groups.toml", "app.token"];
+
+/// The number of publications, of gcache's roles, of default privileges, and of changed replica identities.
+const SETUP_STATE: &str = "select (select count(*) from pg_publication), \
+    (select count(*) from pg_roles where rolname = 'gcache'), (select count(*) from pg_default_acl), count(*) \
+    from pg_class where relkind = 'r' and relnamespace = 'public'::regnamespace and relreplident <> 'd'";
+
+fn fixture(name: &str) -> PathBuf {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/releases");
+    releases.join(LEARNING_RELEASE).join(name)
+}
+
+fn is_refused(sql: &str) -> bool {
+    REFUSED.iter().any(|part| sql.contains(part))
+}
+
+fn is_ordinary(sql: &str) -> bool {
+    !is_refused(sql) && !sql.contains(WHOLE_ROW)
+}
+
+#[derive(Deserialize)]
+struct Workload {
+    /// The database's port in the stored configuration.
+    port: u16,
+    schema: String,
+    writes: Vec<String>,
+    statements: Vec<String>,
+    /// The generalized statements, by name.
+    learned: BTreeMap<String, String>,
+}
+
+impl Workload {
+    fn read() -> Self {
+        serde_json::from_slice(&std::fs::read(fixture("workload.json")).unwrap()).unwrap()
+    }
+
+    /// Reads the selected statements until they are hits. Every result must be the database's.
+    async fn cache(
+        &self,
+        postgres: &Postgres,
+        app: &mut Application,
+        is_selected: fn(&str) -> bool,
+    ) {
+        let statements = self.statements.iter().map(String::as_str);
+        let statements: Vec<&str> = statements.filter(|sql| is_selected(sql)).collect();
+        let results = postgres.sql(&statements.join("; select '#'; "));
+        for (sql, result) in statements.iter().zip(results.split('#')) {
+            let rows = result.trim().lines().map(|row| {
+                let values = row.split('|').map(|it| (!it.is_empty()).then_some(it));
+                values.collect::<Vec<_>>()
+            });
+            let rows = json!(rows.collect::<Vec<_>>()).to_string();
+            app.until_hit(sql, &[], &rows).await;
+        }
+    }
+
+    /// Checks that each write invalidates the cached results that it changes.
+    async fn run(&self, postgres: &Postgres, app: &mut Application, is_selected: fn(&str) -> bool) {
+        self.cache(postgres, app, is_selected).await;
+        for write in &self.writes {
+            postgres.sql(write);
+            self.cache(postgres, app, is_selected).await;
+        }
+    }
+
+    /// Waits until the group has exactly the release's statements that are still allowed.
+    async fn until_refused_are_removed(&self, cluster: &Processes) {
+        let kept = self.learned.iter().filter(|(_, sql)| !is_refused(sql));
+        let kept: BTreeMap<&str, &str> = kept.map(|(name, sql)| (&**name, &**sql)).collect();
+        assert_eq!(kept.len() + REFUSED.len(), self.learned.len());
+        until("only the refused statements are removed", async || {
+            let ended = cluster.operate(&["group", "report", "app", "--json"]).await;
+            let report: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
+            let learned = report["learning"]["learned"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let learned = learned.filter_map(|it| it["name"].as_str().zip(it["sql"].as_str()));
+            if learned.collect::<BTreeMap<_, _>>() != kept {
+                return Err(ended);
+            }
+            assert!(!ended.stdout.contains(REFUSED[0]), "{ended:?}");
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn assert_upgraded(&self, postgres: &Postgres, app: &mut Application) {
+        self.run(postgres, app, |sql| !is_refused(sql)).await;
+        for sql in self.statements.iter().filter(|sql| is_refused(sql)) {
+            assert_eq!(app.read(sql, &[]).await, Err(Reply::Null), "{sql}");
+        }
+    }
+}
+
+/// Unpacks the release's files into `folder`, and restores its database on a new server.
+fn restore(folder: &Path) -> (TempDir, Postgres) {
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(fixture("setup.tar.gz"));
+    assert!(tar.current_dir(folder).status().unwrap().success());
+    let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
+    let settings = ["wal_level=logical", "synchronous_commit=on"];
+    let (files, postgres) = server(&read("database.sql"), &settings, None);
+    let (old, new) = (Workload::read().port, postgres.port());
+    let config = read("gcache.toml").replace(&format!(":{old}/"), &format!(":{new}/"));
+    std::fs::write(folder.join("gcache.toml"), config).unwrap();
+    (files, postgres)
+}
+
+#[tokio::test]
+async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
+    let (workload, mut cluster) = (Workload::read(), Grown::new(1));
+    let (_files, postgres) = restore(cluster.folder());
+    let host = cluster.hosts[0];
+    let args = format!("serve --config gcache.toml --groups groups.toml --host {host}");
+    let args: Vec<&str> = args.split(' ').collect();
+    let process = Start::new("n1", cluster.folder()).gcache(&args);
+    cluster.nodes[0] = Some(process);
+    // Before any read, so that no statement can have been learned again.
+    workload.until_refused_are_removed(&cluster).await;
+    cluster.must(&["doctor", "--wait", "60s"]).await;
+    let token = std::fs::read_to_string(cluster.folder().join("app.token")).unwrap();
+    let mut app = Application::connect((host, RESP).into(), token.trim()).await;
+    workload.assert_upgraded(&postgres, &mut app).await;
+}
+
+#[tokio::test]
+async fn a_stored_setup_can_be_repeated_and_undone() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_files, postgres) = restore(folder.path());
+    let state = || {
+        let files = SETUP_FILES.map(|name| std::fs::read_to_string(folder.path().join(name)).ok());
+        (files, postgres.sql(SETUP_STATE))
+    };
+    let undone = ([None, None, None], "0|0|0|0".to_owned());
+    for (flag, expected) in [(None, state()), (Some("--undo"), undone)] {
+        let mut args = vec!["setup", "--yes", "--origin", postgres.url()];
+        args.extend(flag);
+        let ended = Start::new("setup", folder.path())
+            .gcache(&args)
+            .ended()
+            .await;
+        assert_eq!((ended.code, state()), (Some(0), expected), "{ended:?}");
+    }
+}
+
+/// Restarts every node. The reader goes last, so that it first streams to nodes of the other version.
+async fn roll(f: &mut Followed, executable: &Path, workload: &Workload) {
+    f.cluster.executable = executable.into();
+    let reader = f.reader().await;
+    for node in (1..=NODES).map(|offset| (reader + offset) % NODES) {
+        f.spare().await;
+        f.cluster.stop(node).await;
+        f.cluster.run(node);
+        f.cluster.complete(NODES).await;
+        f.current().await;
+        for frontend in 0..2 {
+            let mut app = Application::connect(f.cluster.resp(frontend), TOKEN).await;
+            workload.run(&f.postgres, &mut app, is_ordinary).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_learning_release_and_this_one_roll_forward_and_back_without_a_reset() {
+    let (workload, release) = (Workload::read(), release_executable(LEARNING_RELEASE));
+    let mut f = Followed::start(Options {
+        nodes: NODES,
+        sql: &format!(
+            "{} alter table orders replica identity full",
+            workload.schema
+        ),
+        groups: &learning_group("['customers', 'orders', 'items']"),
+        set: &[resp::ENABLE],
+        executable: &release,
+        ..Options::default()
+    })
+    .await;
+    f.cluster.executable = (*GCACHE).into();
+    f.cluster.front();
+    f.cluster.ready(1).await;
+    let mut old = Application::connect(f.cluster.resp(0), TOKEN).await;
+    // Offered together, the statements are learned in few steps.
+    for sql in workload.statements.iter().chain(&workload.statements) {
+        let _null_until_learned = old.read(sql, &[]).await;
+    }
+    workload.cache(&f.postgres, &mut old, |_| true).await;
+    let generation = f.generation("app").await;
+
+    roll(&mut f, Path::new(*GCACHE), &workload).await;
+    workload.until_refused_are_removed(&f.cluster).await;
+    for frontend in 0..2 {
+        let mut app = Application::connect(f.cluster.resp(frontend), TOKEN).await;
+        workload.assert_upgraded(&f.postgres, &mut app).await;
+    }
+    roll(&mut f, &release, &workload).await;
+    assert_eq!(f.generation("app").await, generation);
+}
