@@ -36,19 +36,23 @@ class Deployment:
         self.database.execute(Path(__file__).with_name("schema.sql").read_text())
         (supervisor.directory / "groups.toml").write_text(INITIAL_GROUPS)
 
-    def start_gcache(self, *command):
+    def start_gcache(self, *command, groups="groups.toml"):
         """Replaces the running gcache, whose queries would be attributed to the new one."""
         if self.gcache:
             self.supervisor.kill(self.gcache.name)
         settings = [*SETTINGS, f"changes.url={self.postgres.url_of('reader')}"]
-        flags = ["--origin", self.postgres.url, "--groups=groups.toml", *(f"--set={it}" for it in settings)]
+        flags = ["--origin", self.postgres.url, f"--groups={groups}", *(f"--set={it}" for it in settings)]
         self.gcache = Gcache(self.supervisor, self.executable, *command, *flags).wait_ready()
+
+    def publish(self, text):
+        """Prepares the database for a groups file."""
+        script = self.supervisor.run(self.executable, "changes", "sql", "-", "--origin", self.postgres.url, input=text)
+        self.postgres.sql(script.stdout)
 
     def plan(self, group, statements):
         """Prepares the database for the statements, and returns their dependencies."""
         text = groups_file(group, statements)
-        script = self.supervisor.run(self.executable, "changes", "sql", "-", "--origin", self.postgres.url, input=text)
-        self.postgres.sql(script.stdout)
+        self.publish(text)
         # A plan omits them if no node responds within a second.
         planned = until("a node plans", lambda: self.gcache.control("group", "plan", "-", stdin=text)["statements"])
         return {it["statement"]: it["dependencies"] for it in planned}

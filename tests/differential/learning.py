@@ -11,16 +11,19 @@ from testkit import HOST, until
 
 TOKEN = "token-of-the-differential-test"
 TRANSACTIONS = 50
-GROUP = f"""[groups.learning]
+SUMMARY = "{learned} statements learned and {refused} refused, {served} reads served, {hits} hits, none stale"
+
+
+def groups_file(tables):
+    return f"""[groups.learning]
 ttl = "1h"
 follow = true
 max_staleness = "1h"
 near_cache = true
 token_sha256 = "{hashlib.sha256(TOKEN.encode()).hexdigest()}"
-learn = ["t1", "t2", "t3", "t4", "t5", "typed"]
+learn = {json.dumps(tables)}
 learn_secrets = true
 """
-SUMMARY = "{learned} statements learned and {refused} refused, {served} reads served, {hits} hits, none stale"
 
 
 def compare(site, client, reads, counts):
@@ -46,9 +49,9 @@ def check(site, seed):
     for index, statement in enumerate(statements):
         site.database.execute(f"PREPARE s{index} AS {statement.sql}")
         reads += [(f"s{index}", statement.sql, arguments) for arguments in statement.arguments]
-    script = site.supervisor.run(site.executable, "changes", "sql", "-", "--origin", site.postgres.url, input=GROUP)
-    site.postgres.sql(script.stdout)
-    site.gcache.control("group", "apply", "-", "--prune", stdin=GROUP)
+    groups = groups_file(["t1", "t2", "t3", "t4", "t5", "typed"])
+    site.publish(groups)
+    site.gcache.control("group", "apply", "-", "--prune", stdin=groups)
     site.gcache.wait_ready()
     with redis.Redis(HOST, site.gcache.resp_port, password=TOKEN, protocol=2, socket_timeout=None) as client:
 

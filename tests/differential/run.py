@@ -3,7 +3,8 @@
 
 invalidation.py reads random statements between random transactions, and revalidation.py does so with slow ones.
 learning.py has a group learn them, with the first seed of each topology. spellings.py sends GCACHE.QUERY many spellings
-of listed statements. A seed determines its statements, arguments and transactions.
+of listed statements. generalization.py has a group learn statements whose meaning could depend on their literals or
+their plan. A seed determines its statements, arguments and transactions.
 Odd seeds run on three nodes, and even seeds on `gcache serve`.
 """
 
@@ -14,6 +15,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
+import generalization
 import invalidation
 import learning
 import revalidation
@@ -58,6 +60,7 @@ def main():
             print(f"{totals[bug]:5} reads expose {bug}", flush=True)
             assert totals[bug], f"the workload would not notice {bug}"
         spellings.check(site)
+        generalization.check(site, options.first_seed)
 
 
 if __name__ == "__main__":

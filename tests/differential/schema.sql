@@ -26,6 +26,10 @@ CREATE FUNCTION delay(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGI
     RETURN true;
 END $$;
 
+CREATE FUNCTION plan_mode(int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+    RETURN current_setting('plan_cache_mode');
+END $$;
+
 CREATE VIEW swapped (id, a, b) AS SELECT id, b, a FROM t1 WHERE c IS DISTINCT FROM 1;
 CREATE VIEW joined AS SELECT x.id, x.a, y.b, y.d FROM swapped x LEFT JOIN t2 y ON y.a = x.a;
 CREATE VIEW counted AS SELECT a, count(*) AS b, max(e) AS e FROM t3 GROUP BY a;
