@@ -16,6 +16,7 @@ use super::server::Server;
 use super::session::{OnLock, Session};
 use super::statements::filters::TableFilter;
 use super::statements::{self, Batch, ByName, DerivedGroup};
+use super::usage::Usage;
 use super::widening::{self, LoggedColumns};
 use crate::origin::postgres::analysis::describe::without_rows;
 use crate::origin::postgres::analysis::keys::array_types;
@@ -23,6 +24,7 @@ use crate::origin::postgres::analysis::validate::sql_text::replace_parameters;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::sql_names::TableName;
 use crate::statements::derive::Refusal;
+use crate::statements::syntax::references::References;
 use crate::statements::{Derivation, MAX_REASON_BYTES, Statements};
 use crate::task::boxed;
 use crate::topology::model::audit_log::shortened;
@@ -97,13 +99,11 @@ pub(super) async fn analyze(
         return Err(Rejection::Invalid(errors));
     }
     let watched = watched_relations(&definition);
-    let mut objects = Search::new(&definition, watched, functions.unwrap_or_default());
-    boxed(dependencies::complete(
-        session,
-        vec![&mut objects],
-        OnLock::Wait,
-    ))
-    .await?;
+    let queries = statements::references(definition.queries()).await?;
+    let usage = Usage::of(&definition, &queries);
+    let mut objects = Search::new(&definition, usage, watched, functions.unwrap_or_default());
+    let search = dependencies::complete(session, vec![&mut objects], OnLock::Wait);
+    boxed(search).await?;
     Ok(Analysis {
         is_deterministic: definition.is_deterministic(),
         rules,
@@ -123,10 +123,11 @@ pub(super) async fn analyze_each(
     server: Option<&Server>,
 ) -> Result<ByName<Analysis>, PgError> {
     let (logged, mut analyses) = (widening::current(&batch.relations), ByName::new());
-    for (name, sql) in texts {
+    let queries = statements::references(texts.values().map(String::as_str).collect()).await?;
+    for ((name, sql), query) in texts.iter().zip(queries) {
         if batch.contains(name) {
             let derived = batch.derive_only(&[name], &logged, server);
-            analyses.insert(name.clone(), analyze_statement(name, sql, derived));
+            analyses.insert(name.clone(), analyze_statement(name, sql, query, derived));
             // The reader's task also serves the change stream.
             yield_now().await;
         }
@@ -142,7 +143,12 @@ pub(super) async fn analyze_each(
 }
 
 /// The search for the statement's objects has yet to run.
-fn analyze_statement(name: &str, sql: &str, derived: DerivedGroup) -> Result<Analysis, Refusal> {
+fn analyze_statement(
+    name: &str,
+    sql: &str,
+    query: Result<References, Refusal>,
+    derived: DerivedGroup,
+) -> Result<Analysis, Refusal> {
     if let Some((_, reason)) = derived.derivation.refusals().next() {
         return Err(reason.clone());
     }
@@ -163,6 +169,7 @@ fn analyze_statement(name: &str, sql: &str, derived: DerivedGroup) -> Result<Ana
         rules: definition.rules().map_err(refusal)?,
         objects: Search::new(
             &definition,
+            Usage::of(&definition, &[query]),
             watched_relations(&definition),
             derived.functions,
         ),

@@ -56,6 +56,7 @@ impl Search {
     /// Starts from the group's SQL, the `watched` relations and `functions`.
     pub(super) fn new(
         definition: &Definition<'_>,
+        usage: Usage,
         watched: BTreeSet<Watched>,
         functions: Vec<u32>,
     ) -> Self {
@@ -67,7 +68,7 @@ impl Search {
         Self {
             relations: relations.collect(),
             watched,
-            usage: Usage::of(definition),
+            usage,
             warnings: BTreeSet::new(),
             is_skipped: false,
             is_pending: true,

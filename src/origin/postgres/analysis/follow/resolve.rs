@@ -193,7 +193,7 @@ impl ResolvedGroup {
 fn set_read_columns(analysis: &mut Analysis) {
     let (usage, relations) = (&analysis.objects.usage, &analysis.relations);
     // The checker accepts rows in another order, but not a value that differs because of it.
-    if analysis.derivation.is_none() || usage.may_show_order(relations) {
+    if analysis.derivation.is_none() || usage.may_show_order() {
         return;
     }
     let logged = widening::current(relations);
@@ -320,7 +320,7 @@ pub(crate) async fn resolve_statements(
         mappings: Vec::new(),
         trees: Vec::new(),
         catalog,
-        usage: Usage::Columns(BTreeSet::new()),
+        usage: Usage::Rows,
         publication: publication.to_owned(),
     };
     Ok(ResolvedStatements { base, statements })

@@ -80,6 +80,27 @@ async fn a_counter_invalidates_only_the_statements_that_may_read_it() {
 }
 
 #[tokio::test]
+async fn a_whole_row_is_found_wherever_it_stands() {
+    let statements = [
+        (
+            "trim",
+            "SELECT md5(trim(BOTH '()' FROM topics::text)) FROM topics WHERE id = $1",
+        ),
+        ("field", "SELECT (t).views FROM topics t WHERE id = $1"),
+        ("call", "SELECT views(t) FROM topics t WHERE id = $1"),
+        (
+            "alias",
+            "SELECT t.a AS views FROM topics t, users u WHERE t.id = $1",
+        ),
+    ];
+    let f = start(1, TOPICS, &group("shop", "", &statements)).await;
+    assert_eq!(
+        invalidated(&f, &statements, "views = 1").await,
+        ["trim", "field", "call"]
+    );
+}
+
+#[tokio::test]
 async fn a_statement_that_adds_a_column_to_a_shared_dependency_waits_for_writers() {
     let texts = ["a", "b", "c", "d", "e"]
         .map(|it| (it, format!("SELECT {it} FROM topics WHERE forum = $1")));

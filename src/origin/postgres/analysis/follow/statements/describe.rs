@@ -13,6 +13,7 @@ use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::sql_lexer::{Kind, tokenize};
 use crate::statements::derive::{Refusal, check_syntax};
+use crate::statements::syntax::grouping;
 use crate::statements::{MAX_PARAMETERS, ParameterType, ValueType, parameter_count};
 
 /// Masking a literal can parse the whole statement.
@@ -61,7 +62,7 @@ pub(super) async fn unchecked(
         if parameter_count(&sql) > MAX_PARAMETERS {
             return Err(format!("it has more than {MAX_PARAMETERS} parameters"));
         }
-        check_syntax(&sql)?;
+        grouping::check(&sql)?;
         let masked = if has_domain_code {
             mask(&sql)?
         } else {

@@ -23,6 +23,7 @@ use super::session::{OnLock, Session};
 use super::widening::{LoggedColumns, Planner, Stage, Widening};
 use crate::origin::postgres::error::PgError;
 use crate::statements::derive::{self, Analysis, Refusal, Symbols};
+use crate::statements::syntax::references::References;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS, Statements,
 };
@@ -242,6 +243,21 @@ impl Batch {
             filters,
         }
     }
+}
+
+/// Parses queries, and returns the references of each in the same order.
+pub(super) async fn references(
+    queries: Vec<&str>,
+) -> Result<Vec<Result<References, Refusal>>, PgError> {
+    if queries.is_empty() {
+        return Ok(Vec::new());
+    }
+    let inputs = queries
+        .iter()
+        .map(|&sql| (sql.to_owned(), Ok(sql.to_owned())))
+        .collect();
+    let parsed = with_large_stack(inputs, |sql: String| References::of(&sql)).await?;
+    Ok(queries.into_iter().map(|sql| parsed[sql].clone()).collect())
 }
 
 /// Whether the description is incomplete until the statement is planned.
