@@ -95,6 +95,19 @@ impl RuleAction {
 pub(crate) struct KeyColumn {
     pub(crate) name: String,
     pub(crate) spelling: KeyConversion,
+    /// Whether NULL in an old row may stand for the column's default, because of a bug of the server.
+    pub(crate) may_lose_default: bool,
+}
+
+impl KeyColumn {
+    /// A column whose old values are reliable.
+    pub(crate) fn new(name: &str, spelling: KeyConversion) -> Self {
+        Self {
+            name: name.to_owned(),
+            spelling,
+            may_lose_default: false,
+        }
+    }
 }
 
 /// The conversion from a column's text output, with `DateStyle=ISO` and `TimeZone=UTC`, to its canonical key form.

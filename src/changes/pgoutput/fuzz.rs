@@ -50,10 +50,7 @@ const GROUP: GroupId = GroupId(1);
 
 /// Table 1 has a composite key, table 2 a mapping, a version and a key, and table 3 resets.
 fn extractor() -> Extractor {
-    let column = |name: &str, spelling| KeyColumn {
-        name: name.to_owned(),
-        spelling,
-    };
+    let column = KeyColumn::new;
     let pair = ["b", "a"].map(|name| column(name, KeyConversion::Verbatim));
     let rule = |relation, action| TableRule {
         relations: vec![relation],

@@ -26,7 +26,16 @@ pub(super) fn from_row(
     if let (Some(dependency), []) = (columns.dependency, &columns.parts[..]) {
         return Ok([None, version(dependency, &[])]);
     }
-    if row.operation != Operation::Insert && !columns.is_identity {
+    let is_lost = |part: &Part| {
+        part.may_lose_default
+            && plan
+                .captured
+                .binary_search(&part.column)
+                .is_ok_and(|index| row.old.values.get(index) == Some(&Value::Null))
+    };
+    if row.operation != Operation::Insert
+        && (!columns.is_identity || columns.parts.iter().any(is_lost))
+    {
         return Err(Undecodable);
     }
     let builder = KeyBuilder {

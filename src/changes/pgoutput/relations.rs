@@ -74,6 +74,8 @@ pub(super) struct Part {
     /// The index among all columns of the table.
     pub(super) column: u16,
     pub(super) spelling: KeyConversion,
+    /// See [`KeyColumn::may_lose_default`].
+    pub(super) may_lose_default: bool,
 }
 
 /// The table descriptions and the groups' rules. Descriptions are kept for all published tables, because a group may
@@ -207,7 +209,12 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         RuleAction::Reset => return Target::Reset(ResetReason::ResetTable),
     };
     let (mut parts, mut is_identity) = (Vec::new(), true);
-    for KeyColumn { name, spelling } in columns {
+    for KeyColumn {
+        name,
+        spelling,
+        may_lose_default,
+    } in columns
+    {
         let mut described = (0..=u16::MAX).zip(description);
         // The column was renamed or dropped, or is generated and not published.
         let Some((column, described_column)) =
@@ -219,6 +226,7 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         parts.push(Part {
             column,
             spelling: *spelling,
+            may_lose_default: *may_lose_default,
         });
     }
     Target::Columns(Columns {

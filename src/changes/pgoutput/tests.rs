@@ -12,8 +12,7 @@ const TABLE: u32 = 16_400;
 const PARTITION: u32 = 16_401;
 
 fn column(spelling: KeyConversion) -> Vec<KeyColumn> {
-    let name = "k".to_owned();
-    vec![KeyColumn { name, spelling }]
+    vec![KeyColumn::new("k", spelling)]
 }
 
 fn key(spelling: KeyConversion) -> RuleAction {
@@ -86,6 +85,22 @@ fn an_update_yields_each_distinct_key_once() {
     let toasted = [Text(b"value"), Unchanged];
     assert_eq!(update(&[(b'K', &key_1), (b'N', &toasted)]), "7 key 1");
     assert_eq!(update(&[(b'N', &toasted)]), "7 UndecodableKey");
+}
+
+#[test]
+fn an_old_null_that_may_be_a_default_resets_the_group() {
+    let update = |old, new| {
+        let mut columns = column(KeyConversion::Verbatim);
+        columns[0].may_lose_default = true;
+        row_events(
+            RuleAction::Key { columns },
+            &["*k"],
+            b'U',
+            &[(b'O', &[old]), (b'N', &[new])],
+        )
+    };
+    assert_eq!(update(Null, Text(b"1")), "7 UndecodableKey");
+    assert_eq!(update(Text(b"1"), Null), "7 key 1");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! Works around a WAL sender bug in PostgreSQL before 15.13, 16.9 and 17.5.
+//! The WAL sender bugs of old minor releases of PostgreSQL.
 //!
-//! Such a sender caches "not published" while it decodes a transaction that was open when a table was added to the
-//! publication, and then omits the table's later changes too. A group may therefore start only on a sender that cannot
-//! have decoded a transaction from before the publication's last change.
+//! Before 15.13, 16.9 and 17.5, a sender caches "not published" while it decodes a transaction that was open when a
+//! table was added to the publication, and then omits the table's later changes too. A group may therefore start only on
+//! a sender that cannot have decoded a transaction from before the publication's last change.
 
 use postgres_types::Type;
 use tokio_postgres::Row;
@@ -12,6 +12,11 @@ use super::probe::{ProbeConnection, request};
 
 /// The first fixed `server_version_num` of each affected major version.
 const FIXED_VERSIONS: [u32; 3] = [150_013, 160_009, 170_005];
+
+/// The releases that send NULL as the old value of a column, if the row predates its `ADD COLUMN … DEFAULT`.
+pub(in crate::origin::postgres) const LOST_DEFAULT_VERSIONS: [i32; 8] = [
+    150_000, 150_001, 150_002, 150_003, 150_004, 150_005, 160_000, 160_001,
+];
 
 /// The `catalog_xmin` of the slot `$1`. A slot that does not exist yet will start after all open transactions.
 const HORIZON: &str = "SELECT pg_catalog.current_setting('server_version_num')::int, coalesce( \
@@ -44,6 +49,19 @@ pub(in crate::origin::postgres) fn fixed_release(version: u32) -> Option<String>
     let mut fixed = FIXED_VERSIONS.into_iter();
     let fixed = fixed.find(|fixed| fixed / 10_000 == version / 10_000 && version < *fixed)?;
     Some(format!("{}.{}", fixed / 10_000, fixed % 10_000))
+}
+
+/// The advice for a server that has one of the [`LOST_DEFAULT_VERSIONS`].
+pub(in crate::origin::postgres) fn lost_default_warning(version: u32) -> Option<String> {
+    LOST_DEFAULT_VERSIONS.contains(&version.cast_signed()).then(|| {
+        format!(
+            "PostgreSQL {}.{} omits the old value of a column that was added with a default, so statements get wider \
+             dependencies, and a change of a row without an old value resets a group that follows that column; 15.6 \
+             and 16.2 fix this, so update to the newest minor release",
+            version / 10_000,
+            version % 10_000
+        )
+    })
 }
 
 impl Horizon {

@@ -12,6 +12,7 @@ use super::session::Session;
 use crate::origin::postgres::analysis::key_column::{BaseType, KeyColumn};
 use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::origin::postgres::replication::old_minor::LOST_DEFAULT_VERSIONS;
 use crate::sql_names::{TableName, spelling};
 
 /// Objects with lower OIDs are part of PostgreSQL itself.
@@ -107,6 +108,8 @@ pub(super) struct Relation {
     /// The columns that are required, indexed or generated, with these properties. [`Relations::read`] moves them to
     /// `columns`.
     column_flags: Vec<(String, bool, bool, Generated)>,
+    /// The columns whose old value the stream may replace with NULL.
+    lost_defaults: Vec<String>,
     /// The unique indexes.
     pub(super) indexes: Vec<Index>,
     pub(super) memberships: Vec<Membership>,
@@ -249,10 +252,12 @@ impl Relations {
         let schemas = tables.iter().map(|table| table.schema.as_deref());
         let schemas: Vec<&str> = schemas.map(Option::unwrap_or_default).collect();
         let names: Vec<&str> = tables.iter().map(|table| &*table.name).collect();
-        let parameters: [Parameter<'_>; 3] = [
+        let versions = &LOST_DEFAULT_VERSIONS[..];
+        let parameters: [Parameter<'_>; 4] = [
             (&oids, Type::OID_ARRAY),
             (&schemas, Type::TEXT_ARRAY),
             (&names, Type::TEXT_ARRAY),
+            (&versions, Type::INT4_ARRAY),
         ];
         let relations = session.documents(include_str!("relations.sql"), &parameters);
         let mut relations: Vec<Relation> = relations.await?;
@@ -321,6 +326,15 @@ impl Relations {
         let mut tree = self.tree(root);
         tree.retain(|relation| !matches!(relation.kind, Kind::Partitioned | Kind::View));
         tree
+    }
+
+    /// The columns whose old value the stream may replace with NULL, in the table or in any of its descendants.
+    pub(super) fn lost_defaults(&self, root: u32) -> BTreeSet<&str> {
+        let names = self
+            .leaves(root)
+            .into_iter()
+            .flat_map(|it| &it.lost_defaults);
+        names.map(String::as_str).collect()
     }
 
     /// Adds the relations of another read, without their names.

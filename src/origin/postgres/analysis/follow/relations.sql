@@ -42,6 +42,11 @@ SELECT pg_catalog.json_build_object(
       )) AS is_indexed
       FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped OFFSET 0
     ) AS a WHERE a.is_required OR a.is_indexed OR a.attgenerated <> ''),
+  -- Under REPLICA IDENTITY FULL, the releases in $4 send NULL for the default of a column that is newer than the old row.
+  'lost_defaults', ARRAY(
+    SELECT attname FROM pg_catalog.pg_attribute
+    WHERE pg_catalog.current_setting('server_version_num')::int = ANY ($4) AND c.relreplident = 'f'
+      AND attrelid = c.oid AND atthasmissing AND NOT attisdropped),
   -- A partition has the names, types and collations of its root.
   'columns', ARRAY(
     SELECT pg_catalog.json_build_object(

@@ -224,10 +224,7 @@ impl Definition<'_> {
                     .mappings
                     .push(Mapping::new(position, query, input, key)?);
                 // The query casts the type's own output back to the type.
-                let columns = vec![RuleColumn {
-                    name: input.name.clone(),
-                    spelling: KeyConversion::Verbatim,
-                }];
+                let columns = vec![RuleColumn::new(&input.name, KeyConversion::Verbatim)];
                 RuleAction::Map { mapping, columns }
             }
         };
@@ -247,18 +244,25 @@ impl Definition<'_> {
         });
         rules.rules.push(TableRule {
             relations: leaves.iter().map(|leaf| leaf.oid).collect(),
-            action: rule,
+            action: with_lost_defaults(rule, &self.relations.lost_defaults(table.oid)),
             partition_shape: (table.kind == Kind::Partitioned).then(|| shape(table)),
         });
         Ok(())
     }
 }
 
+/// Marks the columns whose old values are unreliable. They narrow no dependency of a statement.
+fn with_lost_defaults(mut action: RuleAction, lost: &BTreeSet<&str>) -> RuleAction {
+    if let RuleAction::Key { columns } | RuleAction::Map { columns, .. } = &mut action {
+        for column in columns {
+            column.may_lose_default = lost.contains(&*column.name);
+        }
+    }
+    action
+}
+
 fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> RuleAction {
-    let column = |name: &String| RuleColumn {
-        name: name.clone(),
-        spelling: KeyConversion::Verbatim,
-    };
+    let column = |name: &String| RuleColumn::new(name, KeyConversion::Verbatim);
     RuleAction::Version {
         of: DependencyId::Indexed {
             derivation: derivation.hash,
@@ -334,10 +338,7 @@ fn key_part(
             column.base.name
         ));
     }
-    Ok(RuleColumn {
-        name: name.to_owned(),
-        spelling: KeyConversion::from_format(format),
-    })
+    Ok(RuleColumn::new(name, KeyConversion::from_format(format)))
 }
 
 /// Whether the text of a value in the format `column` is also the text of the equal key in the format `key`.

@@ -7,7 +7,7 @@ use super::quote::identifier;
 use super::session::Session;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
-use crate::origin::postgres::replication::old_minor::fixed_release;
+use crate::origin::postgres::replication::old_minor::{fixed_release, lost_default_warning};
 
 /// The oldest supported `server_version_num`.
 const MIN_VERSION: u32 = 150_000;
@@ -187,6 +187,7 @@ impl Server {
                     .to_owned(),
             );
         }
+        warnings.extend(lost_default_warning(self.version));
         if let Some(fixed) = fixed_release(self.version) {
             warnings.push(format!(
                 "before PostgreSQL {fixed}, a running stream can miss a table that is added to the publication, so \

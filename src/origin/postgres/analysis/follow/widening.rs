@@ -26,11 +26,14 @@ pub(in crate::origin::postgres) enum Stage {
     AfterScript,
 }
 
-/// The columns that the current identities log in all partitions of each table.
+/// The columns that the current identities reliably log in all partitions of each table.
 pub(super) fn current(relations: &Relations) -> LoggedColumns {
     let tables = relations.all().filter_map(|table| {
         let leaves = relations.leaves(table.oid).into_iter();
-        Some((table.oid, common(leaves.map(|leaf| logged(leaf, None)))?))
+        let mut columns = common(leaves.map(|leaf| logged(leaf, None)))?;
+        let lost = relations.lost_defaults(table.oid);
+        columns.retain(|it| !lost.contains(&**it));
+        Some((table.oid, columns))
     });
     tables.collect()
 }

@@ -27,13 +27,10 @@ const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws d
     websearch_to_tsquery = <> < <= > >= + - || @@";
 
 /// The third column is whether a user has defined `=` for domains or built-in types. It might replace the built-in one.
-/// The last is empty on the releases that send NULL for the default of a column that is newer than the old row.
 const DETAILS: &str = "SELECT c.oid, pg_catalog.pg_table_is_visible(c.oid), \
       EXISTS (SELECT FROM pg_catalog.pg_operator o WHERE o.oprname = '=' AND o.oid >= 16384 AND NOT EXISTS ( \
         SELECT FROM pg_catalog.pg_type t WHERE t.oid IN (o.oprleft, o.oprright) AND t.oid >= 16384 AND t.typtype <> 'd')), \
-      coalesce(a.names, '{}'), coalesce(a.types, '{}'), \
-      coalesce(CASE WHEN NOT '{[150000,150006),[160000,160002)}'::pg_catalog.int4multirange \
-        @> pg_catalog.current_setting('server_version_num')::int THEN a.declarations END, '{}') \
+      coalesce(a.names, '{}'), coalesce(a.types, '{}'), coalesce(a.declarations, '{}') \
     FROM pg_catalog.pg_class c, LATERAL ( \
       SELECT pg_catalog.array_agg(attname::text ORDER BY attnum), pg_catalog.array_agg(atttypid ORDER BY attnum), \
         pg_catalog.array_agg(pg_catalog.concat_ws(' COLLATE ', pg_catalog.format_type(atttypid, atttypmod), \
@@ -67,10 +64,11 @@ impl Catalog {
             let relation = relations.get(row.get(0))?;
             // A partition is described with its parent's columns, whose order can differ.
             let may_narrow = relation.ancestors.is_empty() && !row.get::<_, bool>(2);
+            let lost = relations.lost_defaults(relation.oid);
             let column = |it: &Column| {
                 (
                     it.name.clone(),
-                    if may_narrow {
+                    if may_narrow && !lost.contains(&*it.name) {
                         value_type(it)
                     } else {
                         ValueType::Other

@@ -54,10 +54,11 @@ impl Batch {
             return None;
         }
         let relation = self.relations.get(table)?;
+        let lost = self.relations.lost_defaults(table);
         let declared = |index: &usize| {
             // The stream may omit a generated column.
-            let column =
-                (relation.columns.get(*index)).filter(|it| it.generated == Generated::No)?;
+            let column = (relation.columns.get(*index))
+                .filter(|it| it.generated == Generated::No && !lost.contains(&*it.name))?;
             let declared = FilterColumn {
                 declaration: self.catalog.declaration(table, &column.name)?.to_owned(),
                 is_json: column.base.schema == "pg_catalog"
