@@ -179,6 +179,14 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    /// The reasons to update the database server. Cancel-safe; the caller applies the timeout.
+    ///
+    /// # Errors
+    /// The origin is unavailable.
+    fn server_warnings(&self) -> BoxFuture<'_, Result<Vec<String>, LoadError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Derives the dependencies of statements without running them. Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors

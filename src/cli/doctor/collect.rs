@@ -12,7 +12,7 @@ use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Sample, admin_url, scrape_within};
 use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
 use crate::rpc::changes::statements::derive;
-use crate::rpc::changes::wire::DeriveRequest;
+use crate::rpc::changes::wire::{DeriveRequest, DeriveResponse};
 use crate::rpc::control::bootstrap::status_and_admin_port;
 use crate::rpc::control::probe::logs_in;
 use crate::rpc::control::process;
@@ -37,7 +37,7 @@ pub(super) struct Findings {
     /// The frontends that have disconnected without announcing a shutdown.
     pub(super) lost: Vec<Process>,
     /// Collected only together with the logins.
-    pub(super) wal_warnings: Vec<String>,
+    pub(super) database: DeriveResponse,
 }
 
 /// The responses of one admin port.
@@ -81,14 +81,14 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
         }
     }
     let responses = stream::iter(distinct).map(|listed| boxed_local(examine(listed)));
-    let wal_warnings = async {
+    let database = async {
         let observation = observation.as_ref().ok().filter(|_| tests_logins)?;
-        boxed_local(wal_warnings(cluster, &observation.state)).await
+        boxed_local(database_warnings(cluster, &observation.state)).await
     };
-    let (processes, wal_warnings) =
-        tokio::join!(responses.buffered(MAX_CONCURRENT).collect(), wal_warnings);
+    let (processes, database) =
+        tokio::join!(responses.buffered(MAX_CONCURRENT).collect(), database);
     Findings {
-        wal_warnings: wal_warnings.unwrap_or_default(),
+        database: database.unwrap_or_default(),
         observation: observation.map_err(|failure| failure.text()),
         changes,
         lost,
@@ -96,9 +96,9 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
     }
 }
 
-/// Asks a node for the published tables whose replica identity adds much WAL. `None` if no group is followed, or the
+/// Asks a node for its warnings about the server and the published tables. `None` if no group is followed, or the
 /// cluster does not respond, which other checks report.
-async fn wal_warnings(cluster: &Cluster, state: &State) -> Option<Vec<String>> {
+async fn database_warnings(cluster: &Cluster, state: &State) -> Option<DeriveResponse> {
     let followed = || {
         state
             .cache_groups()
@@ -125,7 +125,7 @@ async fn wal_warnings(cluster: &Cluster, state: &State) -> Option<Vec<String>> {
         TIMEOUT,
     )
     .await;
-    Some(response.ok()?.wal_warnings)
+    response.ok()
 }
 
 fn is_same_address(left: &Process, right: &Process) -> bool {

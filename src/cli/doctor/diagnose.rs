@@ -79,7 +79,9 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
     }
     problems.extend(open_ports(&findings.processes, state));
     problems.extend(findings.processes.iter().flat_map(unmatched_reads));
-    let warnings = findings.wal_warnings.iter();
+    let warnings = findings.database.server_warnings.iter();
+    problems.extend(warnings.map(|cause| Problem::of_cluster("postgresql", cause)));
+    let warnings = findings.database.wal_warnings.iter();
     problems.extend(warnings.map(|cause| Problem::of_cluster("wal", cause)));
     problems
 }

@@ -88,6 +88,10 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
         "pipelines",
         "raise node.max_connections, or lower process.workers on the frontends",
     ),
+    (
+        "postgresql",
+        "this is only a warning: update PostgreSQL, or accept the extra invalidations with `--ignore postgresql`",
+    ),
     ("process", "wait until the process has restarted"),
     (
         "quorum",
@@ -166,7 +170,10 @@ impl Problem {
 
     /// Whether the cluster is healthy despite it.
     pub(super) fn is_warning(&self) -> bool {
-        matches!(self.check.as_str(), "open-ports" | "unmatched" | "wal")
+        matches!(
+            self.check.as_str(),
+            "open-ports" | "postgresql" | "unmatched" | "wal"
+        )
     }
 
     pub(super) fn new(process: &str, check: &str, cause: impl Into<String>) -> Self {

@@ -131,15 +131,18 @@ impl Inspector {
                     })
                 }));
             }
-            let mut wal_warnings = Vec::new();
+            let (mut wal_warnings, mut server_warnings) = (Vec::new(), Vec::new());
             if groups.iter().all(|it| it.definition.statements().is_none()) {
                 let definitions: Vec<_> = groups.into_iter().map(|it| it.definition).collect();
                 let warnings = origin.wal_warnings(&definitions).await;
                 wal_warnings = warnings.map_err(|error| Status::unavailable(error.message))?;
+                let warnings = origin.server_warnings().await;
+                server_warnings = warnings.map_err(|error| Status::unavailable(error.message))?;
             }
             Ok(DeriveResponse {
                 statements,
                 wal_warnings,
+                server_warnings,
             })
         };
         let mut tasks = JoinSet::new();

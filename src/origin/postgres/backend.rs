@@ -293,6 +293,10 @@ impl Backend for Postgres {
         Box::pin(self.shared.wal_warnings(groups).err_into())
     }
 
+    fn server_warnings(&self) -> BoxFuture<'_, Result<Vec<String>, LoadError>> {
+        Box::pin(self.shared.server_warnings().err_into())
+    }
+
     fn derive<'a>(
         &'a self,
         statements: &'a Statements,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::source::ChangeSource;
 use crate::origin::finding::Finding;
-use crate::origin::postgres::analysis::follow::inspect::findings;
+use crate::origin::postgres::analysis::follow::inspect::{findings, server_warnings};
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::follow::widening::Stage;
 use crate::origin::postgres::analysis::follow::{setup, wal_report};
@@ -40,7 +40,12 @@ impl OriginState {
             let slot = self.acquire_slot(&self.primary, lane).await?;
             discard_on_cancel(
                 &slot,
-                findings(Session::Load(&slot), definition, publication, can_widen),
+                boxed(findings(
+                    Session::Load(&slot),
+                    definition,
+                    publication,
+                    can_widen,
+                )),
             )
             .await
         };
@@ -77,6 +82,18 @@ impl OriginState {
             .await?;
         let report = wal_report::published(Session::Load(&slot), groups, &self.changes.publication);
         discard_on_cancel(&slot, report).await
+    }
+
+    /// Implements `Backend::server_warnings`.
+    pub(in crate::origin::postgres) async fn server_warnings(
+        &self,
+    ) -> Result<Vec<String>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let warnings = server_warnings(Session::Load(&slot), &self.changes.publication);
+        discard_on_cancel(&slot, warnings).await
     }
 
     /// Connects as the reader does, which also checks `changes.url`.

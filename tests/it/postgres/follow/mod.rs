@@ -1,5 +1,6 @@
 //! Groups with `follow`: the cache invalidates itself from the WAL.
 
+mod added_defaults;
 mod after;
 mod barriers;
 mod behind;

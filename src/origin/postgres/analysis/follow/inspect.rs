@@ -13,6 +13,7 @@ use super::widening::{Stage, Widening};
 use super::{functions, owners, wal_cost};
 use crate::origin::finding::Finding;
 use crate::origin::postgres::error::PgError;
+use crate::origin::postgres::replication::old_minor::lost_default_warning;
 use crate::sql_names::spelling;
 use crate::statements::Statements;
 use crate::task::boxed;
@@ -63,6 +64,15 @@ pub(in crate::origin::postgres) async fn findings(
     let errors = inspection.errors.into_iter().map(Finding::error);
     let warnings = inspection.warnings.into_iter().map(Finding::warning);
     Ok(errors.chain(warnings).collect())
+}
+
+/// The reasons to update the server, for `doctor`.
+pub(in crate::origin::postgres) async fn server_warnings(
+    session: Session<'_>,
+    publication: &str,
+) -> Result<Vec<String>, PgError> {
+    let server = Server::read(session, publication, None).await?;
+    Ok(Vec::from_iter(lost_default_warning(server.version)))
 }
 
 impl Inspection<'_> {

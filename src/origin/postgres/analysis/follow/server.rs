@@ -22,7 +22,7 @@ const NEEDED_SLOTS: i64 = 4;
 /// A row of `server.sql`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Server {
-    version: u32,
+    pub(super) version: u32,
     wal_level: String,
     synchronous_standby_names: String,
     limits_slot_wal: bool,
