@@ -39,9 +39,9 @@ pub(crate) use self::error::FollowError;
 pub(crate) use self::identity::IdentityPreference;
 pub(crate) use self::mapping::MappingError;
 pub(crate) use self::monitor::SchemaMonitor;
+pub(crate) use self::resolve::statements::{ResolvedStatements, resolve_statements, violations};
 pub(crate) use self::resolve::{
-    ResolvedGroup, ResolvedStatements, SchemaVerdict, are_empty, has_recovered, resolve,
-    resolve_statements, run_mapping, violations, writers,
+    ResolvedGroup, SchemaVerdict, are_empty, has_recovered, resolve, run_mapping, writers,
 };
 pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
 pub(crate) use self::writers::{Writers, table_writers};

@@ -1,6 +1,8 @@
 //! The reader's view of a followed group. All functions are cancel-safe.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) mod statements;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,8 +10,7 @@ use postgres_types::Type;
 use tokio_postgres::Client;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::analyze::{Analysis, analyze, analyze_each};
-use super::catalog::Relations;
+use super::analyze::{Analysis, analyze};
 use super::error::{FollowError, Rejection};
 use super::fingerprint::{self, CatalogState, Watched};
 use super::identity::IdentityPreference;
@@ -18,7 +19,7 @@ use super::mapping::{Mapping, MappingError};
 use super::publish::Missing;
 use super::server::Server;
 use super::session::{OnLock, Session};
-use super::statements::{self, Batch, ByName};
+use super::statements::Batch;
 use super::usage::Usage;
 use super::widening::{self, LoggedColumns};
 use super::writers::Writers;
@@ -26,7 +27,6 @@ use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
-use crate::statements::learning::learner::Violation;
 use crate::statements::row_filter::RowFilter;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
@@ -55,15 +55,6 @@ pub(crate) struct ResolvedGroup {
     pub(super) catalog: CatalogState,
     usage: Usage,
     pub(super) publication: String,
-}
-
-/// Statements of a group, each resolved as a group of its own.
-pub(crate) struct ResolvedStatements {
-    /// The group without any statement, which watches only the publication.
-    pub(crate) base: ResolvedGroup,
-    /// By name. An error is the reason why the statement cannot be served. A statement is absent if its table is locked
-    /// or has just changed.
-    pub(crate) statements: BTreeMap<String, Result<ResolvedGroup, String>>,
 }
 
 /// The result of comparing a [`ResolvedGroup`] with the catalog.
@@ -272,92 +263,6 @@ pub(crate) async fn resolve(
         problem: problem.map(|problem| problem.to_string()),
         ..ResolvedGroup::new(analysis, &catalog, publication)
     })
-}
-
-/// Like [`resolve`] for each statement alone, except that a dependency is widened to the columns of its table's replica
-/// identity.
-///
-/// # Errors
-/// No statement of any group can be followed, or the database is unavailable.
-pub(crate) async fn resolve_statements(
-    client: &Client,
-    source: &Statements,
-    publication: &str,
-) -> Result<ResolvedStatements, FollowError> {
-    let session = Session::Dedicated(client);
-    // As in `resolve`, the first pass only finds the objects.
-    let (mut statements, mut watched) = (BTreeMap::new(), BTreeMap::new());
-    for (name, analysis) in boxed(analyze_statements(session, source, publication)).await? {
-        match analysis {
-            Ok(analysis) => watched.extend([(name, analysis.objects.watched)]),
-            Err(reason) => statements.extend([(name, Err(reason))]),
-        }
-    }
-    let accepted = source.only(|name| watched.contains_key(name));
-    let common = BTreeSet::from([Watched::Publication]);
-    let objects = watched.values().flatten().chain(&common).cloned().collect();
-    let catalog = read_states(client, &objects, publication).await?;
-    for (name, analysis) in boxed(analyze_statements(session, &accepted, publication)).await? {
-        if let Ok(analysis) = analysis
-            && analysis.objects.watched == watched[&name]
-        {
-            statements.insert(
-                name,
-                Ok(ResolvedGroup::new(analysis, &catalog, publication)),
-            );
-        }
-    }
-    let settings = statements::read_settings(session).await?;
-    let derivation = Derivation::new(Vec::new(), BTreeMap::new(), settings);
-    let catalog = states_of(&common, &catalog);
-    let base = ResolvedGroup {
-        rules: Vec::new(),
-        fingerprint: fingerprint::of(&catalog) ^ derivation.hash,
-        is_deterministic: false,
-        problem: None,
-        derivation: Some(Arc::new(derivation)),
-        filters: Arc::default(),
-        mappings: Vec::new(),
-        trees: Vec::new(),
-        catalog,
-        usage: Usage::Rows,
-        publication: publication.to_owned(),
-    };
-    Ok(ResolvedStatements { base, statements })
-}
-
-/// The learned statements that the allowlist refuses, by name. Uses a transaction, like [`resolve`].
-///
-/// # Errors
-/// The database is unavailable.
-pub(crate) async fn violations(
-    client: &Client,
-    source: &Statements,
-) -> Result<BTreeMap<String, Violation>, FollowError> {
-    Ok(statements::learned::violations(Session::Dedicated(client), source).await?)
-}
-
-async fn analyze_statements(
-    session: Session<'_>,
-    source: &Statements,
-    publication: &str,
-) -> Result<ByName<Analysis>, FollowError> {
-    let server = Server::read(session, publication, None).await?;
-    let missing = Missing::find(
-        &server,
-        &Relations::default(),
-        &[],
-        IdentityPreference::Safe,
-    );
-    let problems = missing.problems(&server);
-    if !problems.is_empty() {
-        return Err(Rejection::Invalid(problems).into());
-    }
-    if source.texts().is_empty() {
-        return Ok(ByName::new());
-    }
-    let batch = boxed(Batch::read(session, source, OnLock::Skip)).await?;
-    Ok(boxed(analyze_each(session, &batch, source.texts(), Some(&server))).await?)
 }
 
 async fn read_states(
