@@ -19,7 +19,8 @@ use crate::task::{boxed, join_all};
 /// A connection on which each call gets a read-only transaction of its own.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) enum Session<'a> {
-    /// The reader's connection. No other task may send statements meanwhile.
+    /// The reader's connection. No other task may send statements meanwhile. Its session is read-only, and has the
+    /// timeouts of a catalog query and no JIT.
     Dedicated(&'a Client),
     /// A connection shared with loads, whose lock timeout must therefore not grow.
     Load(&'a Connection),
@@ -58,6 +59,9 @@ impl Session<'_> {
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, PgError> {
+        if let Self::Dedicated(client) = self {
+            return within(CHECK_TIMEOUT, client.query_typed(text, parameters)).await;
+        }
         self.rows_within(CHECK_TIMEOUT, LOCK_TIMEOUT, text, parameters)
             .await
     }
@@ -134,31 +138,44 @@ impl Session<'_> {
         Ok(results)
     }
 
-    /// A pooler cannot pipeline transactions, so the statements share one. The rollback after each statement clears
-    /// its error and releases its locks.
+    /// A pooler cannot pipeline transactions, so the statements share one unless the connection is dedicated. The
+    /// rollback after each statement then clears its error and releases its locks.
     async fn pipeline(
         self,
         texts: &[String],
     ) -> Result<Vec<Result<Vec<Row>, PgError>>, tokio_postgres::Error> {
-        let client: &Client = match self {
-            Self::Load(connection) | Self::Command(connection) => connection.client(),
-            Self::Dedicated(client) => client,
+        let (client, [begin, end]): (&Client, _) = match self {
+            Self::Load(connection) | Self::Command(connection) => {
+                let begin =
+                    self.begin(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT) + "; SAVEPOINT gcache";
+                (connection.client(), [begin, "COMMIT".to_owned()])
+            }
+            Self::Dedicated(client) => {
+                let set = |it: Duration| format!("SET lock_timeout = {}", it.as_millis());
+                (client, [PIPELINED_LOCK_TIMEOUT, LOCK_TIMEOUT].map(set))
+            }
         };
-        let begin = self.begin(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT) + "; SAVEPOINT gcache";
         let nulls: Vec<_> = texts
             .iter()
             .map(|text| Untyped::nulls(parameter_count(text)))
             .collect();
         let mut statements = Vec::new();
         for (text, nulls) in texts.iter().zip(&nulls) {
-            let rollback = client.batch_execute("ROLLBACK TO gcache");
+            let rollback = async move {
+                match self {
+                    Self::Load(_) | Self::Command(_) => {
+                        client.batch_execute("ROLLBACK TO gcache").await
+                    }
+                    Self::Dedicated(_) => Ok(()),
+                }
+            };
             statements.push(join(client.query_typed(text, nulls), rollback));
         }
         // The first poll sends all requests, in this order.
         let requests = pin!(join3(
             client.batch_execute(&begin),
             join_all(statements),
-            client.batch_execute("COMMIT")
+            client.batch_execute(&end)
         ));
         let (begun, replies, committed) = match self {
             Self::Load(connection) | Self::Command(connection) => {
@@ -176,6 +193,12 @@ impl Session<'_> {
     fn begin(self, limit: Duration, lock_timeout: Duration) -> String {
         let start = match self {
             Self::Load(connection) | Self::Command(connection) => connection.begin.as_deref(),
+            Self::Dedicated(_) if limit == CHECK_TIMEOUT => {
+                return format!(
+                    "BEGIN READ ONLY; SET LOCAL lock_timeout = {}",
+                    lock_timeout.as_millis()
+                );
+            }
             Self::Dedicated(_) => None,
         };
         // The planner overestimates recursion, and JIT compilation would take longer than the statement.

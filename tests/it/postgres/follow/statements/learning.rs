@@ -317,3 +317,26 @@ async fn a_flood_of_shapes_fills_the_group_and_displaces_nothing() {
     );
     assert_eq!(app.read(TITLES, &["7"]).await, Ok((GOOD.into(), true)));
 }
+
+#[tokio::test]
+async fn a_batch_reads_the_catalog_once_and_without_a_transaction_for_each_query() {
+    let f = Followed::start(Options {
+        sql: SHOP,
+        groups: &learning_group(TABLES),
+        set: &[resp::ENABLE, "resp.deadline=1m", "changes.wait=1m"],
+        postgres: &["log_statement=all"],
+        ..Options::default()
+    })
+    .await;
+    let start = f.postgres.log().len();
+    connect(&f).await.until_hit(TITLES, &["7"], GOOD).await;
+    let log = f.postgres.log().split_off(start);
+    let counts = [
+        "'column_flags'",
+        "WITH RECURSIVE routines",
+        "ROLLBACK TO",
+        "SET LOCAL jit",
+    ]
+    .map(|it| log.matches(it).count());
+    assert_eq!(counts, [1, 1, 0, 0], "{log}");
+}
