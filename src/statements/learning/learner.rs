@@ -13,12 +13,13 @@ const MAX_BYTES: usize = 2 << 20;
 
 const MAX_BATCH: usize = 64;
 
-/// The rate limit for analyses and commits. A batch costs time for itself, for each candidate, and in proportion to
-/// the time of its analysis, during which other groups wait for the connection.
-const BATCH_COST_MS: u64 = 4_000;
-const CANDIDATE_COST_MS: u64 = 500;
-const TIME_COST_FACTOR: u64 = 20;
-const BURST_MS: u64 = 10 * MINUTE_MS;
+/// The rate limit for candidates.
+const CANDIDATE_INTERVAL_MS: u64 = 500;
+const CANDIDATE_BURST: u64 = 1_200;
+
+/// The rate limit for batches that are not full. Their candidates share the reads of the catalog and the commits.
+const BATCH_INTERVAL_MS: u64 = 8_000;
+const BATCH_BURST: u64 = 12;
 
 /// The backoff range for a refused candidate, which a migration may repair.
 const BACKOFF_MS: (u64, u64) = (2_000, 32_000);
@@ -112,6 +113,27 @@ pub(crate) struct Update {
     pub(crate) removed: Vec<String>,
 }
 
+/// A token bucket without debt: the next token is never more than one interval away.
+#[derive(Default)]
+struct Bucket<const INTERVAL_MS: u64, const BURST: u64> {
+    full_at: u64,
+}
+
+impl<const INTERVAL_MS: u64, const BURST: u64> Bucket<INTERVAL_MS, BURST> {
+    fn available(&self, now: u64) -> u64 {
+        BURST.saturating_sub(self.full_at.saturating_sub(now).div_ceil(INTERVAL_MS))
+    }
+
+    fn available_at(&self, tokens: u64) -> u64 {
+        self.full_at.saturating_sub((BURST - tokens) * INTERVAL_MS)
+    }
+
+    fn take(&mut self, tokens: u64, now: u64) {
+        self.full_at =
+            (self.full_at.max(now) + tokens * INTERVAL_MS).min(now + BURST * INTERVAL_MS);
+    }
+}
+
 /// The offers and reads that frontends have reported for one group.
 #[derive(Default)]
 pub(crate) struct Learner {
@@ -119,8 +141,10 @@ pub(crate) struct Learner {
     queue: VecDeque<Candidate>,
     refused: BTreeMap<String, Refused>,
     learned: BTreeMap<String, Learned>,
-    /// When the whole burst is available again.
-    refilled_at: u64,
+    candidates: Bucket<CANDIDATE_INTERVAL_MS, CANDIDATE_BURST>,
+    batches: Bucket<BATCH_INTERVAL_MS, BATCH_BURST>,
+    /// The end of the pause after an analysis, which leaves its connection to other groups.
+    paused_until: u64,
 }
 
 impl Learner {
@@ -170,7 +194,19 @@ impl Learner {
     }
 
     fn next_batch_at(&self) -> Option<u64> {
-        (!self.queue.is_empty()).then(|| self.refilled_at.saturating_sub(BURST_MS))
+        let mut at = self
+            .batches
+            .available_at(1)
+            .max(self.candidates.available_at(1));
+        if self.queue.len() >= MAX_BATCH {
+            at = at.min(self.candidates.available_at(MAX_BATCH as u64));
+        }
+        (!self.queue.is_empty()).then_some(at.max(self.paused_until))
+    }
+
+    /// The candidates that wait for their analysis, the oldest first.
+    pub(crate) fn queued(&self) -> impl Iterator<Item = &Candidate> {
+        self.queue.iter()
     }
 
     /// The candidates to analyze now. Refuses those for which the group has no place.
@@ -178,25 +214,23 @@ impl Learner {
         if self.next_batch_at().is_none_or(|at| now < at) {
             return Vec::new();
         }
-        let mut batch: Vec<_> = self
-            .queue
-            .drain(..self.queue.len().min(MAX_BATCH))
-            .collect();
+        let limit = MAX_BATCH.min(self.candidates.available(now) as usize);
+        let mut batch: Vec<_> = self.queue.drain(..self.queue.len().min(limit)).collect();
         batch.retain(|it| !self.learned.contains_key(it.name()));
         if free.statements == 0 && self.longest_idle(now).is_none() {
             batch
                 .drain(..)
                 .for_each(|it| self.refuse(&it, FULL.into(), now));
         } else if !batch.is_empty() {
-            let cost = BATCH_COST_MS + CANDIDATE_COST_MS * batch.len() as u64;
-            self.refilled_at = self.refilled_at.max(now) + cost;
+            self.candidates.take(batch.len() as u64, now);
+            self.batches.take(1, now);
         }
         batch
     }
 
     /// Records the analysis of a batch.
     pub(crate) fn analyzed(&mut self, began_at: u64, now: u64) {
-        self.refilled_at += TIME_COST_FACTOR * now.saturating_sub(began_at);
+        self.paused_until = now + now.saturating_sub(began_at).min(BATCH_INTERVAL_MS);
     }
 
     pub(crate) fn refuse(&mut self, candidate: &Candidate, violation: Violation, now: u64) {
@@ -278,5 +312,28 @@ impl Learner {
         let idle = self.learned.iter().filter(|(_, it)| it.idle_from <= now);
         idle.min_by_key(|(_, it)| it.idle_from)
             .map(|(name, _)| name.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gradual_offers_wait_briefly_and_share_batches_although_analyses_are_slow() {
+        let free = Size {
+            statements: 1,
+            ..Size::default()
+        };
+        let (mut learner, mut batches) = (Learner::default(), 0);
+        for now in (0..3_600_000).step_by(1_000) {
+            learner.offer(Candidate(vec![(now.to_string(), String::new())]), now);
+            if !learner.take_batch(free, now).is_empty() {
+                learner.analyzed(now, now + 900);
+                batches += 1;
+            }
+            assert!(learner.queued().count() <= 8, "at {now}");
+        }
+        assert!(batches < 500, "{batches}");
     }
 }
