@@ -2,8 +2,10 @@
 //!
 //! The rules are in [`crate::ownership::timelines`]. This module logs their decisions, and invalidates connections and
 //! WAL positions accordingly. `identity` does the same for the database's identity, and `shutdown` for a server that stops.
+//! `meter` is here because every connection has this handle.
 
 mod identity;
+mod meter;
 mod shutdown;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +18,7 @@ use tokio::time::Instant;
 
 use self::identity::IdentityWatch;
 pub(super) use self::identity::ObservedIdentity;
+pub(super) use self::meter::Meter;
 pub(super) use self::shutdown::CHECK_INTERVAL as SHUTDOWN_CHECK_INTERVAL;
 use self::shutdown::ShutdownWatch;
 use crate::clock::unix_ms;
@@ -40,6 +43,7 @@ struct TimelinesState {
     maintenance: Notify,
     primary_shutdown: watch::Sender<()>,
     probes: OnceLock<Counter>,
+    meter: Meter,
 }
 
 #[derive(Debug)]
@@ -74,6 +78,7 @@ impl Timelines {
             maintenance: Notify::new(),
             primary_shutdown: watch::Sender::new(()),
             probes: OnceLock::new(),
+            meter: Meter::new(),
         }))
     }
 
@@ -82,6 +87,11 @@ impl Timelines {
         if let Some(probes) = self.0.probes.get() {
             probes.increment(1);
         }
+    }
+
+    /// The meter of all the origin's connections.
+    pub(crate) fn meter(&self) -> &Meter {
+        &self.0.meter
     }
 
     /// Makes logins to the primary wait until [`release`](Self::release).

@@ -1,7 +1,9 @@
 //! What an application's statements cost its database, as its driver hooks report it. Pure.
 //!
-//! A frontend sums the reports and forwards them to one node, which keeps an hour of them (`ledger`).
+//! A frontend sums the reports and forwards them to one node, which keeps an hour of them (`ledger`). Each node
+//! measures its own queries and loads (`costs`).
 
+pub(crate) mod costs;
 pub(crate) mod ledger;
 
 use std::collections::BTreeMap;

@@ -6,10 +6,16 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::ids::{GroupId, Millis};
-use crate::rpc::changes::wire::{LearnRequest, RefusedStatement};
+use crate::rpc::changes::wire::{
+    GetRefusalsResponse, LearnRequest, QueuedStatement, RefusedStatement,
+};
 use crate::statements::learning::learner::{Candidate, Learner};
+use crate::statements::learning::literals::is_private;
 use crate::statements::learning::{MAX_SQL_BYTES, name_of};
 use crate::topology::view::View;
+
+/// Keeps a response within gRPC's limit of 4 MiB.
+const MAX_LISTED_SQL_BYTES: usize = 3 << 20;
 
 /// The learners of this node's term as the reader. They outlast a restart of their groups.
 #[derive(Default)]
@@ -49,10 +55,11 @@ impl Learners {
                 .for_each(|name| it.record_read(name, now.0))
         });
         for offer in request.offers {
+            // An older frontend has a weaker rule for literals.
             let texts = offer
                 .variants
                 .into_iter()
-                .filter(|sql| sql.len() <= MAX_SQL_BYTES);
+                .filter(|sql| sql.len() <= MAX_SQL_BYTES && !is_private(sql));
             let variants: Vec<_> = texts
                 .filter_map(|sql| Some((name_of(&sql)?, sql)))
                 .collect();
@@ -65,19 +72,33 @@ impl Learners {
         }
     }
 
-    pub(super) fn refusals(&self, view: &View, id: GroupId, now: Millis) -> Vec<RefusedStatement> {
+    pub(super) fn refusals(&self, view: &View, id: GroupId, now: Millis) -> GetRefusalsResponse {
         let Some(learner) = self.of(view, id) else {
-            return Vec::new();
+            return GetRefusalsResponse::default();
         };
         let learner = learner.borrow();
         let refusals = learner
             .refusals(now.0)
+            .filter(|(_, sql, _)| !is_private(sql))
             .map(|(name, sql, violation)| RefusedStatement {
                 name: name.clone(),
                 sql: sql.clone(),
                 reason: violation.reason.clone(),
                 missing_tables: violation.missing_tables.clone(),
             });
-        refusals.collect()
+        let statements: Vec<_> = refusals.collect();
+        // A refused statement is queued for each retry.
+        let queued = learner
+            .queued()
+            .filter(|it| statements.iter().all(|refused| refused.name != it.name()));
+        let mut bytes: usize = statements.iter().map(|it| it.sql.len()).sum();
+        let queued = queued.map(|Candidate(variants)| {
+            let (name, sql) = variants[0].clone();
+            bytes += sql.len();
+            let sql = (bytes <= MAX_LISTED_SQL_BYTES).then_some(sql);
+            QueuedStatement { name, sql }
+        });
+        let queued = queued.collect();
+        GetRefusalsResponse { statements, queued }
     }
 }

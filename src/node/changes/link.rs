@@ -95,6 +95,7 @@ pub(in crate::node) fn start(
         lag: lag.clone(),
         checker,
         versions,
+        timelines: context.origin.timelines(),
         inspector: Inspector::new(context.origin, config),
         clock: context.clock,
         ledgers: super::usage::Ledgers::new(context.clock, registry),

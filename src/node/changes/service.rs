@@ -19,9 +19,11 @@ use crate::ids::{GroupId, NodeId};
 use crate::net::{AllowedRoles, Gate, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::inspect::Inspector;
+use crate::origin::Timelines;
 use crate::rpc::changes::wire::changes_server::Changes;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
 use crate::rpc::changes::{NodeMessage, usage, wire};
+use crate::statements::learning::literals::mask_reported;
 use crate::topology::view::View;
 
 /// How long a caller may take to send its `Hello`.
@@ -42,6 +44,8 @@ pub(in crate::node) struct Service {
     pub(super) versions: VersionLookup,
     pub(super) inspector: Inspector,
     pub(super) ledgers: Ledgers,
+    /// `None` unless the origin is PostgreSQL.
+    pub(super) timelines: Option<Timelines>,
     pub(super) clock: Clock,
 }
 
@@ -172,10 +176,16 @@ impl Changes for Service {
         request: Request<wire::GroupUsage>,
     ) -> Result<Response<wire::AddUsageResponse>, Status> {
         self.gate.admit(&request, AllowedRoles::Servers)?;
-        let (view, wire) = (Arc::clone(&self.views.borrow()), request.into_inner());
+        let (view, mut wire) = (Arc::clone(&self.views.borrow()), request.into_inner());
         let (ledgers, group) = (self.ledgers.clone(), GroupId(wire.group));
         // Megabytes of SQL would stall this worker's lookups.
-        let add = move || ledgers.add(&view, group, usage::from_wire(wire).generalized());
+        let add = move || {
+            let known = view.cache_group(group).and_then(|it| it.statements());
+            for statement in &mut wire.statements {
+                mask_reported(&mut statement.sql, known.map(Arc::as_ref));
+            }
+            ledgers.add(&view, group, usage::from_wire(wire).generalized());
+        };
         crate::task::spawn_blocking(add)
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -188,10 +198,13 @@ impl Changes for Service {
     ) -> Result<Response<wire::GroupUsage>, Status> {
         self.gate.admit(&request, AllowedRoles::Operators)?;
         let (group, minutes) = (GroupId(request.get_ref().group), request.get_ref().minutes);
-        Ok(Response::new(usage::to_wire(
-            group,
-            self.ledgers.get(group, minutes),
-        )))
+        let meter = self.timelines.as_ref().map(Timelines::meter);
+        let costs = meter.map(|it| it.costs(group, minutes));
+        Ok(Response::new(wire::GroupUsage {
+            costs: Some(costs.unwrap_or_default().into()),
+            age_ms: self.ledgers.age_ms(group),
+            ..usage::to_wire(group, self.ledgers.get(group, minutes))
+        }))
     }
 
     async fn learn(
@@ -220,8 +233,8 @@ impl Changes for Service {
             Arc::clone(&self.views.borrow()),
             GroupId(request.get_ref().group),
         );
-        let statements = self.hub.learners().refusals(&view, group, self.clock.now());
-        Ok(Response::new(wire::GetRefusalsResponse { statements }))
+        let response = self.hub.learners().refusals(&view, group, self.clock.now());
+        Ok(Response::new(response))
     }
 
     async fn get_status(

@@ -8,7 +8,7 @@ use metrics::Gauge;
 use parking_lot::Mutex;
 
 use crate::clock::Clock;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Millis};
 use crate::metrics::{Registry, SecondsTotal};
 use crate::statements::usage::Usage;
 use crate::statements::usage::ledger::{Ledger, Totals};
@@ -24,6 +24,7 @@ pub(super) struct Ledgers {
 
 struct GroupLedger {
     ledger: Ledger,
+    first_report_at: Millis,
     /// In the order of [`Totals`].
     seconds: [SecondsTotal; 3],
     unmatched_rise: Gauge,
@@ -76,6 +77,7 @@ impl Ledgers {
         let (registry, label) = (&self.registry, ("group", &*group.name));
         let register = || GroupLedger {
             ledger: Ledger::default(),
+            first_report_at: self.clock.now(),
             seconds: ["saved", "spent", "tokens"].map(|kind| {
                 registry.seconds_total(
                     "gcache_node_application_seconds_total",
@@ -89,6 +91,12 @@ impl Ledgers {
             .or_insert_with(register)
             .ledger
             .add(usage, self.clock.now());
+    }
+
+    /// The time since the group's first report to this node.
+    pub(super) fn age_ms(&self, id: GroupId) -> Option<u64> {
+        let first_report_at = self.groups.lock().get(&id)?.first_report_at;
+        Some(self.clock.now().0.saturating_sub(first_report_at.0))
     }
 
     pub(super) fn get(&self, id: GroupId, minutes: u64) -> Usage {

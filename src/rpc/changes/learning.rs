@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::wire::changes_client::ChangesClient;
-use super::wire::{GetRefusalsRequest, LearnRequest, RefusedStatement};
+use super::wire::{GetRefusalsRequest, GetRefusalsResponse, LearnRequest};
 use crate::ids::GroupId;
 use crate::rpc::connect::Target;
 use crate::rpc::control::{RequestFailure, call_node};
@@ -20,10 +20,8 @@ pub(crate) async fn learn(target: &Target, request: LearnRequest) -> Result<(), 
 pub(crate) async fn refusals(
     target: &Target,
     group: GroupId,
-) -> Result<Vec<RefusedStatement>, RequestFailure> {
+) -> Result<GetRefusalsResponse, RequestFailure> {
     let request = GetRefusalsRequest { group: group.0 };
     let send = async |connection| ChangesClient::new(connection).get_refusals(request).await;
-    call_node(target, TIMEOUT, send)
-        .await
-        .map(|it| it.statements)
+    call_node(target, TIMEOUT, send).await
 }

@@ -63,7 +63,7 @@ pub(crate) struct Ledger {
     recent_unmatched_share: f64,
 }
 
-fn minute_of(time: Millis) -> u64 {
+pub(super) fn minute_of(time: Millis) -> u64 {
     time.0 / 60_000
 }
 

@@ -1,8 +1,8 @@
 //! Explains why a statement still reaches the database. Pure.
 
-use crate::rpc::changes::wire::RefusedStatement;
+use crate::rpc::changes::wire::GetRefusalsResponse;
 use crate::sql_lexer::{Token, tokenize};
-use crate::statements::learning::{Learning, MAX_SQL_BYTES, name_of};
+use crate::statements::learning::{Learning, MAX_SQL_BYTES, functions, name_of};
 use crate::statements::secrets::is_secret_name;
 use crate::statements::usage::Outcome;
 use crate::statements::{Derivation, Derived};
@@ -55,10 +55,7 @@ pub(super) fn explain(
             "an argument is binary or too long",
             "send arguments as text, within 60 KiB in all",
         ),
-        Outcome::Function => (
-            "it locks rows, uses a cursor, or calls a function that may write",
-            "none, unless the application can do without that",
-        ),
+        Outcome::Function => return may_write(sql),
         Outcome::Transaction => (
             "its transaction had written, or was stricter than READ COMMITTED",
             "read before the transaction's first write, or outside it",
@@ -84,6 +81,15 @@ pub(super) fn explain(
     (cause.to_owned(), remedy)
 }
 
+fn may_write(sql: &str) -> (String, &'static str) {
+    let mut cause = "it locks rows, uses a cursor, or calls a function that may write".to_owned();
+    let names = functions::unlisted(sql).join(", ");
+    if !names.is_empty() {
+        cause = format!("{cause}: {}", crate::escape::line(&names));
+    }
+    (cause, "none, unless the application can do without that")
+}
+
 /// A hook replaces the literals that it would not record.
 fn has_masked_literals(tokens: &[Token<'_>]) -> bool {
     tokens
@@ -96,10 +102,10 @@ pub(super) fn not_learned(
     sql: &str,
     learning: &Learning,
     analysis: Option<Analysis<'_>>,
-    refused: &[RefusedStatement],
+    offers: &GetRefusalsResponse,
 ) -> (String, &'static str) {
     let name = name_of(sql).unwrap_or_default();
-    if let Some(refusal) = refused.iter().find(|it| it.name == name) {
+    if let Some(refusal) = offers.statements.iter().find(|it| it.name == name) {
         let remedy = if refusal.missing_tables.is_empty() {
             "rewrite the statement, or leave it uncached; if the cause is a view, a secret column or an immutable \
              function, you can add it to the group's statements"
@@ -112,6 +118,10 @@ pub(super) fn not_learned(
     let (cause, remedy) = match analysis {
         Some((_, Err(_))) => return unmatched(sql, analysis),
         Some(_) => ("it had not been learned yet", "none"),
+        None if offers.queued.iter().any(|it| it.name == name) => (
+            "it is queued to be learned",
+            "wait; if the queue does not shrink, run `gcache changes status`",
+        ),
         None if learning.excluded.contains(&name) => ("it is in learn_exclude", "remove it there"),
         None if has_masked_literals(&tokenize(sql)) => (
             "it has literals that may be private, so it is not learned",

@@ -1,4 +1,4 @@
-//! The part of the report on what a group has learned and refused. Pure.
+//! The part of the report on what a group has learned, queued and refused. Pure.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -9,11 +9,11 @@ use super::{MAX_SHOWN_STATEMENTS, abbreviated};
 use crate::cli::changes::status::items;
 use crate::cli::group::init::shell_word;
 use crate::cli::print::plain;
-use crate::rpc::changes::wire::RefusedStatement;
+use crate::rpc::changes::wire::GetRefusalsResponse;
 use crate::topology::model::group::CacheGroup;
 
 /// Null unless the group learns.
-pub(super) fn summarize(group: &CacheGroup, refused: &[RefusedStatement]) -> Value {
+pub(super) fn summarize(group: &CacheGroup, offers: &GetRefusalsResponse) -> Value {
     if group.definition.learning().is_none() {
         return Value::Null;
     }
@@ -28,6 +28,8 @@ pub(super) fn summarize(group: &CacheGroup, refused: &[RefusedStatement]) -> Val
                 .and_then(|it| it.dependencies_of(name));
             json!({ "name": name, "sql": sql, "dependencies": dependencies })
         });
+    let (refused, queued) = (&offers.statements, offers.queued.iter());
+    let queued = queued.map(|it| json!({ "name": it.name, "sql": it.sql }));
     let missing: BTreeSet<&String> = refused.iter().flat_map(|it| &it.missing_tables).collect();
     let tables: Vec<String> = missing.iter().map(|it| shell_word(it)).collect();
     let command = format!(
@@ -40,6 +42,7 @@ pub(super) fn summarize(group: &CacheGroup, refused: &[RefusedStatement]) -> Val
         .map(|it| json!({ "name": it.name, "sql": it.sql, "reason": it.reason }));
     json!({
         "learned": learned.collect::<Vec<_>>(),
+        "queued": queued.collect::<Vec<_>>(),
         "refused": refused.collect::<Vec<_>>(),
         "missing_tables": missing,
         "command": (!tables.is_empty()).then_some(command),
@@ -52,8 +55,9 @@ pub(super) fn text(learning: &Value) -> String {
         return text;
     }
     for (title, list, detail) in [
-        ("Learned", "learned", "dependencies"),
-        ("Refused", "refused", "reason"),
+        ("Learned", "learned", Some("dependencies")),
+        ("Queued", "queued", None),
+        ("Refused", "refused", Some("reason")),
     ] {
         let statements = items(&learning[list]);
         let _infallible = writeln!(text, "\n{title} statements: {}", statements.len());
@@ -63,7 +67,10 @@ pub(super) fn text(learning: &Value) -> String {
                 text,
                 "  {}: {}\n    {sql}",
                 plain(&it["name"]),
-                plain(&it[detail])
+                detail.map_or_else(
+                    || "waiting to be learned".to_owned(),
+                    |field| plain(&it[field])
+                )
             );
         }
         if statements.len() > MAX_SHOWN_STATEMENTS {

@@ -12,9 +12,10 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
-use crate::rpc::changes::wire::RefusedStatement;
+use crate::rpc::changes::wire::GetRefusalsResponse;
 use crate::rpc::changes::{self, usage};
 use crate::sql_lexer::tokenize;
+use crate::statements::usage::costs::Costs;
 use crate::statements::usage::ledger::KEPT_MINUTES;
 use crate::statements::usage::{OTHER, Outcome, Outcomes, Usage};
 use crate::task::join_all;
@@ -32,12 +33,16 @@ const MIN_SHOWN_SHARE: f64 = 0.2;
 /// With fewer reads, first loads and connection checks can outweigh the hits.
 const MIN_REPRESENTATIVE_READS: f64 = 1000.0;
 
+/// For this long after a group's first report, the default period includes its first loads and analyses.
+const WARM_UP_MS: u64 = DEFAULT_MINUTES * 60_000;
+const DEFAULT_MINUTES: u64 = 10;
+
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Report {
     /// Statement group
     name: String,
     /// Period to report, besides the current minute
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=KEPT_MINUTES))]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_MINUTES, value_parser = clap::value_parser!(u64).range(1..=KEPT_MINUTES))]
     minutes: u64,
     #[command(flatten)]
     operator: OperatorArgs,
@@ -55,27 +60,31 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
     }
     // The node that receives the reports changes when partitions move.
     let get = async |member: &MemberRecord| {
-        usage::get(
-            &cluster.target(&member.host, member.grpc_port),
-            group.id,
-            args.minutes,
-        )
-        .await
+        let target = cluster.target(&member.host, member.grpc_port);
+        usage::get(&target, group.id, args.minutes).await
     };
     let members = state
         .members()
         .filter(|it| matches!(it.status, MemberStatus::Up | MemberStatus::Leaving));
     let (mut total, mut is_complete) = (Usage::default(), true);
+    let (mut costs, mut age_ms) = (Costs::default(), None);
     for result in join_all(members.map(get)).await {
         match result {
-            Ok(usage) => total.merge(usage),
+            Ok(mut node) => {
+                match node.costs.take() {
+                    Some(measured) => costs.merge(measured.into()),
+                    None => complain("gcache: the report lacks the own queries of an older node"),
+                }
+                age_ms = age_ms.max(node.age_ms);
+                total.merge(usage::from_wire(node));
+            }
             Err(error) => {
                 is_complete = false;
                 complain(&format!("gcache: the report may be incomplete: {error}"));
             }
         }
     }
-    let mut refused = Vec::new();
+    let mut offers = GetRefusalsResponse::default();
     let reader = state
         .changes()
         .reader
@@ -85,27 +94,27 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
         .find(|it| reader.is_some_and(|reader| reader.node == it.id))
     {
         let target = cluster.target(&reader.host, reader.grpc_port);
-        refused = changes::learning::refusals(&target, group.id)
-            .await
-            .unwrap_or_else(|error| {
+        match changes::learning::refusals(&target, group.id).await {
+            Ok(response) => offers = response,
+            Err(error) => {
                 is_complete = false;
                 complain(&format!(
                     "gcache: the report lacks the refused statements: {error}"
                 ));
-                Vec::new()
-            });
+            }
+        }
     }
-    let mut report = summarize(group, total, &refused);
-    report["learning"] = learning::summarize(group, &refused);
+    let mut report = summarize(group, total, &costs, &offers);
+    report["learning"] = learning::summarize(group, &offers);
+    let is_new = age_ms.is_some_and(|it| it < WARM_UP_MS);
+    report["is_warming_up"] = (is_new || !offers.queued.is_empty()).into();
     report["minutes"] = args.minutes.into();
     report["is_complete"] = is_complete.into();
     if args.operator.json {
         print_json(&report)
     } else {
-        write(
-            (text(&report) + &learning::text(&report["learning"])).as_bytes(),
-            false,
-        )
+        let text = text(&report) + &learning::text(&report["learning"]);
+        write(text.as_bytes(), false)
     }
 }
 
@@ -127,13 +136,21 @@ fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or_default()
 }
 
-fn summarize(group: &CacheGroup, usage: Usage, refused: &[RefusedStatement]) -> Value {
+fn summarize(
+    group: &CacheGroup,
+    usage: Usage,
+    costs: &Costs,
+    offers: &GetRefusalsResponse,
+) -> Value {
     let (mut all, mut statements) = (Outcomes::new(), Vec::new());
-    for (sql, outcomes) in usage.into_statements() {
+    for (sql, mut outcomes) in usage.into_statements() {
+        if let Some(name) = group.statements().and_then(|it| it.name_of(&sql)) {
+            costs.limit(name, &mut outcomes);
+        }
         for (outcome, tally) in &outcomes {
             *all.entry(*outcome).or_default() += *tally;
         }
-        statements.push(statement(group, &sql, &outcomes, refused));
+        statements.push(statement(group, &sql, &outcomes, offers));
     }
     statements.sort_by(|a, b| {
         number(&b["remaining_seconds"]).total_cmp(&number(&a["remaining_seconds"]))
@@ -143,6 +160,7 @@ fn summarize(group: &CacheGroup, usage: Usage, refused: &[RefusedStatement]) -> 
         seconds(&all, |it| it == Outcome::Token),
     );
     let uncached = seconds(&all, |it| it != Outcome::Token);
+    let own = costs.own.micros as f64 / 1e6;
     json!({
         "group": &*group.name,
         "is_prediction": count(&all, |it| it == Outcome::VerifiedHit) > count(&all, |it| it == Outcome::Hit),
@@ -152,6 +170,9 @@ fn summarize(group: &CacheGroup, usage: Usage, refused: &[RefusedStatement]) -> 
         "saved_seconds": saved,
         "token_seconds": tokens,
         "saving": (uncached > 0.0).then(|| (saved - tokens) / uncached),
+        "own_queries": costs.own.count,
+        "own_seconds": own,
+        "net_saving": (uncached > 0.0).then(|| (saved - tokens - own) / uncached),
         "statements": statements,
     })
 }
@@ -160,7 +181,7 @@ fn statement(
     group: &CacheGroup,
     sql: &str,
     outcomes: &Outcomes,
-    refused: &[RefusedStatement],
+    offers: &GetRefusalsResponse,
 ) -> Value {
     let name = group.statements().and_then(|it| it.name_of(sql));
     let analysis = group
@@ -176,7 +197,7 @@ fn statement(
     let causes = remaining.into_iter().map(|(outcome, tally)| {
         let (cause, remedy) = match group.definition.learning() {
             Some(it) if *outcome == Outcome::Unmatched => {
-                causes::not_learned(sql, it, analysis, refused)
+                causes::not_learned(sql, it, analysis, offers)
             }
             _ => causes::explain(*outcome, sql, analysis),
         };
@@ -201,7 +222,7 @@ fn statement(
 
 fn text(report: &Value) -> String {
     let (group, minutes) = (plain(&report["group"]), &report["minutes"]);
-    let Some(saving) = report["saving"].as_f64() else {
+    let Some(saving) = report["net_saving"].as_f64() else {
         return format!(
             "No driver hook has reported on {group} in the last {minutes} minutes. In `verify` and `serve` mode, hooks \
              report every 10 s while they are in use.\n"
@@ -222,18 +243,18 @@ fn text(report: &Value) -> String {
     };
     let mut text = format!(
         "In the last {minutes} minutes, {} of {} reads were hits. Without gcache, the application's statements take \
-         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for token queries.\n",
+         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for token queries and {} for \
+         gcache's own {} queries.\n",
         report["hits"],
         report["reads"],
         // Adding zero turns -0 into 0.
         (100.0 * saving).round() + 0.0,
         time(&report["saved_seconds"]),
         time(&report["token_seconds"]),
+        time(&report["own_seconds"]),
+        report["own_queries"],
     );
-    if number(&report["reads"]) < MIN_REPRESENTATIVE_READS {
-        text += "So few reads say little about the saving. Repeat the report under realistic traffic. Hooks report \
-                 every 10 s, so the latest reads may be missing.\n";
-    }
+    text += &caveats(report);
     let statements = report["statements"]
         .as_array()
         .map_or(&[][..], Vec::as_slice);
@@ -265,6 +286,21 @@ fn text(report: &Value) -> String {
     }
     if statements.len() > MAX_SHOWN_STATEMENTS {
         let _infallible = writeln!(text, "\n--json lists all {} statements.", statements.len());
+    }
+    text
+}
+
+fn caveats(report: &Value) -> String {
+    let mut text = String::new();
+    if number(&report["net_saving"]) < 0.0 {
+        text += "In this period, the group costs the database more than it saves.\n";
+    }
+    if report["is_warming_up"] == true {
+        text += "The group is still warming up: first loads and analyses lower the saving. Repeat the report later.\n";
+    }
+    if number(&report["reads"]) < MIN_REPRESENTATIVE_READS {
+        text += "So few reads say little about the saving. Repeat the report under realistic traffic. Hooks report \
+                 every 10 s, so the latest reads may be missing.\n";
     }
     text
 }

@@ -182,6 +182,7 @@ impl ConsistencyChecker {
         let started_at = Instant::now();
         let rows = timeout(limit, load).await;
         results.query_time += started_at.elapsed();
+        self.count_checks(group, &batch);
         let rows = rows.map_err(|_| {
             let message = format!("the primary did not respond within {limit:?}");
             LoadError::new(LoadErrorKind::Timeout, message)

@@ -22,6 +22,16 @@ impl ConsistencyChecker {
         measured.unwrap_or(UNKNOWN_TIME)
     }
 
+    /// Counts the loads of a statement group's results as gcache's own queries.
+    pub(super) fn count_checks(&self, group: &CacheGroup, entries: &[Entry]) {
+        let Some(timelines) = self.node.origin.timelines() else {
+            return;
+        };
+        for (_, request) in entries.iter().filter_map(|it| parse_result(group, it)) {
+            timelines.meter().add_check(group.id, request.name);
+        }
+    }
+
     /// Drops the results of a statement group that no read can reach any more, and counts those that cannot be checked.
     pub(super) async fn without_obsolete(
         &self,

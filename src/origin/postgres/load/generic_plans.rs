@@ -196,8 +196,11 @@ async fn explain(connection: &Connection, text: &str, parameter_count: usize) ->
         "SET LOCAL plan_cache_mode = force_generic_plan; \
          EXPLAIN (VERBOSE, FORMAT JSON) EXECUTE gcache_generic_plan{arguments}"
     );
-    let client = connection.client();
+    let (client, sent_at) = (connection.client(), Instant::now());
     let messages = client.simple_query(&query).await;
+    if messages.is_ok() {
+        connection.count_own(text, sent_at);
+    }
     if client
         .batch_execute("DEALLOCATE gcache_generic_plan")
         .await

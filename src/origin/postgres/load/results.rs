@@ -31,6 +31,7 @@ use crate::origin::postgres::pool::server::Lane;
 use crate::overload::slots::{SLOW, Speed};
 use crate::statements::keys::{Format, ResultKey};
 use crate::statements::request::{Request, RequestError};
+use crate::statements::usage::costs::Load;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 
@@ -298,6 +299,13 @@ impl<'a> ResultLoad<'a> {
             record_speed();
             self.profile.lock().record_success(elapsed);
             shared.primary.record_success();
+            let load = Load {
+                group: self.group.id,
+                name: self.read.name,
+                id: self.read.id(),
+                is_prepared: listed.prepared_id.is_some(),
+            };
+            shared.primary.timelines().meter().add_load(&load, elapsed);
         }
         // Slow start would take a report for a struggling server.
         if elapsed < SLOW {

@@ -89,8 +89,8 @@ pub(in crate::origin::postgres) struct Connection {
     started_at: Instant,
     /// When the connection's server was accepted.
     accepted_at: Instant,
-    timelines: Timelines,
-    is_primary: bool,
+    pub(super) timelines: Timelines,
+    pub(super) is_primary: bool,
     retired_before: Arc<Mutex<Instant>>,
     replay_positions: Arc<Mutex<ReplayPositions>>,
     inferred: Arc<Mutex<Option<InferredTimeline>>>,

@@ -8,6 +8,7 @@ pub(in crate::origin::postgres) mod history;
 mod hosts;
 pub(in crate::origin::postgres) mod identity;
 pub(in crate::origin::postgres) mod login_error;
+mod metered;
 mod opened;
 mod outcome;
 mod probe;

@@ -10,7 +10,9 @@ use std::task::Poll;
 use futures_util::TryStreamExt;
 use futures_util::future::maybe_done;
 use postgres_types::{FromSql, ToSql, Type};
+use tokio::time::Instant;
 use tokio_postgres::{Error, Row, RowStream};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::origin::postgres::pool::connections::Connection;
 
@@ -115,7 +117,15 @@ impl Connection {
         }
     }
 
-    /// Runs a statement and collects its rows. Intended for small results.
+    /// Counts a statement that answered no read, for `gcache group report`. The server must have responded.
+    pub(in crate::origin::postgres) fn count_own(&self, text: &str, sent_at: Instant) {
+        if self.is_primary {
+            let hash = xxh3_64(text.as_bytes());
+            self.timelines.meter().add_own(hash, 1, sent_at.elapsed());
+        }
+    }
+
+    /// Runs one of gcache's own statements and collects its rows. Intended for small results.
     ///
     /// # Errors
     /// See [`Self::execute`].
@@ -124,7 +134,10 @@ impl Connection {
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
-        collect_rows(self.execute(text, parameters).await?).await
+        let sent_at = Instant::now();
+        let rows = collect_rows(self.execute(text, parameters).await?).await?;
+        self.count_own(text, sent_at);
+        Ok(rows)
     }
 
     /// Like [`Self::rows`], in a transaction that begins with `begin`.
@@ -137,7 +150,10 @@ impl Connection {
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
-        collect_rows(self.execute_after(begin, text, parameters).await?).await
+        let sent_at = Instant::now();
+        let rows = collect_rows(self.execute_after(begin, text, parameters).await?).await?;
+        self.count_own(text, sent_at);
+        Ok(rows)
     }
 }
 

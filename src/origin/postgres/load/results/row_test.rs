@@ -51,6 +51,7 @@ impl OriginState {
         }
         self.count_statement(started_at.elapsed());
         let output = result.map_err(|Failure { error, .. }| error)?;
+        lane.count_own(&listed.sql, started_at);
         Ok((output.value).is_ok_and(|it| it.get(RESULT_HEADER_BYTES..) == Some(b"[]")))
     }
 }

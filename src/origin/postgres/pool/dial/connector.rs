@@ -15,14 +15,16 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::dedicated::Purpose;
 use super::login_error::LoginError;
+use super::metered::Metered;
 use super::opened::Driver;
-use super::replication::{self, Handover, Transport};
+use super::replication::{self, Handover, Negotiated, Transport};
 use crate::config::redact_path;
 use crate::origin::postgres::pool::passfile;
 use crate::origin::postgres::pool::permits::Permit;
 use crate::origin::postgres::pool::socket::Socket;
 use crate::origin::postgres::pool::tls::{TlsContext, TlsError};
 use crate::origin::postgres::url::{self, Address, Endpoint};
+use crate::origin::timelines::Meter;
 use crate::task::boxed;
 
 const NO_TLS: &str =
@@ -36,6 +38,7 @@ const BAD_NAME: &str =
 pub(in crate::origin::postgres) struct Connector {
     pub(super) tls: Arc<TlsContext>,
     passfile: Option<PathBuf>,
+    meter: Option<Meter>,
 }
 
 /// An authenticated connection. It closes when dropped.
@@ -60,6 +63,7 @@ pub(super) struct Channel {
     socket: Socket,
     handshake: <MakeRustlsConnect as MakeTlsConnect<Socket>>::TlsConnect,
     is_encrypted: bool,
+    meter: Option<Meter>,
 }
 
 impl Connector {
@@ -89,7 +93,16 @@ impl Connector {
         Ok(Self {
             tls: Arc::new(TlsContext::new(&address.tls)?),
             passfile: address.passfile.clone(),
+            meter: None,
         })
+    }
+
+    /// A connector whose SQL connections count all their statements as gcache's own.
+    pub(super) fn metered(&self, meter: &Meter) -> Self {
+        Self {
+            meter: Some(meter.clone()),
+            ..self.clone()
+        }
     }
 
     /// Logs in at `endpoint`. With `sslmode=prefer`, it tries again without TLS if `pg_hba.conf` rejects the first login.
@@ -153,6 +166,7 @@ impl Connector {
             socket,
             handshake,
             is_encrypted,
+            meter: self.meter.clone(),
         })
     }
 }
@@ -179,6 +193,13 @@ impl Channel {
         let is_encrypted = self.is_encrypted;
         let (client, driver, handover) = if purpose == Purpose::Replication {
             replication::connect(config, self.into_transport().await?).await?
+        } else if let Some(meter) = self.meter.clone() {
+            // The meter must be above TLS, so the driver gets a transport that has negotiated it.
+            config.ssl_negotiation(SslNegotiation::Direct);
+            config.ssl_mode(SslMode::Require);
+            let transport = Metered::new(self.into_transport().await?, meter);
+            let (client, connection) = boxed(config.connect_raw(transport, Negotiated)).await?;
+            (client, Driver::spawn(connection), None)
         } else {
             // With these options the driver does not ask for TLS again.
             config.ssl_negotiation(SslNegotiation::Direct);

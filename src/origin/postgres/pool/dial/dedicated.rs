@@ -48,7 +48,7 @@ impl Dialer {
         address.target_role = TargetRole::Primary;
         let dialer = Self(Arc::new(DialerState {
             address,
-            connector: pool.connector.clone(),
+            connector: pool.connector.metered(pool.role.timelines.meter()),
             credentials: pool.credentials.clone(),
             session: Session::direct(&pool.address, STATEMENT_TIMEOUT),
             timeout: pool.timeout,

@@ -106,15 +106,15 @@ pub(super) fn classify(failure: &LoginError) -> ConnectError {
 }
 
 /// A no-op TLS connector, for a transport that has already negotiated its encryption.
-struct Negotiated;
+pub(super) struct Negotiated;
 
-impl TlsConnect<Shim> for Negotiated {
-    type Stream = Shim;
+impl<S: TlsStream + Unpin> TlsConnect<S> for Negotiated {
+    type Stream = S;
     type Error = Infallible;
-    type Future = Ready<Result<Shim, Infallible>>;
+    type Future = Ready<Result<S, Infallible>>;
 
-    fn connect(self, shim: Shim) -> Self::Future {
-        ready(Ok(shim))
+    fn connect(self, stream: S) -> Self::Future {
+        ready(Ok(stream))
     }
 }
 

@@ -1,9 +1,13 @@
 //! `GCACHE.REPORT`, `gcache group report`, and the warning about unmatched reads.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::{STATEMENTS, group, start};
 use crate::harness::followed::Followed;
+use crate::harness::learning::{Application, TOKEN, learning_group};
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
 
@@ -41,10 +45,11 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
         .await
         .assert_error("ERR", "the report must be JSON");
 
+    // The times are so long that gcache's own queries change no percentage.
     let usage = json!([
-        { "sql": LISTED, "outcomes": { "hit": [6000, 0], "invalidated": [1000, 1_000_000] } },
-        { "sql": UNLISTED, "outcomes": { "unmatched": [100, 2_000_000] } },
-        { "sql": "", "outcomes": { "write": [50, 1_000_000], "token": [900, 500_000] } },
+        { "sql": LISTED, "outcomes": { "hit": [6000, 0], "invalidated": [1000, 1_000_000_000] } },
+        { "sql": UNLISTED, "outcomes": { "unmatched": [100, 2_000_000_000] } },
+        { "sql": "", "outcomes": { "write": [50, 1_000_000_000], "token": [900, 500_000_000] } },
     ]);
     let report = add(&f, usage, 7100).await;
     assert_eq!(
@@ -63,13 +68,13 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
         "saves 55%",
         "password_hash looks like a secret",
         "--token-file",
-        "many: 1.00 s (10%) remain, 6.00 s (60%) saved",
+        "many: 1000.00 s (10%) remain, 6000.00 s (60%) saved",
         "it depends on reviews by product = ANY($1)",
     ] {
         assert!(text.contains(words), "{words}: {text}");
     }
     assert!(
-        !["4711", "Ann", "\u{1b}", "few reads"]
+        !["4711", "Ann", "\u{1b}", "few reads", "more than it saves"]
             .iter()
             .any(|it| text.contains(it)),
         "{text}"
@@ -77,7 +82,7 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
     assert_eq!(
         f.metric("gcache_node_application_seconds_total", &["kind=\"saved\""])
             .await,
-        6.0
+        6000.0
     );
     assert!(
         !f.cluster
@@ -106,7 +111,7 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
 async fn a_report_of_few_reads_has_a_caveat_and_no_negative_zero() {
     let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
     let usage = json!([
-        { "sql": LISTED, "outcomes": { "invalidated": [10, 1_000_000] } },
+        { "sql": LISTED, "outcomes": { "invalidated": [10, 2_000_000_000] } },
         { "sql": "", "outcomes": { "token": [1, 1000] } },
     ]);
     add(&f, usage, 10).await;
@@ -115,4 +120,85 @@ async fn a_report_of_few_reads_has_a_caveat_and_no_negative_zero() {
         text.contains("saves 0%") && text.contains("few reads"),
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn the_report_subtracts_the_own_queries_of_all_nodes() {
+    const RESULTS: u64 = 60;
+    let f = start(3, "", &group("shop", "", &STATEMENTS)).await;
+    let usage = json!([{ "sql": LISTED, "outcomes": { "hit": [9, 0], "miss": [1, 1] } }]);
+    let report = add(&f, usage, 10).await;
+    let text = f.cluster.must(&["group", "report", "shop"]).await;
+    for words in ["for gcache's own", "more than it saves", "still warming up"] {
+        assert!(text.contains(words), "{words}: {text}");
+    }
+    let figure = |field: &str| report[field].as_f64().unwrap();
+    assert!(
+        figure("saving") > 0.0 && figure("net_saving") < 0.0,
+        "{report}"
+    );
+    assert!(figure("own_seconds") > figure("saved_seconds"), "{report}");
+
+    for product in 100..100 + RESULTS {
+        f.cached("shop", &format!("titles/{product}"), "[]").await;
+    }
+    let own_queries = async || {
+        let report = f.cluster.json(&["group", "report", "shop"]).await;
+        report["own_queries"].as_u64().unwrap()
+    };
+    let before = own_queries().await;
+    f.cluster.must(&["group", "verify", "shop"]).await;
+    assert!(own_queries().await >= before + RESULTS);
+}
+
+#[tokio::test]
+async fn a_hit_saves_the_time_of_a_load_and_not_the_wait_for_a_miss() {
+    let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
+    f.cached("shop", "many/{1}", "[]").await;
+    // No load can take this long.
+    let outcomes = json!({ "hit": [1, 0], "miss": [1, 1_000_000_000] });
+    let report = add(&f, json!([{ "sql": LISTED, "outcomes": outcomes }]), 2).await;
+    assert!(
+        report["saved_seconds"].as_f64().unwrap() < 1000.0,
+        "{report}"
+    );
+    assert_eq!(report["saving"], 0.5);
+}
+
+#[tokio::test]
+async fn the_report_lists_the_statements_that_wait_to_be_learned() {
+    let f = start(1, "", &learning_group("['users']")).await;
+    let mut app = Application::connect(f.cluster.resp(0), TOKEN).await;
+    let statements = (0..1_000).map(|it| format!("SELECT name AS name{it} FROM users"));
+    let unmatched = |sql: String| json!({ "sql": sql, "outcomes": { "unmatched": [2, 2] } });
+    let usage: Value = statements.clone().map(unmatched).collect();
+    let request = resp::encode(&["GCACHE.REPORT", "app", &usage.to_string()]);
+    app.0.send(&request).await;
+    assert_eq!(app.0.reply().await, Reply::simple("OK"));
+    // The reader pauses between batches, so it cannot keep the queue empty.
+    let traffic = async {
+        for sql in statements.cycle() {
+            for _ in 0..2 {
+                let _unmatched = app.read(&sql, &[]).await;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let reports = async {
+        for (flag, words) in [
+            ("--minutes=10", "waiting to be learned\n    SELECT name AS"),
+            ("--json", "it is queued to be learned"),
+        ] {
+            until(words, async || {
+                let text = f.cluster.must(&["group", "report", "app", flag]).await;
+                assert!(text.to_lowercase().contains("queued"), "{text}");
+                text.contains(words).then_some(()).ok_or(text.len())
+            })
+            .await;
+        }
+    };
+    tokio::select! {
+        () = traffic => {}
+        () = Box::pin(reports) => {}
+    }
 }

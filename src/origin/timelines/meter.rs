@@ -1,0 +1,55 @@
+//! Collects the times of an origin's own queries and loads, for `gcache group report`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::clock::Clock;
+use crate::ids::GroupId;
+use crate::statements::usage::Tally;
+use crate::statements::usage::costs::{CostEstimator, Costs, Load};
+
+/// A [`CostEstimator`] with a clock. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Meter {
+    estimator: Arc<Mutex<CostEstimator>>,
+    clock: Clock,
+}
+
+fn as_micros(elapsed: Duration) -> u64 {
+    u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
+}
+
+impl Meter {
+    pub(in crate::origin) fn new() -> Self {
+        Self {
+            estimator: Arc::default(),
+            clock: Clock::start(),
+        }
+    }
+
+    pub(in crate::origin) fn add_own(&self, hash: u64, count: u64, elapsed: Duration) {
+        let (micros, now) = (as_micros(elapsed), self.clock.now());
+        self.estimator
+            .lock()
+            .add_own(hash, Tally { count, micros }, now);
+    }
+
+    pub(in crate::origin) fn add_load(&self, load: &Load<'_>, elapsed: Duration) {
+        let (micros, now) = (as_micros(elapsed), self.clock.now());
+        self.estimator.lock().add_load(load, micros, now);
+    }
+
+    pub(crate) fn add_check(&self, group: GroupId, name: &str) {
+        self.estimator
+            .lock()
+            .add_check(group, name, self.clock.now());
+    }
+
+    pub(crate) fn costs(&self, group: GroupId, minutes: u64) -> Costs {
+        self.estimator
+            .lock()
+            .costs(group, minutes, self.clock.now())
+    }
+}
