@@ -9,6 +9,7 @@ mod init;
 mod isolation;
 mod large;
 mod learning;
+mod literals;
 mod loads;
 mod plan;
 mod reads;

@@ -1,0 +1,122 @@
+//! Private numbers that older hooks and servers have let through.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::{SHOP, start};
+use crate::harness::followed::{Followed, Options};
+use crate::harness::learning::{Application, TOKEN, learning_group};
+use crate::testkit::process::{GCACHE, LEARNING_RELEASE, Start, release_executable};
+use crate::testkit::resp::{self, Reply};
+use crate::testkit::wait::until;
+
+const NUMBER: &str = "7001230001";
+const PRIVATE: &str = "SELECT name FROM users WHERE 7001230001 = id";
+const PUBLIC: &str = "SELECT name FROM users WHERE id = 1";
+const ANN: &str = r#"[["Ann"]]"#;
+
+fn has_number(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|it| has_number(&it.path())),
+        Err(_) => std::fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(NUMBER)),
+    }
+}
+
+#[tokio::test]
+async fn a_report_keeps_the_numbers_of_listed_statements_only() {
+    let listed = "SELECT id + 4711 FROM users";
+    let groups = learning_group("['users']") + &format!("statements.sum = '{listed}'");
+    let f = start(1, "", &groups).await;
+    let usage =
+        [PRIVATE, listed].map(|sql| json!({ "sql": sql, "outcomes": { "unmatched": [5, 5000] } }));
+    let request = resp::encode(&["GCACHE.REPORT", "app", &json!(usage).to_string()]);
+    let mut app = Application::connect(f.cluster.resp(0), TOKEN).await;
+    app.0.send(&request).await;
+    assert_eq!(app.0.reply().await, Reply::simple("OK"));
+    let report = until("the report has arrived", async || {
+        let text = f
+            .cluster
+            .json(&["group", "report", "app"])
+            .await
+            .to_string();
+        if text.contains(listed) {
+            Ok(text)
+        } else {
+            Err(text)
+        }
+    })
+    .await;
+    assert!(
+        report.contains("WHERE ? = id") && !report.contains(NUMBER),
+        "{report}"
+    );
+}
+
+#[tokio::test]
+async fn an_upgrade_between_the_learning_release_and_this_one_erases_private_numbers() {
+    let mut f = Followed::start(Options {
+        nodes: 1,
+        sql: SHOP,
+        groups: &learning_group("['users']"),
+        set: &[resp::ENABLE, "process.log=info,gcache=debug"],
+        executable: &release_executable(LEARNING_RELEASE),
+        ..Options::default()
+    })
+    .await;
+    let mut app = Application::connect(f.cluster.resp(0), TOKEN).await;
+    app.until_hit(PUBLIC, &[], ANN).await;
+    app.until_hit(PRIVATE, &[], "[]").await;
+    f.cluster.stop(0).await;
+    assert!(has_number(&f.cluster.data[0]));
+
+    f.cluster.executable = (*GCACHE).into();
+    f.cluster.run(0);
+    until("the number is erased", async || {
+        let data = &f.cluster.data[0];
+        if has_number(data) {
+            Err(data.clone())
+        } else {
+            Ok(())
+        }
+    })
+    .await;
+    assert!(!f.cluster.stop(0).await.stderr.contains(NUMBER));
+    f.cluster.run(0);
+    f.cluster.complete(1).await;
+    let exported = f.cluster.must(&["group", "export", "app"]).await;
+    assert!(exported.contains("id = $1") && !exported.contains(NUMBER));
+    app.until_hit(PUBLIC, &[], ANN).await;
+
+    // The older frontend offers it again, ahead of another statement.
+    for _ in 0..3 {
+        app.read(PRIVATE, &[]).await.unwrap_err();
+    }
+    app.until_hit("SELECT name FROM users", &[], ANN).await;
+    let report = f.cluster.json(&["group", "report", "app"]).await;
+    assert!(!report.to_string().contains(NUMBER), "{report}");
+    assert!(!has_number(&f.cluster.data[0]));
+}
+
+#[tokio::test]
+async fn init_warns_of_a_private_number_in_a_recording() {
+    let f = start(1, "", &learning_group("['users']")).await;
+    f.cluster
+        .write("app.sql", &format!("{PUBLIC};\n{PRIVATE};"));
+    let args = [
+        "group",
+        "init",
+        "--statements=app.sql",
+        "--origin",
+        &f.cluster.origin,
+    ];
+    let log = Start::new("init", f.cluster.folder())
+        .gcache(&args)
+        .ended()
+        .await
+        .stderr;
+    assert!(
+        log.contains("check line 2: it keeps its numbers") && !log.contains(NUMBER),
+        "{log}"
+    );
+}
