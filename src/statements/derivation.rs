@@ -166,6 +166,30 @@ impl Derivation {
         }
     }
 
+    /// A new derivation in which each dependency has only those of its columns that `kept` has at its index. The
+    /// dependencies and bindings keep their positions, even if some become equal.
+    pub(crate) fn widened(&self, kept: &[Vec<String>]) -> Self {
+        let (mut dependencies, mut statements) =
+            (self.dependencies.clone(), self.statements.clone());
+        for binding in statements
+            .values_mut()
+            .flatten()
+            .flat_map(|it| &mut it.bindings)
+        {
+            let (mut columns, kept) = (
+                dependencies[binding.dependency].columns.iter(),
+                &kept[binding.dependency],
+            );
+            binding
+                .parameters
+                .retain(|_| columns.next().is_some_and(|it| kept.contains(it)));
+        }
+        for (dependency, kept) in dependencies.iter_mut().zip(kept) {
+            dependency.columns.retain(|it| kept.contains(it));
+        }
+        Self::new(dependencies, statements, self.settings.clone())
+    }
+
     pub(crate) fn admission(&self, name: &str) -> Option<&Admission> {
         self.admissions.as_ref()?.get(name)
     }
@@ -274,11 +298,8 @@ impl Derivation {
         if derived.bindings.is_empty() {
             return "no table".to_owned();
         }
-        derived
-            .bindings
-            .iter()
-            .map(describe)
-            .collect::<Vec<_>>()
-            .join("; ")
+        let mut parts: Vec<_> = derived.bindings.iter().map(describe).collect();
+        parts.dedup();
+        parts.join("; ")
     }
 }

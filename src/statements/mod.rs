@@ -27,6 +27,7 @@ pub(crate) mod row_filter;
 pub(crate) mod rows;
 pub(crate) mod secrets;
 pub(crate) mod shape;
+pub(crate) mod sharing;
 pub(crate) mod syntax;
 pub(crate) mod usage;
 pub(crate) mod versions;

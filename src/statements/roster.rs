@@ -12,6 +12,9 @@ use super::admission::{Admission, Admissions};
 /// a version for each.
 const MAX_IDS_PER_DEPENDENCY: usize = 4;
 
+/// The limit of a table's IDs in addition to one for each dependency.
+const MAX_EXTRA_IDS_PER_TABLE: usize = 4;
+
 /// The columns that a statement reads of a table, or `None` for all.
 pub(crate) type ColumnSet = Option<BTreeSet<String>>;
 
@@ -21,6 +24,8 @@ pub(crate) trait Analysis: Clone {
     fn fingerprint(&self) -> u64;
     /// For each binding, a hash of its dependency and of the state of its table.
     fn signatures(&self) -> Vec<u64>;
+    /// The name of each binding's table.
+    fn tables(&self) -> Vec<String>;
     /// The columns of each binding. The rule of an ID covers those of all its statements.
     fn column_sets(&self) -> Vec<ColumnSet>;
     /// The OIDs of its tables.
@@ -41,17 +46,80 @@ enum Phase<A> {
 struct Entry<A> {
     analysis: A,
     admission: Admission,
-    /// The signature and the column set of each binding.
-    bindings: Vec<(u64, ColumnSet)>,
+    bindings: Vec<Binding>,
     phase: Phase<A>,
 }
 
-fn bindings(analysis: &impl Analysis) -> Vec<(u64, ColumnSet)> {
-    analysis
-        .signatures()
+/// See [`Analysis`].
+#[derive(PartialEq)]
+struct Binding {
+    table: String,
+    signature: u64,
+    columns: ColumnSet,
+}
+
+impl Binding {
+    /// Whether it has the same dependency as `other`, and reads all its columns.
+    fn covers(&self, other: &Self) -> bool {
+        self.signature == other.signature
+            && (self.columns.as_ref())
+                .is_none_or(|own| other.columns.as_ref().is_some_and(|it| it.is_subset(own)))
+    }
+}
+
+fn bindings(analysis: &impl Analysis) -> Vec<Binding> {
+    let parts = analysis
+        .tables()
         .into_iter()
-        .zip(analysis.column_sets())
+        .zip(analysis.signatures())
+        .zip(analysis.column_sets());
+    parts
+        .map(|((table, signature), columns)| Binding {
+            table,
+            signature,
+            columns,
+        })
         .collect()
+}
+
+/// A binding with its ID.
+struct Assigned<'a> {
+    binding: &'a Binding,
+    id: u64,
+    is_admitted: bool,
+}
+
+fn extra_ids(assigned: &[Assigned<'_>], table: &str) -> usize {
+    let own = assigned.iter().filter(|it| it.binding.table == table);
+    let (ids, signatures): (BTreeSet<_>, BTreeSet<_>) =
+        own.map(|it| (it.id, it.binding.signature)).unzip();
+    ids.len().saturating_sub(signatures.len())
+}
+
+/// The ID that `wanted` shares, if any, and whether an admitted statement already reads all its columns under that ID.
+fn shared_id(assigned: &[Assigned<'_>], wanted: &Binding) -> Option<(u64, bool)> {
+    let same = || {
+        assigned
+            .iter()
+            .filter(|it| it.binding.signature == wanted.signature)
+    };
+    let ids: BTreeSet<u64> = same().map(|it| it.id).collect();
+    let is_full = ids.len() >= MAX_IDS_PER_DEPENDENCY
+        || extra_ids(assigned, &wanted.table) >= MAX_EXTRA_IDS_PER_TABLE;
+    let usable = same()
+        .filter(|it| it.binding.columns == wanted.columns || is_full && it.binding.covers(wanted));
+    let best = usable.min_by_key(|it| {
+        (
+            it.binding
+                .columns
+                .as_ref()
+                .map_or(usize::MAX, BTreeSet::len),
+            !it.is_admitted,
+        )
+    });
+    // Otherwise the ID's rule gains columns, whose updates by current writers it may have ignored.
+    best.map(|it| (it.id, it.is_admitted))
+        .or(ids.first().filter(|_| is_full).map(|id| (*id, false)))
 }
 
 /// The statements of one group whose dependencies the reader extracts.
@@ -82,58 +150,58 @@ impl<A: Analysis> Roster<A> {
     /// It is admitted at once if admitted statements have all its dependencies.
     pub(crate) fn add(&mut self, name: &str, analysis: A, mut new_id: impl FnMut() -> u64) {
         self.remove(name);
-        let wanted = bindings(&analysis).into_iter();
-        let shared: Vec<_> = wanted.map(|it| self.shared_dependency(it)).collect();
-        let is_covered = shared.iter().all(|it| matches!(it, Some((true, _))));
+        let (id, wanted, mut assigned) = (new_id(), bindings(&analysis), self.assigned());
+        let (mut dependencies, mut is_covered) = (Vec::new(), true);
+        for binding in &wanted {
+            let (id, is_admitted) =
+                shared_id(&assigned, binding).unwrap_or_else(|| (new_id(), false));
+            assigned.push(Assigned {
+                binding,
+                id,
+                is_admitted,
+            });
+            dependencies.push(id);
+            is_covered &= is_admitted;
+        }
         let admission = Admission {
-            id: new_id(),
+            id,
             fingerprint: analysis.fingerprint(),
-            dependencies: (shared.iter())
-                .map(|it| it.map_or_else(&mut new_id, |(_, id)| id))
-                .collect(),
+            dependencies,
         };
-        self.restore(name, analysis, &admission, is_covered);
+        self.insert(name, analysis, admission, is_covered);
     }
 
-    /// Whether an admitted statement has this dependency with the same columns, and the ID to share.
-    fn shared_dependency(&self, (signature, columns): (u64, ColumnSet)) -> Option<(bool, u64)> {
-        let (mut same, mut ids) = (None, BTreeSet::new());
-        for entry in self.entries.values() {
-            let is_admitted = match entry.phase {
-                Phase::Admitted => true,
-                Phase::Waiting(_) => false,
-                // Its rules may lack a new partition.
-                Phase::Suspended(_) => continue,
-            };
-            let bindings = entry.bindings.iter().zip(&entry.admission.dependencies);
-            for ((_, other_columns), id) in bindings.filter(|((it, _), _)| *it == signature) {
-                ids.insert(*id);
-                if *other_columns == columns {
-                    same = same.max(Some((is_admitted, *id)));
-                }
-            }
-        }
-        // The ID's rule gains columns, whose updates by current writers it may have ignored.
-        let other = ids.first().filter(|_| ids.len() >= MAX_IDS_PER_DEPENDENCY);
-        same.or(other.map(|id| (false, *id)))
+    /// The bindings whose IDs can be shared. The rules of a suspended statement may lack a new partition.
+    fn assigned(&self) -> Vec<Assigned<'_>> {
+        let entries = self
+            .entries
+            .values()
+            .filter(|it| !matches!(it.phase, Phase::Suspended(_)));
+        let assigned = entries.flat_map(|entry| {
+            let pairs = entry.bindings.iter().zip(&entry.admission.dependencies);
+            pairs.map(|(binding, &id)| Assigned {
+                binding,
+                id,
+                is_admitted: matches!(entry.phase, Phase::Admitted),
+            })
+        });
+        let mut assigned: Vec<_> = assigned.collect();
+        assigned.dedup_by_key(|it| (it.id, it.is_admitted, it.binding));
+        assigned
     }
 
     /// The ID of an admitted dependency whose statement reads all these columns.
-    fn covering_dependency(&self, (signature, columns): &(u64, ColumnSet)) -> Option<u64> {
-        let entries = self.entries.values();
-        let admitted = entries.filter(|it| matches!(it.phase, Phase::Admitted));
-        let mut bindings =
-            admitted.flat_map(|it| it.bindings.iter().zip(&it.admission.dependencies));
-        let covers = |other: &ColumnSet| {
-            (other.as_ref())
-                .is_none_or(|other| columns.as_ref().is_some_and(|it| it.is_subset(other)))
-        };
-        let found = bindings.find(|((it, other), _)| it == signature && covers(other));
-        found.map(|(_, id)| *id)
+    fn covering_dependency(&self, wanted: &Binding) -> Option<u64> {
+        let mut assigned = self.assigned().into_iter();
+        Some(
+            assigned
+                .find(|it| it.is_admitted && it.binding.covers(wanted))?
+                .id,
+        )
     }
 
-    /// Adds a statement under its published IDs, unless its schema has changed. With `is_covered`, the stream has all
-    /// its unfinished changes. Otherwise the group must begin a new generation.
+    /// Adds a statement under its published IDs, unless its schema has changed or they exceed a limit. With `is_covered`,
+    /// the stream has all its unfinished changes. Otherwise the group must begin a new generation.
     pub(crate) fn restore(
         &mut self,
         name: &str,
@@ -141,13 +209,27 @@ impl<A: Analysis> Roster<A> {
         admission: &Admission,
         is_covered: bool,
     ) {
-        if analysis.fingerprint() != admission.fingerprint {
-            return;
+        let (own, mut assigned) = (bindings(&analysis), self.assigned());
+        let pairs = own.iter().zip(&admission.dependencies);
+        assigned.extend(pairs.map(|(binding, &id)| Assigned {
+            binding,
+            id,
+            is_admitted: is_covered,
+        }));
+        let tables: BTreeSet<_> = own.iter().map(|it| &it.table).collect();
+        let fits = tables
+            .into_iter()
+            .all(|it| extra_ids(&assigned, it) <= MAX_EXTRA_IDS_PER_TABLE);
+        if fits && analysis.fingerprint() == admission.fingerprint {
+            self.insert(name, analysis, admission.clone(), is_covered);
         }
+    }
+
+    fn insert(&mut self, name: &str, analysis: A, admission: Admission, is_covered: bool) {
         let entry = Entry {
             bindings: bindings(&analysis),
             analysis,
-            admission: admission.clone(),
+            admission,
             phase: if is_covered {
                 Phase::Admitted
             } else {

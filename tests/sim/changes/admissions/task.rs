@@ -34,6 +34,10 @@ impl Analysis for Analyzed {
         self.relations().into_iter().map(u64::from).collect()
     }
 
+    fn tables(&self) -> Vec<String> {
+        self.relations().iter().map(u32::to_string).collect()
+    }
+
     fn column_sets(&self) -> Vec<ColumnSet> {
         vec![None; self.0.tables().len()]
     }

@@ -41,7 +41,7 @@ impl StatementGroup {
     pub(super) fn new(
         group: &CacheGroup,
         base: &ResolvedGroup,
-        outcomes: Outcomes,
+        mut outcomes: Outcomes,
         is_continued: bool,
         now: Millis,
     ) -> Option<Self> {
@@ -52,12 +52,16 @@ impl StatementGroup {
             statements,
         );
         state.reads_all_columns = is_continued;
-        let accepted = state.record(statements.texts(), outcomes, now);
         // Results that were loaded under other settings must have other keys.
         let published = group
             .derivation
             .as_ref()
             .filter(|it| it.hash == state.base.hash);
+        state.limit_dependencies(
+            &mut outcomes,
+            published.filter(|_| is_continued).map(Arc::as_ref),
+        );
+        let accepted = state.record(statements.texts(), outcomes, now);
         for (name, resolved) in &accepted {
             if let Some(admission) = published.and_then(|it| it.admission(name)) {
                 state

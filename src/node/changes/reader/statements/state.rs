@@ -9,6 +9,7 @@ use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
 use crate::statements::roster::{Analysis, ColumnSet, Roster};
+use crate::statements::sharing::Budget;
 use crate::statements::{Derivation, Statements};
 
 /// The backoff range for a statement whose table is locked.
@@ -37,6 +38,16 @@ impl Analysis for Resolved {
         bound_rules(self).map(|index| signatures[index]).collect()
     }
 
+    fn tables(&self) -> Vec<String> {
+        let dependencies = self
+            .derivation
+            .as_ref()
+            .map_or(&[][..], |it| &it.dependencies);
+        bound_rules(self)
+            .map(|index| dependencies[index].table.clone())
+            .collect()
+    }
+
     fn column_sets(&self) -> Vec<ColumnSet> {
         let columns = |index: usize| self.rules[index].action.read_columns().cloned();
         bound_rules(self).map(columns).collect()
@@ -61,6 +72,8 @@ struct Listed {
     sql: String,
     /// The last derivation or refusal. It outlasts a withdrawal, so that the statement is still matched.
     outcome: Option<Result<Arc<Derivation>, String>>,
+    /// See [`ResolvedGroup::narrowing_columns`]. It falls after a partition without the replica identity, for example.
+    narrowing_columns: usize,
     /// The earliest time for another analysis.
     due: Millis,
     backoff_ms: u64,
@@ -69,13 +82,6 @@ struct Listed {
 }
 
 impl Listed {
-    /// Whether fewer columns narrow its dependencies than before, as after a partition without the replica identity.
-    fn is_widened_by(&self, resolved: &ResolvedGroup) -> bool {
-        let columns =
-            |it: &Derivation| -> usize { it.dependencies.iter().map(|it| it.columns.len()).sum() };
-        matches!((&self.outcome, &resolved.derivation), (Some(Ok(old)), Some(new)) if columns(new) < columns(old))
-    }
-
     fn back_off(&mut self, now: Millis, (min_ms, max_ms): (u64, u64)) {
         self.backoff_ms = (2 * self.backoff_ms).clamp(min_ms, max_ms);
         self.due = now.plus(self.backoff_ms);
@@ -189,6 +195,39 @@ impl State {
             && outcomes.values().all(Result::is_err)
     }
 
+    /// Widens the dependencies that exceed their table's limit. A statement that can keep its results, because it is
+    /// suspended or unchanged since `published`, gets its earlier dependencies. Listed statements go first.
+    pub(super) fn limit_dependencies(
+        &self,
+        outcomes: &mut Outcomes,
+        published: Option<&Derivation>,
+    ) {
+        let (mut budget, mut accepted) = (Budget::default(), Vec::new());
+        for (_, resolved) in self.roster.analyses() {
+            resolved.fit(&mut budget);
+        }
+        for (name, outcome) in outcomes {
+            let Ok(resolved) = outcome else { continue };
+            let resumed = self.roster.suspended(name).and_then(|earlier| {
+                let widened = resolved.widened_like(earlier.derivation.as_ref()?)?;
+                (resolved.narrowing_columns() == earlier.narrowing_columns()).then_some(widened)
+            });
+            let unchanged = resumed.or_else(|| {
+                let widened = resolved.widened_like(published?)?;
+                (widened.fingerprint == published?.admission(name)?.fingerprint).then_some(widened)
+            });
+            let is_new = unchanged.is_none();
+            if let Some(unchanged) = unchanged {
+                *resolved = unchanged;
+            }
+            accepted.push(((self.source.is_learned(name), is_new), resolved));
+        }
+        accepted.sort_by_key(|(rank, _)| *rank);
+        for (_, resolved) in accepted {
+            resolved.widen(&resolved.fit(&mut budget));
+        }
+    }
+
     /// Records the analysis of `texts`, and returns the accepted statements, which the caller adds to the roster.
     pub(super) fn record(
         &mut self,
@@ -205,7 +244,8 @@ impl State {
                 None => listed.back_off(now, LOCKED_BACKOFF_MS),
                 Some(Ok(resolved)) => {
                     listed.count_admission(now);
-                    if listed.is_widened_by(&resolved) {
+                    let columns = resolved.narrowing_columns();
+                    if columns < std::mem::replace(&mut listed.narrowing_columns, columns) {
                         widened.push(name);
                     }
                     listed.outcome = resolved.derivation.clone().map(Ok);

@@ -204,6 +204,7 @@ impl<'a> AdmissionTask<'a> {
         if state.borrow().loses_last_statement(&outcomes) {
             return Err(transient("none of its statements can be cached"));
         }
+        state.borrow().limit_dependencies(&mut outcomes, None);
         let mut accepted = Vec::new();
         state.send_modify(|it| accepted = it.record(texts, outcomes, self.now()));
         // First, so that the others can share their dependencies.

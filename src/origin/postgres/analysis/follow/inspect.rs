@@ -126,6 +126,8 @@ impl Inspection<'_> {
         let derived = batch.derive(&widening.logged, None);
         self.errors.extend(derived.refusals());
         self.warnings.extend(widening.notes);
+        self.warnings
+            .extend(advice::exceeded_limits(&derived).filter(|_| can_widen));
         let busy = advice::busy_tables(session, &derived.derivation, &derived.relations);
         self.warnings.extend(busy.await?);
         self.check_tables(&derived.relations, &derived.needs)

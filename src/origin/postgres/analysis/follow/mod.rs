@@ -24,6 +24,7 @@ mod resolve;
 mod rules;
 mod safety;
 mod script;
+mod selectivity;
 mod server;
 pub(in crate::origin::postgres) mod session;
 pub(in crate::origin::postgres) mod setup;

@@ -1,5 +1,6 @@
 //! The reader's view of a followed group. All functions are cancel-safe.
 
+mod sharing;
 pub(super) mod statements;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
 use crate::statements::row_filter::RowFilter;
+use crate::statements::sharing::Selectivity;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
@@ -49,6 +51,8 @@ pub(crate) struct ResolvedGroup {
     pub(crate) derivation: Option<Arc<Derivation>>,
     /// Empty unless it is a statement that can be revalidated.
     pub(crate) filters: RuleFilters,
+    /// For each dependency of a single statement, with the columns that it had before it was [widened](Self::fit).
+    selectivities: Vec<Selectivity>,
     mappings: Vec<Mapping>,
     /// For each rule, the OIDs of its table with all descendants and ancestors.
     trees: Vec<Vec<u32>>,
@@ -88,6 +92,7 @@ impl ResolvedGroup {
             fingerprint: fingerprint::of(&catalog) ^ hash(analysis.derivation.as_deref()),
             derivation: analysis.derivation,
             filters,
+            selectivities: Vec::new(),
             mappings: analysis.rules.mappings,
             catalog,
             usage: analysis.objects.usage,

@@ -16,6 +16,7 @@ mod reads;
 mod report;
 mod revalidation;
 mod settings;
+mod sharing;
 mod tokens;
 mod upgrade;
 mod wal_cost;

@@ -13,6 +13,7 @@ use crate::origin::postgres::analysis::follow::error::{FollowError, Rejection};
 use crate::origin::postgres::analysis::follow::fingerprint::{self, CatalogState, Watched};
 use crate::origin::postgres::analysis::follow::identity::IdentityPreference;
 use crate::origin::postgres::analysis::follow::publish::Missing;
+use crate::origin::postgres::analysis::follow::selectivity::Statistics;
 use crate::origin::postgres::analysis::follow::server::Server;
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::follow::statements::{self, Batch, ByName};
@@ -42,7 +43,62 @@ pub(crate) async fn resolve_statements(
     publication: &str,
 ) -> Result<ResolvedStatements, FollowError> {
     let session = Session::Dedicated(client);
-    // The states must be older than the analysis, so that any later change is detected.
+    let (analyses, catalog) = boxed(analyze_after_states(client, source, publication)).await?;
+    let known = analyses
+        .values()
+        .flatten()
+        .find_map(|it| Some(it.derivation.as_ref()?.settings.clone()));
+    let settings = match known {
+        Some(settings) => settings,
+        None => statements::read_settings(session).await?,
+    };
+    let needs = analyses.values().flatten().flat_map(|it| &it.rules.needs);
+    let tables = needs
+        .filter(|it| it.columns.len() > 1)
+        .map(|it| it.table)
+        .collect();
+    let statistics = Statistics::read(session, tables).await;
+    let resolve = |analysis: Analysis| {
+        let needs = analysis.rules.needs.iter();
+        let selectivities = needs
+            .map(|it| statistics.selectivity(&analysis.relations, it))
+            .collect();
+        ResolvedGroup {
+            selectivities,
+            ..ResolvedGroup::new(analysis, &catalog, publication)
+        }
+    };
+    let statements = analyses
+        .into_iter()
+        .map(|(name, it)| (name, it.map(resolve)))
+        .collect();
+    let derivation = Derivation::new(Vec::new(), BTreeMap::new(), settings);
+    let catalog = states_of(&[Watched::Publication].into(), &catalog);
+    let base = ResolvedGroup {
+        rules: Vec::new(),
+        fingerprint: fingerprint::of(&catalog) ^ derivation.hash,
+        is_deterministic: false,
+        problem: None,
+        derivation: Some(Arc::new(derivation)),
+        filters: Arc::default(),
+        selectivities: Vec::new(),
+        mappings: Vec::new(),
+        trees: Vec::new(),
+        catalog,
+        usage: Usage::Rows,
+        publication: publication.to_owned(),
+    };
+    Ok(ResolvedStatements { base, statements })
+}
+
+/// Returns the analyses and the states of their objects. Each state is older than the analyses that use it, so that any
+/// later change is detected.
+async fn analyze_after_states(
+    client: &Client,
+    source: &Statements,
+    publication: &str,
+) -> Result<(ByName<Analysis>, CatalogState), FollowError> {
+    let session = Session::Dedicated(client);
     let mut catalog = match read_expected_states(client, source, publication).await {
         Err(FollowError::Unsupported(reason)) => {
             // This has a better message for a server that is too old.
@@ -79,35 +135,7 @@ pub(crate) async fn resolve_statements(
         repeated.retain(|_, it| it.as_ref().is_ok_and(|it| is_complete(it, &catalog)));
         analyses.extend(repeated);
     }
-    let known = analyses
-        .values()
-        .flatten()
-        .find_map(|it| Some(it.derivation.as_ref()?.settings.clone()));
-    let settings = match known {
-        Some(settings) => settings,
-        None => statements::read_settings(session).await?,
-    };
-    let resolve = |analysis| ResolvedGroup::new(analysis, &catalog, publication);
-    let statements = analyses
-        .into_iter()
-        .map(|(name, it)| (name, it.map(resolve)))
-        .collect();
-    let derivation = Derivation::new(Vec::new(), BTreeMap::new(), settings);
-    let catalog = states_of(&[Watched::Publication].into(), &catalog);
-    let base = ResolvedGroup {
-        rules: Vec::new(),
-        fingerprint: fingerprint::of(&catalog) ^ derivation.hash,
-        is_deterministic: false,
-        problem: None,
-        derivation: Some(Arc::new(derivation)),
-        filters: Arc::default(),
-        mappings: Vec::new(),
-        trees: Vec::new(),
-        catalog,
-        usage: Usage::Rows,
-        publication: publication.to_owned(),
-    };
-    Ok(ResolvedStatements { base, statements })
+    Ok((analyses, catalog))
 }
 
 /// Reads the objects that the statements probably use. One that uses any other needs a second analysis.

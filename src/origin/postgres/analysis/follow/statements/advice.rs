@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use postgres_types::Type;
 
+use super::DerivedGroup;
 use super::catalog::Catalog;
 use crate::keys::KeyType;
 use crate::origin::postgres::analysis::follow::catalog::Relations;
+use crate::origin::postgres::analysis::follow::selectivity::Statistics;
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::keys::array_types;
 use crate::origin::postgres::error::PgError;
@@ -14,6 +16,7 @@ use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::sql_names::spelling;
 use crate::statements::Derivation;
 use crate::statements::derive::Narrowed;
+use crate::statements::sharing::Budget;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 
 /// The row changes per minute of each dependency in `$1`, whose tables are in `$2`, if that is at least 10. Statistics
@@ -34,6 +37,26 @@ pub(in crate::origin::postgres::analysis::follow) fn name_list(mut names: Vec<St
         names.splice(MAX_NAMES.., [more]);
     }
     names.join(", ")
+}
+
+/// Points out the tables on which the reader will widen some dependencies.
+pub(in crate::origin::postgres::analysis::follow) fn exceeded_limits(
+    group: &DerivedGroup,
+) -> Option<String> {
+    let (mut budget, mut tables) = (Budget::default(), BTreeSet::new());
+    for (dependency, need) in group.derivation.dependencies.iter().zip(&group.needs) {
+        let selectivity = Statistics::default().selectivity(&group.relations, need);
+        if budget.fit(dependency, &selectivity) != dependency.columns {
+            tables.insert(dependency.table.clone());
+        }
+    }
+    (!tables.is_empty()).then(|| {
+        format!(
+            "the statements exceed the limit of dependencies on {}, so some will share wider ones than this plan \
+             shows, and a write invalidates more of their results",
+            name_list(Vec::from_iter(tables))
+        )
+    })
 }
 
 /// Points out table-wide dependencies on frequently written tables. `relations` is named by the dependencies.
