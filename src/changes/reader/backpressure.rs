@@ -13,6 +13,7 @@ impl Reader {
     #[must_use]
     pub fn is_congested(&self, now: Millis) -> bool {
         self.transactions.invisible_count() > MAX_INVISIBLE_COMMITS
+            || self.is_half_full() && self.transactions.awaits_first_probes()
             || self.congested_until().is_some_and(|until| now < until)
     }
 
@@ -24,7 +25,12 @@ impl Reader {
     }
 
     pub(super) fn congested_until(&self) -> Option<Millis> {
-        let is_half_full = self.pending_bytes() > self.settings.max_pending / 2;
-        is_half_full.then(|| self.delivery.busy_until()).flatten()
+        self.is_half_full()
+            .then(|| self.delivery.busy_until())
+            .flatten()
+    }
+
+    fn is_half_full(&self) -> bool {
+        self.pending_bytes() > self.settings.max_pending / 2
     }
 }

@@ -8,7 +8,8 @@ use super::interface::{Action, Output};
 use super::pending_work::{Key, PendingWork};
 use crate::changes::Lsn;
 use crate::hash::PARTITIONS;
-use crate::ids::{GroupId, Millis, NodeId, Partition};
+use crate::ids::{Millis, NodeId, Partition};
+use crate::statements::keys::dependency_prefix;
 
 /// Maximum number of keys per batch.
 pub(super) const MAX_BATCH_KEYS: usize = 1024;
@@ -37,6 +38,9 @@ const STALL_MS: u64 = 1000;
 
 /// The capacity, in keys, that an empty queue retains.
 const RETAINED_CAPACITY: usize = 4;
+
+/// How many of the newest keys in a queue are searched for a duplicate.
+const SEARCHED_KEYS: usize = 4;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -117,6 +121,16 @@ impl Delivery {
         let partition = key.partition;
         self.queues[usize::from(partition.0)].keys.push_back(key);
         self.schedule(partition);
+    }
+
+    /// Whether this version key is about to be sent anyway, for a commit that is no later. Every commit repeats the
+    /// table-wide versions of its tables.
+    pub(super) fn has_queued(&self, key: &Key) -> bool {
+        let queued = self.queues[usize::from(key.partition.0)].keys.iter();
+        dependency_prefix(&key.bytes).is_some()
+            && queued.rev().take(SEARCHED_KEYS).any(|it| {
+                it.bytes == key.bytes && it.group == key.group && it.resume_lsn <= key.resume_lsn
+            })
     }
 
     fn schedule(&mut self, partition: Partition) {
@@ -298,16 +312,15 @@ impl Delivery {
         self.queues.iter().flat_map(|it| &it.keys).chain(sent)
     }
 
-    /// Drops the group's keys that have this prefix. Returns their lowest resume LSN.
+    /// Drops the selected keys. Returns their lowest resume LSN.
     pub(super) fn discard(
         &mut self,
-        group: GroupId,
-        prefix: &[u8],
+        is_selected: impl Fn(&Key) -> bool,
         pending_work: &mut PendingWork,
     ) -> Option<Lsn> {
         let mut oldest = None;
         let mut should_keep = |key: &Key| {
-            let is_dropped = key.group == group && key.bytes.starts_with(prefix);
+            let is_dropped = is_selected(key);
             if is_dropped {
                 oldest = Some(key.resume_lsn.min(oldest.unwrap_or(key.resume_lsn)));
                 pending_work.finish_key(key);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::interface::{Action, Output};
-use super::pending_work::PendingWork;
+use super::pending_work::{DependencyTables, PendingWork};
 use crate::changes::{GroupStart, Lsn};
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::topology::model::follow::ResetReason;
@@ -28,6 +28,9 @@ pub(super) struct Group {
     /// Whether the group is invalidated without a start, so that barriers never cover it.
     pub(super) is_partial: bool,
     pub(super) mappings: u16,
+    pub(super) tables: DependencyTables,
+    /// Whether its queued resets of dependencies are meant to let the stream catch up.
+    pub(super) is_overloaded: bool,
     /// The number of the first probe that starts after the group's last mapping query ended.
     pub(super) probe_after_mapping: u64,
     /// The reset that is queued but not yet proposed. A commit that becomes visible after a reset was proposed needs
@@ -68,6 +71,8 @@ impl Groups {
             is_suspended: false,
             is_partial: false,
             mappings,
+            tables: DependencyTables::new(),
+            is_overloaded: false,
             probe_after_mapping: 0,
             next_reset: None,
             next_reset_at: Millis(0),

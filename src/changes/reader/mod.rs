@@ -16,6 +16,7 @@ mod delivery;
 mod groups;
 mod interface;
 mod mappings;
+mod overload;
 mod pending_work;
 mod requests;
 #[cfg(test)]
@@ -32,7 +33,8 @@ pub(crate) use self::interface::MappingFailure;
 use self::interface::Output;
 pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
 use self::mappings::Mappings;
-use self::pending_work::{Input, Key, PendingWork, largest_dependency};
+use self::overload::Backlog;
+use self::pending_work::{Key, PendingWork};
 use self::requests::RequestQueue;
 use self::transactions::{CommittedTransaction, Transactions};
 use self::wal::Wal;
@@ -58,6 +60,7 @@ pub struct Reader {
     withdrawals: Mappings,
     delivery: Delivery,
     pending_work: PendingWork,
+    backlog: Backlog,
     requests: RequestQueue,
     barriers: Barriers,
     wal: Wal,
@@ -80,6 +83,7 @@ impl Reader {
             withdrawals: Mappings::default(),
             delivery: Delivery::new(first_id),
             pending_work: PendingWork::new(),
+            backlog: Backlog::default(),
             requests: RequestQueue::default(),
             barriers: Barriers::default(),
             wal: Wal::default(),
@@ -144,7 +148,9 @@ impl Reader {
         self.transactions
             .remove_group(group, &mut self.pending_work);
         self.discard_inputs(group);
-        self.delivery.discard(group, &[], &mut self.pending_work);
+        self.delivery
+            .discard(|it| it.group == group, &mut self.pending_work);
+        self.backlog.remove_group(group);
         self.pending_work.remove_group(group);
         self.groups.remove(group);
     }
@@ -187,7 +193,12 @@ impl Reader {
         let resume_lsn = committed.resume_lsn;
         for change_set in committed.change_sets {
             for key in change_set.keys {
-                self.delivery.push(key);
+                self.backlog.add(&key, self.wal.received);
+                if self.delivery.has_queued(&key) {
+                    self.pending_work.finish_key(&key);
+                } else {
+                    self.delivery.push(key);
+                }
             }
             for input in change_set.inputs {
                 if input.is_dependency_reset() {
@@ -227,46 +238,6 @@ impl Reader {
         self.pending_work.add_reset(group, reset.resume_lsn);
         self.groups
             .queue_reset(group, reset, &mut self.pending_work);
-    }
-
-    /// Replaces the largest unit of work with a reset until memory use is within the limit. A unit is one group's work
-    /// either in a single open transaction, which may still abort, or in all committed transactions.
-    fn limit_memory(&mut self) {
-        while self.pending_bytes() > self.settings.max_pending {
-            let (bytes, group) = self.pending_work.largest_group().unwrap_or_default();
-            if self.transactions.overflow_open(bytes) || self.reset_largest_dependency(group) {
-                continue;
-            }
-            (self.transactions).overflow_invisible(group, &mut self.pending_work);
-            let inputs = self.discard_inputs(group);
-            let keys = self.delivery.discard(group, &[], &mut self.pending_work);
-            if let Some(resume_lsn) = inputs.into_iter().chain(keys).min() {
-                let reason = ResetReason::Overflow;
-                self.reset(group, Reset { resume_lsn, reason });
-            }
-        }
-    }
-
-    /// Replaces the committed keys of a statement group's largest dependency. Returns whether it had any.
-    fn reset_largest_dependency(&mut self, group: GroupId) -> bool {
-        let keys = self
-            .delivery
-            .keys()
-            .chain(self.transactions.invisible_keys());
-        let Some(prefix) = largest_dependency(keys.filter(|key| key.group == group)) else {
-            return false;
-        };
-        self.transactions
-            .reset_invisible(&prefix, &mut self.pending_work);
-        if let Some(resume_lsn) = self
-            .delivery
-            .discard(group, &prefix, &mut self.pending_work)
-        {
-            let input = Input::dependency_reset(resume_lsn, group, prefix);
-            self.pending_work.add_input(&input);
-            self.withdrawals.push(input);
-        }
-        true
     }
 
     /// Records that a node has opened its stream to the reader.
@@ -323,6 +294,8 @@ impl Reader {
         for visible in self.transactions.take_visible(result.snapshot, now) {
             self.release(visible);
         }
+        self.backlog
+            .probed(position.min(result.flush), self.wal.received, now);
         let probe = Probe {
             number: self.probes_started,
             position,
@@ -406,6 +379,7 @@ impl Reader {
     #[must_use]
     pub fn poll(&mut self, now: Millis) -> Vec<Action> {
         let mut output = Output::default();
+        self.limit_lag(now);
         self.delivery.poll(now, &mut output);
         // More keys could overflow the backlog that the nodes are processing.
         if self.congested_until().is_none_or(|until| until <= now) {

@@ -3,14 +3,14 @@
 //! Work is tagged with its *resume LSN*: the stream's position just before the commit. A slot that is confirmed only up
 //! to that LSN redelivers the transaction, and a barrier waits for all work with a resume LSN below its position.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::changes::{Lsn, PartitionSet};
 use crate::hash::{KeyHash, PARTITIONS};
 use crate::ids::{GroupId, Partition};
-use crate::statements::keys::dependency_prefix;
+use crate::statements::keys::{dependency_prefix, id_of};
 
 /// Memory overhead per key or input: its slot in a queue that may be half empty, its allocation and its entries in
 /// [`PendingWork`].
@@ -49,6 +49,11 @@ impl Key {
             bytes,
         }
     }
+
+    /// Whether it is a version key of a dependency with one of these prefixes.
+    pub(super) fn is_version_of(&self, prefixes: &BTreeSet<Bytes>) -> bool {
+        dependency_prefix(&self.bytes).is_some_and(|it| prefixes.contains(it))
+    }
 }
 
 impl Input {
@@ -67,14 +72,62 @@ impl Input {
     }
 }
 
-/// The prefix of the admitted dependency that has the most of these keys.
-pub(super) fn largest_dependency<'a>(keys: impl Iterator<Item = &'a Key>) -> Option<Bytes> {
-    let mut counts = BTreeMap::<&[u8], usize>::new();
-    for prefix in keys.map_while(|key| dependency_prefix(&key.bytes)) {
-        *counts.entry(prefix).or_default() += 1;
+/// An OID that identifies the table of each admitted dependency, by its ID.
+pub(super) type DependencyTables = BTreeMap<u64, u32>;
+
+/// The cost of some version keys, by the prefix of their admitted dependency.
+#[derive(Debug, Default)]
+pub(super) struct DependencySizes {
+    by_prefix: BTreeMap<Bytes, usize>,
+    bytes: usize,
+}
+
+impl DependencySizes {
+    pub(super) fn of<'a>(keys: impl Iterator<Item = &'a Key>) -> Self {
+        let mut sizes = Self::default();
+        keys.for_each(|key| sizes.add(key));
+        sizes
     }
-    let (prefix, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-    Some(Bytes::copy_from_slice(prefix))
+
+    /// Ignores any other kind of key.
+    pub(super) fn add(&mut self, key: &Key) {
+        let Some(prefix) = dependency_prefix(&key.bytes) else {
+            return;
+        };
+        let bytes = cost(&key.bytes);
+        self.bytes += bytes;
+        if let Some(size) = self.by_prefix.get_mut(prefix) {
+            *size += bytes;
+        } else {
+            self.by_prefix.insert(Bytes::copy_from_slice(prefix), bytes);
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The dependencies of the largest tables, which together have at least half of the bytes. A dependency that `tables`
+    /// lacks counts as a table of its own.
+    pub(super) fn largest(self, tables: Option<&DependencyTables>) -> BTreeSet<Bytes> {
+        let mut by_table = BTreeMap::<_, (usize, Vec<Bytes>)>::new();
+        for (prefix, size) in self.by_prefix {
+            let table = id_of(&prefix).and_then(|id| tables?.get(&id));
+            let (total, prefixes) = by_table
+                .entry(table.ok_or_else(|| prefix.clone()))
+                .or_default();
+            *total += size;
+            prefixes.push(prefix);
+        }
+        let (mut sizes, mut taken) = (Vec::from_iter(by_table.into_values()), 0);
+        sizes.sort_unstable();
+        let largest = sizes.into_iter().rev().take_while(|(size, _)| {
+            let is_needed = 2 * taken < self.bytes;
+            taken += size;
+            is_needed
+        });
+        largest.flat_map(|(_, prefixes)| prefixes).collect()
+    }
 }
 
 /// A multiset of resume LSNs.

@@ -3,11 +3,11 @@
 //! Logical decoding can deliver a commit before other backends see it. Invalidating earlier would let a concurrent miss
 //! cache the old row again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::pending_work::{Input, Key, PendingWork, cost, largest_dependency};
+use super::pending_work::{DependencySizes, Input, Key, PendingWork, cost};
 use crate::changes::{Lsn, Snapshot, Work};
 use crate::ids::{GroupId, Millis};
 use crate::statements::keys::dependency_prefix;
@@ -35,6 +35,8 @@ pub(super) struct ChangeSet {
     pub(super) keys: Vec<Key>,
     pub(super) inputs: Vec<Input>,
     pub(super) reset: Option<ResetReason>,
+    /// The prefixes of the dependencies that `inputs` resets.
+    reset_prefixes: BTreeSet<Bytes>,
     bytes: usize,
 }
 
@@ -42,6 +44,8 @@ pub(super) struct ChangeSet {
 #[derive(Debug)]
 pub(super) struct CommittedTransaction {
     xid: u32,
+    /// Later commits whose keys its resets replace. They must be visible too.
+    merged_xids: Vec<u32>,
     pub(super) resume_lsn: Lsn,
     pub(super) change_sets: Vec<ChangeSet>,
 }
@@ -71,6 +75,7 @@ impl ChangeSet {
             keys: Vec::new(),
             inputs: Vec::new(),
             reset: None,
+            reset_prefixes: BTreeSet::new(),
             bytes: 0,
         }
     }
@@ -97,22 +102,23 @@ impl ChangeSet {
         self.bytes = items.map(|item| cost(item)).sum();
     }
 
-    /// Replaces the keys with this prefix by a reset of their dependency, and returns them.
-    fn reset_dependency(&mut self, prefix: &Bytes) -> Vec<Key> {
+    /// Removes and returns the keys of these dependencies.
+    fn take_versions(&mut self, prefixes: &BTreeSet<Bytes>) -> Vec<Key> {
         let keys: Vec<Key> = self
             .keys
-            .extract_if(.., |key| key.bytes.starts_with(prefix))
+            .extract_if(.., |key| key.is_version_of(prefixes))
             .collect();
-        if let Some(first) = keys.first() {
-            self.inputs.push(Input::dependency_reset(
-                first.resume_lsn,
-                self.group,
-                prefix.clone(),
-            ));
-            self.bytes += cost(prefix);
-            self.bytes -= keys.iter().map(|key| cost(&key.bytes)).sum::<usize>();
-        }
+        self.keys.shrink_to_fit();
+        self.bytes -= keys.iter().map(|key| cost(&key.bytes)).sum::<usize>();
         keys
+    }
+
+    fn reset_dependency(&mut self, resume_lsn: Lsn, prefix: Bytes) {
+        if self.reset_prefixes.insert(prefix.clone()) {
+            self.bytes += cost(&prefix);
+            self.inputs
+                .push(Input::dependency_reset(resume_lsn, self.group, prefix));
+        }
     }
 
     /// Deduplicates the work, or else resets its largest dependencies or the group. Returns the number of bytes freed.
@@ -121,9 +127,12 @@ impl ChangeSet {
         self.deduplicate();
         // A smaller gain would mean sorting the keys again after a few more rows.
         while 5 * self.bytes > 4 * before {
-            match largest_dependency(self.keys.iter()) {
-                Some(prefix) => drop(self.reset_dependency(&prefix)),
-                None => self.replace_with_reset(ResetReason::Overflow),
+            let prefixes = DependencySizes::of(self.keys.iter()).largest(None);
+            if self.take_versions(&prefixes).is_empty() {
+                self.replace_with_reset(ResetReason::Overflow);
+            }
+            for prefix in prefixes {
+                self.reset_dependency(Lsn::default(), prefix);
             }
         }
         before - self.bytes
@@ -158,9 +167,7 @@ impl Transactions {
         match work {
             Work::Key { key, .. } => {
                 let prefix = dependency_prefix(&key);
-                if prefix
-                    .is_some_and(|prefix| change_set.inputs.iter().any(|it| it.bytes == prefix))
-                {
+                if prefix.is_some_and(|prefix| change_set.reset_prefixes.contains(prefix)) {
                     return;
                 }
                 let is_bulk = prefix.is_some() && change_set.keys.len() >= MAX_VERSION_KEYS;
@@ -169,6 +176,9 @@ impl Transactions {
                 if is_bulk {
                     change_set.shrink();
                 }
+            }
+            Work::Map { input, .. } if dependency_prefix(&input).is_some() => {
+                change_set.reset_dependency(resume_lsn, input);
             }
             Work::Map { mapping, input, .. } => {
                 change_set.bytes += cost(&input);
@@ -223,6 +233,7 @@ impl Transactions {
         }
         let committed = CommittedTransaction {
             xid,
+            merged_xids: Vec::new(),
             resume_lsn,
             change_sets,
         };
@@ -249,7 +260,13 @@ impl Transactions {
         snapshot: Snapshot,
         now: Millis,
     ) -> Vec<CommittedTransaction> {
-        let is_visible = |committed: &mut CommittedTransaction| snapshot.is_visible(committed.xid);
+        let is_visible = |committed: &mut CommittedTransaction| {
+            snapshot.is_visible(committed.xid)
+                && committed
+                    .merged_xids
+                    .iter()
+                    .all(|it| snapshot.is_visible(*it))
+        };
         let visible = self.invisible.extract_if(.., is_visible).collect();
         self.snapshot = Some(snapshot);
         self.probes += 1;
@@ -281,6 +298,11 @@ impl Transactions {
         }
     }
 
+    /// Whether a commit is invisible only because it is new. One that outlasts some probes may wait for a standby.
+    pub(super) fn awaits_first_probes(&self) -> bool {
+        !self.invisible.is_empty() && self.probes < IMMEDIATE_PROBES
+    }
+
     pub(super) fn invisible_count(&self) -> usize {
         self.invisible.len()
     }
@@ -305,17 +327,50 @@ impl Transactions {
         change_sets.flat_map(|it| &it.keys)
     }
 
-    /// Replaces the version keys with this prefix in invisible commits by resets of their dependency.
-    pub(super) fn reset_invisible(&mut self, prefix: &Bytes, pending_work: &mut PendingWork) {
-        for change_set in self.invisible.iter_mut().flat_map(|it| &mut it.change_sets) {
-            let known = change_set.inputs.len();
-            for key in change_set.reset_dependency(prefix) {
-                pending_work.finish_key(&key);
-            }
-            for input in &change_set.inputs[known..] {
-                pending_work.add_input(input);
+    /// Replaces the keys of these dependencies in invisible commits by resets. The commits share them, because a reset
+    /// in each small commit would be as large as its keys.
+    pub(super) fn reset_invisible(
+        &mut self,
+        group: GroupId,
+        prefixes: &BTreeSet<Bytes>,
+        pending_work: &mut PendingWork,
+    ) {
+        let mut affected = Vec::new();
+        for (index, committed) in self.invisible.iter_mut().enumerate() {
+            for change_set in committed
+                .change_sets
+                .iter_mut()
+                .filter(|it| it.group == group)
+            {
+                let keys = change_set.take_versions(prefixes);
+                keys.iter().for_each(|key| pending_work.finish_key(key));
+                affected.extend((!keys.is_empty()).then_some(index));
             }
         }
+        let [first, ref later @ ..] = affected[..] else {
+            return;
+        };
+        let CommittedTransaction {
+            xid, resume_lsn, ..
+        } = self.invisible[first];
+        let mut resets = ChangeSet::new(group);
+        for prefix in prefixes {
+            resets.reset_dependency(resume_lsn, prefix.clone());
+        }
+        resets
+            .inputs
+            .iter()
+            .for_each(|it| pending_work.add_input(it));
+        let merged = CommittedTransaction {
+            xid,
+            merged_xids: later
+                .iter()
+                .map(|index| self.invisible[*index].xid)
+                .collect(),
+            resume_lsn,
+            change_sets: vec![resets],
+        };
+        self.invisible.insert(first, merged);
     }
 
     /// Replaces the group's work in invisible commits with resets.

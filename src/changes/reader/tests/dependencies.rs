@@ -1,7 +1,7 @@
 //! Resets of single dependencies of a statement group.
 
 use super::*;
-use crate::statements::keys::{DependencyId, version_key};
+use crate::statements::keys::{DependencyId, id_of, version_key};
 
 fn version(dependency: u64, row: u32) -> Work {
     let key = version_key(
@@ -72,4 +72,87 @@ fn a_reset_does_not_wait_for_another_groups_query() {
     assert_eq!(f.reader.confirmed(), Lsn(10));
     f.reader.mapped(Some(Vec::new()));
     assert_eq!(f.reader.confirmed(), f.end());
+}
+
+/// A reader that knows a table with the dependencies 10 to 49.
+fn with_busy_table(max_pending: usize) -> Fixture {
+    let mut f = Fixture::new(max_pending);
+    f.reader
+        .set_tables(GROUP, (10..50).map(|id| (id, 1)).collect());
+    f
+}
+
+/// A changed row of that table, and one of another table.
+fn busy_row(row: u32) -> impl Iterator<Item = Work> {
+    (10..=50).map(move |dependency| version(dependency, row))
+}
+
+/// The dependencies that the actions reset. None may reset the group.
+fn withdrawn(actions: &[Action]) -> Vec<u64> {
+    let inputs = actions.iter().flat_map(|action| match action {
+        Action::Map { inputs, .. } => &inputs[..],
+        Action::Reset { .. } => panic!("the whole group is reset"),
+        _ => &[],
+    });
+    inputs.map(|it| id_of(it).unwrap()).collect()
+}
+
+#[test]
+fn an_overflow_of_small_commits_frees_half_the_memory_and_spares_other_tables() {
+    let mut f = with_busy_table(1 << 20);
+    for row in 0..150 {
+        f.commit(busy_row(row));
+    }
+    assert!(f.reader.pending_bytes() < 1 << 19);
+    assert_eq!(f.reader.poll(f.now), [Action::Probe]);
+    // Some of the commits that have lost their keys are still invisible.
+    f.probed(100, f.end());
+    assert_eq!(withdrawn(&f.reader.poll(f.now)), [0_u64; 0]);
+    f.probed(f.xid + 1, f.end());
+    assert_eq!(withdrawn(&f.run()), Vec::from_iter(10..50));
+}
+
+#[test]
+fn a_half_full_reader_waits_for_a_probe_but_not_for_a_standby() {
+    let mut f = Fixture::new(1 << 20);
+    (0..80).for_each(|row| f.commit(busy_row(row)));
+    for _ in 0..3 {
+        assert_eq!(f.reader.poll(f.now), [Action::Probe]);
+        assert!(f.reader.is_congested(f.now));
+        f.probed(1, f.end());
+    }
+    assert!(!f.reader.is_congested(f.now));
+}
+
+#[test]
+fn only_a_table_whose_keys_delay_the_stream_is_reset() {
+    let late = overload::MAX_LAG_MS;
+    for (rows, lag_ms, expected) in [
+        (2_100, late, 10..50),
+        (2_100, late - 1, 0..0),
+        (100, 10 * late, 0..0),
+    ] {
+        let mut f = with_busy_table(64 << 20);
+        let result = ProbeResult {
+            snapshot: "1:100000:".parse().unwrap(),
+            insert: Lsn(1_000_000),
+            flush: Lsn(1_000_000),
+        };
+        f.reader.probed(f.now, result);
+        (0..rows).for_each(|row| f.commit(busy_row(row)));
+        assert_eq!(
+            withdrawn(&f.reader.poll(Millis(lag_ms))),
+            Vec::from_iter(expected)
+        );
+    }
+}
+
+#[test]
+fn commits_share_a_version_key_only_until_it_is_sent() {
+    let mut f = Fixture::new(1 << 20);
+    for _ in 0..2 {
+        (0..10).for_each(|_| f.commit([version(1, 1)]));
+        assert_eq!(batch(&f.run()).2, 1);
+        assert_eq!(f.reader.confirmed(), Lsn(10));
+    }
 }

@@ -164,9 +164,12 @@ impl Driver {
             self.machine.set_suspended(start.group, false);
             statements.committed(revision);
         }
-        self.stream
-            .extractor()
-            .set_group(start.group, &statements.rules());
+        let rules = statements.rules();
+        let tables = rules
+            .iter()
+            .filter_map(|it| Some((it.action.admitted()?, *it.relations.first()?)));
+        self.machine.set_tables(start.group, tables.collect());
+        self.stream.extractor().set_group(start.group, &rules);
         Some(())
     }
 

@@ -17,6 +17,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, watch};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use self::groups::FollowedGroup;
@@ -51,6 +52,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Maximum node messages processed before the state machine is polled again.
 const MAX_BURST: usize = 256;
+
+/// After a read with this many events, the task yields. Tokio's own budget would allow 128 reads in a row.
+const EVENTS_PER_YIELD: usize = 512;
 
 /// Maximum starter requests queued for the driver.
 const MAX_QUEUED_REQUESTS: usize = 64;
@@ -202,7 +206,11 @@ impl Driver {
             tokio::select! {
                 read = self.stream.next(&mut events), if !is_paused => {
                     read?;
+                    let is_large = events.len() >= EVENTS_PER_YIELD;
                     self.handle_stream_events(&mut events);
+                    if is_large {
+                        yield_now().await;
+                    }
                 }
                 event = self.nodes.recv() => self.handle_node_event(event),
                 Some(outcome) = self.jobs.next() => self.handle_outcome(outcome).await?,
@@ -268,6 +276,9 @@ impl Driver {
             Action::Map { group, inputs, .. }
                 if let Some(statements) = self.statements(group).cloned() =>
             {
+                if self.machine.take_overload(group) {
+                    statements.postpone(&inputs, self.context.clock.now());
+                }
                 self.start_job(Job::Withdraw(statements, inputs));
             }
             Action::Map {

@@ -127,6 +127,12 @@ impl StatementGroup {
         is_committed && self.until_withdrawn().await
     }
 
+    /// Delays the next admission of the statements that have the dependencies with these key prefixes.
+    pub(super) fn postpone(&self, prefixes: &[Bytes], now: Millis) {
+        let ids: Vec<u64> = prefixes.iter().filter_map(|it| id_of(it)).collect();
+        self.0.send_modify(|state| state.postpone(&ids, now));
+    }
+
     /// Withdraws the dependencies with these key prefixes. Returns whether that is committed.
     pub(super) async fn reset(&self, prefixes: &[Bytes]) -> bool {
         self.0.send_modify(|state| {

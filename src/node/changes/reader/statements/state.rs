@@ -22,6 +22,9 @@ const REFUSED_BACKOFF_MS: (u64, u64) = (2_000, 60_000);
 const ADMISSION_INTERVAL_MS: u64 = 10_000;
 const ADMISSION_BURST: u64 = 16;
 
+/// How long the statements of an overloaded table stay withdrawn, while the stream catches up.
+const OVERLOAD_PAUSE_MS: u64 = 5_000;
+
 /// The analyses or refusals of some statements, by name. One whose table is locked is absent.
 pub(super) type Outcomes = BTreeMap<String, Result<ResolvedGroup, String>>;
 
@@ -149,6 +152,19 @@ impl State {
             listed.sql.clone_from(sql);
         }
         self.roster.mark_changed();
+    }
+
+    pub(super) fn postpone(&mut self, dependencies: &[u64], now: Millis) {
+        for (name, listed) in &mut self.listed {
+            if let Some((_, admission)) = self.roster.admitted(name)
+                && admission
+                    .dependencies
+                    .iter()
+                    .any(|it| dependencies.contains(it))
+            {
+                listed.due = listed.due.max(now.plus(OVERLOAD_PAUSE_MS));
+            }
+        }
     }
 
     fn unresolved(&self) -> impl Iterator<Item = (&String, &Listed)> {
