@@ -1,6 +1,6 @@
 //! The soak test's clients, which compare every response with versions read from the primary.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::reader::{Frontend, Protocol, Reader, Response};
+use super::reader::{Frontend, Outcome, Protocol, Reader};
 use crate::follow::testbed::{ROWS, connect};
 use crate::follow::workload::{UPDATE, draw_id};
 use crate::testkit::wait::until;
@@ -30,6 +30,9 @@ const TOKEN: &str =
 
 /// Values that each kind of read must return. Statements need as many hits, and plain reads as many local ones.
 const SERVED_MIN: u64 = 100;
+
+/// The resolution of [`Clients::take_null_time`].
+const NULL_INTERVAL: Duration = Duration::from_millis(100);
 
 const KEPT_VIOLATIONS: usize = 20;
 
@@ -77,6 +80,7 @@ struct Counts {
     /// The hits that the near cache served.
     local: u64,
     marked: u64,
+    null: u64,
     failed: u64,
     /// Older than required and marked, which the guarantee allows for plain reads.
     excused: u64,
@@ -92,6 +96,9 @@ pub(super) struct Clients {
     floors: Mutex<Vec<i64>>,
     counts: Mutex<BTreeMap<Kind, Counts>>,
     violations: Mutex<Vec<String>>,
+    started_at: Instant,
+    /// The intervals since `started_at` that had a null reply.
+    null_intervals: Mutex<BTreeSet<u128>>,
 }
 
 impl Clients {
@@ -108,6 +115,8 @@ impl Clients {
             floors: Mutex::new(vec![0; ROWS]),
             counts: Mutex::default(),
             violations: Mutex::default(),
+            started_at: Instant::now(),
+            null_intervals: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
         let sampler = Arc::clone(&clients);
@@ -153,6 +162,13 @@ impl Clients {
         }
     }
 
+    /// For how long there were null replies since the last call. Their count would exaggerate an outage, because a
+    /// null is faster than a load and the clients do not pause.
+    pub(super) fn take_null_time(&self) -> Duration {
+        let intervals = std::mem::take(&mut *self.null_intervals.lock());
+        NULL_INTERVAL.mul_f64(intervals.len() as f64)
+    }
+
     pub(super) fn violations(&self) -> Vec<String> {
         self.violations.lock().clone()
     }
@@ -176,13 +192,20 @@ impl Clients {
 
     pub(super) fn report(&self) -> String {
         let mut text = String::from(
-            "\n| Read | Protocol | Served | Hits | Local hits | Marked | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|---|---|\n",
+            "\n| Read | Protocol | Served | Hits | Local hits | Marked | Null | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|---|---|---|\n",
         );
         for (Kind { mode, protocol }, it) in self.counts.lock().iter() {
             let _infallible = writeln!(
                 text,
-                "| {mode:?} | {protocol:?} | {} | {} | {} | {} | {} | {} | {} |",
-                it.served, it.hits, it.local, it.marked, it.failed, it.excused, it.violations
+                "| {mode:?} | {protocol:?} | {} | {} | {} | {} | {} | {} | {} | {} |",
+                it.served,
+                it.hits,
+                it.local,
+                it.marked,
+                it.null,
+                it.failed,
+                it.excused,
+                it.violations
             );
         }
         let writes: i64 = self.floors.lock().iter().sum();
@@ -257,12 +280,21 @@ impl Clients {
         }
     }
 
-    fn check(&self, kind: Kind, id: usize, required: i64, response: Option<Response>) {
+    fn check(&self, kind: Kind, id: usize, required: i64, outcome: Outcome) {
         let mut counts = self.counts.lock();
         let counts = counts.entry(kind).or_default();
-        let Some(response) = response else {
-            counts.failed += 1;
-            return;
+        let response = match outcome {
+            Outcome::Served(response) => response,
+            Outcome::Null => {
+                counts.null += 1;
+                let interval = self.started_at.elapsed().as_millis() / NULL_INTERVAL.as_millis();
+                self.null_intervals.lock().insert(interval);
+                return;
+            }
+            Outcome::Unavailable => {
+                counts.failed += 1;
+                return;
+            }
         };
         let status = &response.cache_status;
         let is_marked = MARKS.iter().any(|mark| status.contains(mark));

@@ -97,9 +97,12 @@ pub(super) async fn measure(reads: u64, seed: u64) -> anyhow::Result<()> {
     let (mut soak, tasks) = Soak::start(folder.path()).await?;
     let mut administrator = Administrator::new(seed);
     print(&format!(
-        "\n## Soak\n\nSeed {seed}.\n\n| Event | Duration, s | Then until stable, s | New generations |\n|---|---|---|---|\n",
+        "\n## Soak\n\nSeed {seed}.\n\n| Event | Duration, s | Then until stable, s | New generations | Null replies, s |\n|---|---|---|---|---|\n",
     ));
     let reads_between = reads / (2 * (1 + TASKS_PER_FAULT) * FAULTS.len() as u64);
+    soak.clients.wait_for(reads_between).await;
+    // No event has caused the null replies of the start.
+    soak.clients.take_null_time();
     for fault in FAULTS {
         let inject = async |soak: &mut Soak| {
             soak.inject(fault).await;
@@ -117,9 +120,7 @@ pub(super) async fn measure(reads: u64, seed: u64) -> anyhow::Result<()> {
                 .await?;
         }
     }
-    soak.clients
-        .wait_for(reads.max(soak.clients.reads() + reads_between))
-        .await;
+    soak.clients.wait_for(reads).await;
     drop(tasks);
     print(&soak.clients.report());
     let violations = soak.clients.violations();
@@ -194,14 +195,13 @@ impl Soak {
         Ok((soak, tasks))
     }
 
-    /// Runs `event` after so many more reads, waits until all groups have recovered, and prints a row.
+    /// Runs `event`, waits until all groups have recovered and for so many more reads, and prints a row.
     async fn step(
         &mut self,
         name: &str,
         reads: u64,
         event: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        self.clients.wait_for(self.clients.reads() + reads).await;
         let generation = self.cluster.generation("accounts").await;
         let began = Instant::now();
         event(self).await?;
@@ -209,8 +209,10 @@ impl Soak {
         until_stable(&self.cluster).await;
         let generations = self.cluster.generation("accounts").await - generation;
         let recovery = began.elapsed().as_secs_f64() - duration;
+        self.clients.wait_for(self.clients.reads() + reads).await;
+        let nulls = self.clients.take_null_time().as_secs_f64();
         print(&format!(
-            "| {name} | {duration:.1} | {recovery:.1} | {generations} |\n"
+            "| {name} | {duration:.1} | {recovery:.1} | {generations} | {nulls:.1} |\n"
         ));
         let errors = self
             .writer

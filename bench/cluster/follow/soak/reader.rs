@@ -45,9 +45,19 @@ pub(super) struct Response {
     pub(super) cache_status: String,
 }
 
-impl Response {
-    fn from_http(answer: &Answer) -> Option<Self> {
-        (answer.status < 500).then(|| Self {
+pub(super) enum Outcome {
+    Served(Response),
+    /// `GCACHE.QUERY` has left the read to the database.
+    Null,
+    Unavailable,
+}
+
+impl Outcome {
+    fn from_http(answer: &Answer) -> Self {
+        if answer.status >= 500 {
+            return Self::Unavailable;
+        }
+        Self::Served(Response {
             body: answer.text(),
             cache_status: answer.cache_status().to_owned(),
         })
@@ -55,12 +65,14 @@ impl Response {
 
     /// Reduces a JSON body to the field at `pointer`. Any other body becomes a description.
     fn field(mut self, pointer: &str) -> Self {
-        let json: Value = serde_json::from_str(&self.body).unwrap_or_default();
-        self.body = match json.pointer(pointer) {
-            Some(Value::String(text)) => text.clone(),
-            Some(value) => value.to_string(),
-            None => format!("no {pointer} in {}", self.body),
-        };
+        if let Self::Served(Response { body, .. }) = &mut self {
+            let json: Value = serde_json::from_str(body).unwrap_or_default();
+            *body = match json.pointer(pointer) {
+                Some(Value::String(text)) => text.clone(),
+                Some(value) => value.to_string(),
+                None => format!("no {pointer} in {body}"),
+            };
+        }
         self
     }
 }
@@ -84,18 +96,13 @@ impl Reader {
         })
     }
 
-    /// Returns `None` if the row is unavailable, or if `GCACHE.QUERY` leaves it to the database.
-    pub(super) async fn read(
-        &mut self,
-        id: usize,
-        after: Option<&str>,
-    ) -> io::Result<Option<Response>> {
+    pub(super) async fn read(&mut self, id: usize, after: Option<&str>) -> io::Result<Outcome> {
         let header = after.map(|after| ("gcache-after", after));
         let option = after.map_or(Vec::new(), |after| vec!["AFTER", after]);
         match self {
             Self::Http(connection) => {
                 let answer = read(connection, id, header.as_slice()).await?;
-                Ok(Response::from_http(&answer))
+                Ok(Outcome::from_http(&answer))
             }
             Self::Resp(client) => {
                 let key = format!("accounts:{id}");
@@ -109,8 +116,7 @@ impl Reader {
                 connection
                     .send(&request("GET", &path, header.as_slice(), &[]))
                     .await?;
-                let response = Response::from_http(&connection.answer().await?);
-                Ok(response.map(|it| it.field("/0/version")))
+                Ok(Outcome::from_http(&connection.answer().await?).field("/0/version"))
             }
             Self::RespQuery(client) => {
                 let neighbor = id ^ 1;
@@ -120,24 +126,24 @@ impl Reader {
                 let mut command = vec!["GCACHE.QUERY", "statements", &sql];
                 command.extend(option);
                 command.push("STATUS");
-                Ok(call(client, &command)
-                    .await?
-                    .map(|it| it.field("/rows/0/0")))
+                Ok(call(client, &command).await?.field("/rows/0/0"))
             }
         }
     }
 }
 
-async fn call(client: &mut Client, command: &[&str]) -> io::Result<Option<Response>> {
+async fn call(client: &mut Client, command: &[&str]) -> io::Result<Outcome> {
     client.write(&encode(command)).await?;
     let reply = client.read().await?;
     let value = match &reply {
         Reply::Array(parts) => parts.first(),
         other => Some(other),
     };
-    let is_uncached = command[0] == "GCACHE.QUERY" && matches!(value, Some(Reply::Null));
-    if is_uncached || UNAVAILABLE.iter().any(|prefix| reply.is_error(prefix)) {
-        return Ok(None);
+    if command[0] == "GCACHE.QUERY" && matches!(value, Some(Reply::Null)) {
+        return Ok(Outcome::Null);
+    }
+    if UNAVAILABLE.iter().any(|prefix| reply.is_error(prefix)) {
+        return Ok(Outcome::Unavailable);
     }
     let (body, cache_status) = match &reply {
         Reply::Bulk(_) => (reply.text(), String::new()),
@@ -146,5 +152,5 @@ async fn call(client: &mut Client, command: &[&str]) -> io::Result<Option<Respon
         }
         other => (format!("{other:?}"), String::new()),
     };
-    Ok(Some(Response { body, cache_status }))
+    Ok(Outcome::Served(Response { body, cache_status }))
 }
