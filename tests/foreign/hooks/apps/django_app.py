@@ -17,6 +17,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from unittest import TestCase
@@ -357,6 +358,16 @@ def privacy(text):
     from gcache_django.literals import has_private_literals, parameterize, reported
 
     return has_private_literals(parameterize(text)), reported(text, False)
+
+
+def ping_with_pauses(url, seconds):
+    from gcache_django.polling import Task
+    from gcache_django.resp import RespPool
+
+    task = Task(RespPool(url, seconds).poll(lambda it: it.poll_exchange([("PING",)])))
+    while not task.poll():
+        time.sleep(seconds)
+    return task.has_succeeded
 
 
 def started_threads():
