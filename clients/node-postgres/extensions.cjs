@@ -5,8 +5,9 @@ const MAX_NAMES = 256;
 const RETRY_MS = 60000;
 const NAME = /^[a-z_][a-z0-9_]{0,62}$/;
 // Every overload in every schema must qualify. An application's own function can take a lock whatever it declares.
+// A stable function that returns a set, such as crosstab, may run SQL from a string.
 const COLUMN = `array_to_string(ARRAY(SELECT proname FROM pg_catalog.pg_proc p WHERE proname = ANY ('{%s}') GROUP BY 1
-  HAVING bool_and(provolatile = 'i' AND p.oid < 16384 OR provolatile <> 'v' AND EXISTS (
+  HAVING bool_and(provolatile = 'i' AND p.oid < 16384 OR (provolatile = 'i' OR provolatile = 's' AND NOT proretset) AND EXISTS (
     SELECT FROM pg_catalog.pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'))), ' ') AS names`;
 
 const seen = new Set();

@@ -66,6 +66,11 @@ def a_probe_connects_with_tls_and_a_token(first):
         until("the read waits", lambda: app.site.database.execute(f"SELECT 1 {SLEEPING}").fetchone())
 
 
+@scenario(only="django", warm=False)
+def a_rarely_polled_probe_outlasts_the_handshake_timeout(app):
+    assert app.call("ping_with_pauses", app.site.secure_url, 6)
+
+
 @scenario()
 def a_slow_hit_sends_the_database_nothing(app):
     pauses = "SELECT sum(calls) FROM pg_stat_statements WHERE userid = 'app'::regrole AND query ~ 'pg_sleep.[$]'"
@@ -135,7 +140,8 @@ def read_only_functions_cause_no_lock_check(app):
 
 @scenario()
 def a_volatile_or_overloaded_function_of_an_extension_may_write(app):
-    for call, _ in itertools.product(["set_limit(0.3)", "acme.show_trgm(1)"], range(2)):
+    runs_sql = "crosstab2('SELECT name::text, name::text, name::text FROM items')::text"
+    for call, _ in itertools.product(["set_limit(0.3)", "acme.show_trgm(1)", runs_sql], range(2)):
         app.sql("BEGIN")
         app.sql(f"SELECT {call} FROM items")
         bypassed(app)

@@ -30,6 +30,7 @@ INSERT INTO samples (id, label) VALUES (2, ''), (3, NULL), (4, repeat('é', 5000
 CREATE ROLE cache LOGIN PASSWORD 'gcache';
 GRANT EXECUTE ON FUNCTION pg_current_wal_insert_lsn TO cache;
 CREATE EXTENSION pg_trgm;
+CREATE EXTENSION tablefunc;
 CREATE FUNCTION acme.show_trgm(int) RETURNS void IMMUTABLE LANGUAGE sql AS 'SELECT pg_advisory_xact_lock_shared($1)';
 CREATE ROLE tuned LOGIN PASSWORD 'gcache' IN ROLE app;
 ALTER ROLE tuned SET pg_trgm.similarity_threshold = 0.9;
