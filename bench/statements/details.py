@@ -43,7 +43,7 @@ def write_report(before: dict[str, Any], after: dict[str, Any], own_seconds: flo
     earlier, added = tallies(before), defaultdict[str, float](float)
     for (sql, outcome), (count, seconds) in tallies(after).items():
         earlier_count, earlier_seconds = earlier.get((sql, outcome), (0, 0))
-        # Each report values these anew, those of the warm-up included.
+        # Each report values these again, those of the warm-up included.
         if count and outcome in ("hit", "miss", "invalidated"):
             earlier_seconds = seconds * earlier_count / count
         added[outcome] += seconds - earlier_seconds
