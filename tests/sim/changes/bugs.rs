@@ -141,7 +141,10 @@ bugs! {
 }
 
 fn assert_caught(bug: Bug, run: Run, word: &str) {
-    let mut violations = (0..HISTORIES).filter_map(|seed| run(seed, Some(bug)).err());
+    // This bug needs a rare interleaving, so any change of the reader's timing moves its first seed far.
+    let is_rare = bug == Bug::AnnouncementBeforeReset;
+    let histories = if is_rare { 10 * HISTORIES } else { HISTORIES };
+    let mut violations = (0..histories).filter_map(|seed| run(seed, Some(bug)).err());
     let is_caught = violations.any(|violation| violation.contains(word));
-    assert!(is_caught, "{bug:?} survived {HISTORIES} histories");
+    assert!(is_caught, "{bug:?} survived {histories} histories");
 }
