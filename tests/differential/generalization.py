@@ -14,9 +14,9 @@ from testkit import HOST
 
 ROWS = 12
 # The reloads under each plan_cache_mode. gcache prepares a statement after 16 loads, and PostgreSQL considers a generic
-# plan after 5 more on one connection.
+# plan after 5 more on one connection. A forced generic plan also applies to an unprepared load, which never reuses it.
 RELOADS = {"auto": 25, "force_generic_plan": 4}
-PLAN_MODE = Read("probe", "SELECT plan_mode(id) FROM ballast WHERE id = 1")
+IS_GENERIC = Read("probe", "SELECT count(DISTINCT unique_value($1)) > 1 FROM ballast")
 LAST_OFFER = Read("probe", "SELECT count(*) FROM ballast")
 GENERIC_PLANS = (
     "SELECT count(*) FROM pg_stat_statements WHERE query ~ 'FROM orders' AND query ~ '[$]' AND calls > plans"
@@ -51,6 +51,12 @@ class Run:
 
     def cache(self, reads: list[Read]) -> None:
         self.site.supervisor.until(f"each {reads[0].kind} is a hit", lambda: self.compare(reads) == len(reads))
+
+    def assert_first_plan(self, *, is_generic: bool) -> None:
+        """Checks the kind of plan with which gcache loads a statement that it has not prepared."""
+        command = ["GCACHE.QUERY", "learning", IS_GENERIC.sql, "ARGS", *IS_GENERIC.arguments]
+        reply = self.site.supervisor.until("the probe is served", lambda: self.client.execute_command(*command))
+        assert json.loads(reply)["rows"] == [["t" if is_generic else "f"]], f"the wrong kind of plan: {reply}"
 
     def replace_rows(self, table: str) -> None:
         rows = (f"({key}, {', '.join(map(self.random.choice, COLUMNS.values()))})" for key in range(ROWS))
@@ -109,7 +115,7 @@ def prepare(site: Deployment) -> None:
     for table in TABLES:
         site.database.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, {', '.join(COLUMNS)})")
         site.database.execute(f"ALTER TABLE {table} REPLICA IDENTITY FULL; ANALYZE {table}")
-    groups = learning.groups_file([*TABLES, "ballast"]) + f'statements.plan_mode = "{PLAN_MODE.sql}"\n'
+    groups = learning.groups_file([*TABLES, "ballast"]) + f'statements.is_generic = "{IS_GENERIC.sql}"\n'
     (site.supervisor.directory / "generalization.toml").write_text(groups)
     site.publish(groups)
 
@@ -118,14 +124,13 @@ def check(site: Deployment, seed: int) -> None:
     """Replaces gcache. The second process has the statements that the first has learned."""
     prepare(site)
     site.database.execute("RESET TimeZone; ALTER ROLE postgres SET pg_stat_statements.track_planning = on")
-    site.database.execute("SET pg_stat_statements.track_planning = on")
+    site.database.execute("SET pg_stat_statements.track_planning = on; SET plan_cache_mode = force_custom_plan")
     for mode, reloads in RELOADS.items():
-        site.database.execute(f"ALTER ROLE postgres SET plan_cache_mode = {mode}; SET plan_cache_mode = {mode}")
+        site.database.execute(f"ALTER ROLE postgres SET plan_cache_mode = {mode}")
         site.start_gcache("serve", "--data-dir=generalization", groups="generalization.toml")
         with redis.Redis(HOST, site.gcache.resp_port, password=learning.TOKEN, protocol=2, socket_timeout=None) as link:
             run = Run(site, link, seed)
-            run.cache([PLAN_MODE])
-            site.database.execute("SET plan_cache_mode = force_custom_plan")
+            run.assert_first_plan(is_generic=mode != "auto")
             run.learn()
             site.database.execute("SELECT pg_stat_statements_reset()")
             run.reload(reloads)
@@ -137,4 +142,5 @@ def check(site: Deployment, seed: int) -> None:
         served = Counter(it.kind for it in run.served)
         assert served >= Counter(MIN_SERVED), f"too few reads were served: {served}"
         assert mode != "auto" or generic >= MIN_GENERIC_PLANS, f"only {generic} statements reused a generic plan"
-        print(f"generalization, {mode}: {dict(served)} served as by PostgreSQL, {generic} plans reused", flush=True)
+        plans = f"{generic} generic plans reused" if mode == "auto" else "generic plans from the first load"
+        print(f"generalization, {mode}: {dict(served)} served as by PostgreSQL, {plans}", flush=True)

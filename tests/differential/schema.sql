@@ -26,8 +26,9 @@ CREATE FUNCTION delay(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGI
     RETURN true;
 END $$;
 
-CREATE FUNCTION plan_mode(int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
-    RETURN current_setting('plan_cache_mode');
+-- A custom plan folds a call with a parameter into a constant. A generic plan calls it for each row.
+CREATE FUNCTION unique_value(text) RETURNS uuid IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+    RETURN gen_random_uuid();
 END $$;
 
 CREATE VIEW swapped (id, a, b) AS SELECT id, b, a FROM t1 WHERE c IS DISTINCT FROM 1;
