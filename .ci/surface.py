@@ -197,7 +197,8 @@ def usage_report(dev: Dev) -> object:
     """The report of `LEARNING_GROUP`, once it has a learned statement, a refused one, and a hook's figures for both."""
     learned, refused = "SELECT count(*) FROM dev", "SELECT count(*) FROM teams"
     usage = {learned: {"hit": [9, 0], "miss": [1, 900]}, refused: {"unmatched": [5, 900]}}
-    call(dev, "GCACHE.REPORT", "app", json.dumps([{"sql": it, "outcomes": usage[it]} for it in usage]), token=TOKEN)
+    entries = [{"sql": it, "outcomes": usage[it], "bypasses": [{"name": "replica", "count": 1}]} for it in usage]
+    call(dev, "GCACHE.REPORT", "app", json.dumps(entries), token=TOKEN)
 
     def complete_report() -> object:
         replies = [call(dev, "GCACHE.QUERY", "app", sql, token=TOKEN) for sql in usage]

@@ -3,6 +3,7 @@
 //! A frontend sums the reports and forwards them to one node, which keeps an hour of them (`ledger`). Each node
 //! measures its own queries and loads (`costs`).
 
+pub(crate) mod bypasses;
 pub(crate) mod costs;
 pub(crate) mod ledger;
 
@@ -11,6 +12,7 @@ use std::ops::AddAssign;
 
 use serde::Deserialize;
 
+use self::bypasses::{Bypass, Bypasses};
 use super::shape::{Generality, generalize};
 
 /// The limits of the SQL in one [`Usage`]. Further statements count as [`OTHER`].
@@ -108,6 +110,8 @@ pub(crate) type Outcomes = BTreeMap<Outcome, Tally>;
 pub(crate) struct Usage {
     statements: BTreeMap<String, Outcomes>,
     sql_bytes: usize,
+    /// The causes of [`Outcome::Session`], for all statements.
+    pub(crate) bypasses: Bypasses,
 }
 
 impl Usage {
@@ -120,11 +124,16 @@ impl Usage {
         struct Reported {
             sql: String,
             outcomes: BTreeMap<String, (u64, u64)>,
+            #[serde(default)]
+            bypasses: Vec<Bypass>,
         }
         const EXPECTED: &str = r#"the report must be JSON such as [{"sql":"SELECT ...","outcomes":{"miss":[COUNT,MICROSECONDS]}}]"#;
         let mut usage = Self::default();
-        for Reported { sql, outcomes } in
-            serde_json::from_slice::<Vec<Reported>>(json).map_err(|_| EXPECTED)?
+        for Reported {
+            sql,
+            outcomes,
+            bypasses,
+        } in serde_json::from_slice::<Vec<Reported>>(json).map_err(|_| EXPECTED)?
         {
             if outcomes
                 .values()
@@ -136,6 +145,7 @@ impl Usage {
                 Some((Outcome::named(&name)?, Tally { count, micros }))
             });
             usage.add(sql, known);
+            usage.bypasses.add(bypasses);
         }
         Ok(usage)
     }
@@ -159,6 +169,7 @@ impl Usage {
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
+        self.bypasses.add(other.bypasses.to_vec());
         other
             .into_statements()
             .for_each(|(sql, outcomes)| self.add(sql, outcomes));
@@ -166,7 +177,10 @@ impl Usage {
 
     /// Merges lists of all lengths, and removes comments and any compared value that a client has left.
     pub(crate) fn generalized(self) -> Self {
-        let mut usage = Self::default();
+        let mut usage = Self {
+            bypasses: self.bypasses,
+            ..Self::default()
+        };
         for (sql, outcomes) in self.statements {
             usage.add(
                 generalize(&sql, Generality::Widest).unwrap_or_default(),

@@ -7,6 +7,7 @@ use super::wire::{GetUsageRequest, GroupUsage, NodeCosts, group_usage, node_cost
 use crate::ids::GroupId;
 use crate::rpc::connect::Target;
 use crate::rpc::control::{RequestFailure, call_node};
+use crate::statements::usage::bypasses::Bypass;
 use crate::statements::usage::costs::Costs;
 use crate::statements::usage::{Outcome, Tally, Usage};
 
@@ -18,6 +19,12 @@ pub(crate) fn to_wire(group: GroupId, usage: Usage) -> GroupUsage {
         count: tally.count,
         microseconds: tally.micros,
     };
+    let bypasses = usage.bypasses.to_vec().into_iter();
+    let bypasses = bypasses.map(|it| group_usage::Bypass {
+        name: it.name,
+        arguments: it.arguments,
+        count: it.count,
+    });
     let statements = usage
         .into_statements()
         .map(|(sql, outcomes)| group_usage::Statement {
@@ -27,12 +34,19 @@ pub(crate) fn to_wire(group: GroupId, usage: Usage) -> GroupUsage {
     GroupUsage {
         group: group.0,
         statements: statements.collect(),
+        bypasses: bypasses.collect(),
         ..GroupUsage::default()
     }
 }
 
 pub(crate) fn from_wire(wire: GroupUsage) -> Usage {
     let mut usage = Usage::default();
+    let bypasses = wire.bypasses.into_iter().map(|it| Bypass {
+        name: it.name,
+        arguments: it.arguments,
+        count: it.count,
+    });
+    usage.bypasses.add(bypasses);
     for statement in wire.statements {
         let outcomes = statement.outcomes.iter().filter_map(|it| {
             Some((

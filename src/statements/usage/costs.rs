@@ -103,7 +103,7 @@ impl CostEstimator {
         self.charge(elapsed.count, micros, now);
     }
 
-    /// Adds a load that no read has asked for, at its statement's mean time.
+    /// Adds a load that answers no read, at its statement's mean time.
     pub(crate) fn add_check(&mut self, group: GroupId, name: &str, now: Millis) {
         if let Some(times) = self.loads.get(&(group, name.to_owned())) {
             let micros = times.mean(self.delay());

@@ -1,7 +1,8 @@
 //! The last hour of one group's usage, by minute. Pure.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use super::bypasses::Bypasses;
 use super::{MAX_SQL_BYTES, MAX_STATEMENTS, OTHER, Outcome, Outcomes, Tally, Usage};
 use crate::ids::Millis;
 
@@ -55,6 +56,8 @@ pub(crate) struct Totals {
 pub(crate) struct Ledger {
     statements: HashMap<String, Statement>,
     sql_bytes: usize,
+    /// By minute.
+    bypasses: BTreeMap<u64, Bypasses>,
     /// The minute of the last report.
     minute: u64,
     pub(crate) totals: Totals,
@@ -71,6 +74,8 @@ impl Ledger {
     pub(crate) fn add(&mut self, usage: Usage, now: Millis) {
         self.expire(now);
         self.minute = minute_of(now);
+        let bypasses = self.bypasses.entry(self.minute).or_default();
+        bypasses.add(usage.bypasses.to_vec());
         let (mut reads, mut unmatched) = (0.0, 0.0);
         for (sql, outcomes) in usage.into_statements() {
             let counts = outcomes.iter().filter(|(outcome, _)| outcome.is_read());
@@ -127,6 +132,8 @@ impl Ledger {
         if self.minute == minute_of(now) {
             return;
         }
+        self.bypasses
+            .retain(|minute, _| minute + KEPT_MINUTES >= minute_of(now));
         self.statements.retain(|_, statement| {
             statement
                 .minutes
@@ -147,6 +154,9 @@ impl Ledger {
     /// The usage of the current minute and the `minutes` before it.
     pub(crate) fn usage(&self, minutes: u64, now: Millis) -> Usage {
         let (mut usage, first) = (Usage::default(), minute_of(now).saturating_sub(minutes));
+        for (_, bypasses) in self.bypasses.range(first..).rev() {
+            usage.bypasses.add(bypasses.to_vec());
+        }
         for (sql, statement) in &self.statements {
             let kept = statement
                 .minutes
@@ -215,6 +225,17 @@ mod tests {
             ),
             (1, 0, 5)
         );
+    }
+
+    #[test]
+    fn the_causes_of_bypasses_expire() {
+        let json = br#"[{"sql":"","outcomes":{},"bypasses":[{"name":"replica","count":1}]}]"#;
+        let mut ledger = Ledger::default();
+        ledger.add(Usage::parse(json).unwrap(), at(0));
+        let causes = [10, 11].map(|it| ledger.usage(10, at(it)).bypasses.to_vec().len());
+        assert_eq!(causes, [1, 0]);
+        ledger.expire(at(KEPT_MINUTES + 1));
+        assert!(ledger.bypasses.is_empty());
     }
 
     #[test]

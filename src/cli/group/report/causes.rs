@@ -10,6 +10,21 @@ use crate::statements::{Derivation, Derived};
 /// A listed statement as the reader has analyzed it.
 pub(super) type Analysis<'a> = (&'a Derivation, &'a Result<Derived, String>);
 
+const DJANGO_SESSION: &str = r#""django_session"."expire_date" >"#;
+
+const LEARNED_SINCE: &str = "it had not been learned yet";
+const NOT_CACHED: &str = "no result was cached for the arguments";
+
+/// Whether a cause ends by itself. In a warm group, misses are no longer first loads.
+pub(super) fn is_warm_up(cause: &str, is_warming_up: bool) -> bool {
+    cause == LEARNED_SINCE || (is_warming_up && cause == NOT_CACHED)
+}
+
+/// Whether a remedy is something to do. Every other one begins with one of these words.
+pub(super) fn is_action(remedy: &str) -> bool {
+    !["none", "wait"].iter().any(|it| remedy.starts_with(it))
+}
+
 /// Returns the cause and the remedy. `analysis` is `None` if the statement is not listed.
 pub(super) fn explain(
     outcome: Outcome,
@@ -33,6 +48,10 @@ pub(super) fn explain(
     let (cause, remedy) = match outcome {
         Outcome::Unmatched => return unmatched(sql, analysis),
         Outcome::Invalidated => return (format!("writes invalidated its results{on}"), narrow),
+        Outcome::Miss | Outcome::Declined if sql.contains(DJANGO_SESSION) => (
+            "Django's session query has the current time as an argument",
+            "none",
+        ),
         Outcome::Declined => {
             let remedy = if on.contains("any change") {
                 narrow
@@ -47,7 +66,7 @@ pub(super) fn explain(
             );
         }
         Outcome::Miss | Outcome::Hit | Outcome::VerifiedHit => (
-            "no result was cached for the arguments",
+            NOT_CACHED,
             "none while the cache warms up; avoid arguments that never repeat, such as the current time; if \
              `gcache top` shows evictions, raise node.memory",
         ),
@@ -61,8 +80,8 @@ pub(super) fn explain(
             "read before the transaction's first write, or outside it",
         ),
         Outcome::Session => (
-            "the connection's role or settings differ from gcache's",
-            "see the hook's log, which names the difference",
+            "its connection bypassed gcache",
+            "see the hook's log, which names the cause",
         ),
         Outcome::Direct => (
             "outside a scope, the database answers it faster than gcache",
@@ -74,8 +93,8 @@ pub(super) fn explain(
         ),
         Outcome::Write => ("writes, transaction control and other commands", "none"),
         Outcome::Token => (
-            "the hook's token queries and session checks",
-            "use persistent connections; each uncached statement that you remove saves a token too",
+            "the hook's queries for the WAL position and the session's settings",
+            "none if connections are persistent; each uncached statement that you remove saves one of these too",
         ),
     };
     (cause.to_owned(), remedy)
@@ -117,7 +136,7 @@ pub(super) fn not_learned(
     }
     let (cause, remedy) = match analysis {
         Some((_, Err(_))) => return unmatched(sql, analysis),
-        Some(_) => ("it had not been learned yet", "none"),
+        Some(_) => (LEARNED_SINCE, "none"),
         None if offers.queued.iter().any(|it| it.name == name) => (
             "it is queued to be learned",
             "wait; if the queue does not shrink, run `gcache changes status`",

@@ -2,8 +2,7 @@
 
 mod causes;
 mod learning;
-
-use std::fmt::Write as _;
+mod remaining;
 
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};
@@ -26,9 +25,6 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 /// The limits of the text output.
 const MAX_SHOWN_STATEMENTS: usize = 15;
 const MAX_SHOWN_CHARS: usize = 220;
-
-/// The text omits a cause with less than this share of its statement's remaining time.
-const MIN_SHOWN_SHARE: f64 = 0.2;
 
 /// With fewer reads, first loads and connection checks can outweigh the hits.
 const MIN_REPRESENTATIVE_READS: f64 = 1000.0;
@@ -142,6 +138,12 @@ fn summarize(
     costs: &Costs,
     offers: &GetRefusalsResponse,
 ) -> Value {
+    let mut bypasses = usage.bypasses.to_vec();
+    bypasses.sort_by_key(|it| std::cmp::Reverse(it.count));
+    let bypasses = bypasses.iter().filter_map(|it| {
+        let [cause, remedy] = it.explain()?;
+        Some(json!({ "name": it.name, "count": it.count, "cause": cause, "remedy": remedy }))
+    });
     let (mut all, mut statements) = (Outcomes::new(), Vec::new());
     for (sql, mut outcomes) in usage.into_statements() {
         if let Some(name) = group.statements().and_then(|it| it.name_of(&sql)) {
@@ -173,6 +175,7 @@ fn summarize(
         "own_queries": costs.own.count,
         "own_seconds": own,
         "net_saving": (uncached > 0.0).then(|| (saved - tokens - own) / uncached),
+        "bypasses": bypasses.collect::<Vec<_>>(),
         "statements": statements,
     })
 }
@@ -220,6 +223,11 @@ fn statement(
     })
 }
 
+fn time_and_share(seconds: f64, report: &Value) -> String {
+    let percent = 100.0 * seconds / number(&report["uncached_seconds"]);
+    format!("{seconds:.2} s ({percent:.0}%)")
+}
+
 fn text(report: &Value) -> String {
     let (group, minutes) = (plain(&report["group"]), &report["minutes"]);
     let Some(saving) = report["net_saving"].as_f64() else {
@@ -229,13 +237,7 @@ fn text(report: &Value) -> String {
         );
     };
     let uncached = number(&report["uncached_seconds"]);
-    let time = |value: &Value| {
-        format!(
-            "{:.2} s ({:.0}%)",
-            number(value),
-            100.0 * number(value) / uncached
-        )
-    };
+    let time = |value: &Value| time_and_share(number(value), report);
     let verb = if report["is_prediction"] == true {
         "would save"
     } else {
@@ -243,8 +245,8 @@ fn text(report: &Value) -> String {
     };
     let mut text = format!(
         "In the last {minutes} minutes, {} of {} reads were hits. Without gcache, the application's statements take \
-         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for token queries and {} for \
-         gcache's own {} queries.\n",
+         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for the hooks' checks and {} \
+         for gcache's own {} queries.\n",
         report["hits"],
         report["reads"],
         // Adding zero turns -0 into 0.
@@ -255,39 +257,7 @@ fn text(report: &Value) -> String {
         report["own_queries"],
     );
     text += &caveats(report);
-    let statements = report["statements"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    for it in statements.iter().take(MAX_SHOWN_STATEMENTS) {
-        let (remaining, saved) = (time(&it["remaining_seconds"]), time(&it["saved_seconds"]));
-        let name = it["name"].as_str().unwrap_or(if it["sql"].is_null() {
-            "other statements"
-        } else if report["learning"].is_null() {
-            "not listed"
-        } else {
-            "not learned"
-        });
-        let _infallible = writeln!(text, "\n{name}: {remaining} remain, {saved} saved");
-        if let Some(sql) = it["sql"].as_str() {
-            let _infallible = writeln!(text, "  {}", plain(&abbreviated(sql).into()));
-        }
-        let causes = it["causes"].as_array().into_iter().flatten();
-        for cause in causes.filter(|cause| {
-            number(&cause["seconds"]) >= MIN_SHOWN_SHARE * number(&it["remaining_seconds"])
-        }) {
-            let [outcome, why, remedy] =
-                ["outcome", "cause", "remedy"].map(|field| plain(&cause[field]));
-            let _infallible = writeln!(
-                text,
-                "  {outcome}, {} times: {why}\n    remedy: {remedy}",
-                cause["count"]
-            );
-        }
-    }
-    if statements.len() > MAX_SHOWN_STATEMENTS {
-        let _infallible = writeln!(text, "\n--json lists all {} statements.", statements.len());
-    }
-    text
+    text + &remaining::text(report)
 }
 
 fn caveats(report: &Value) -> String {

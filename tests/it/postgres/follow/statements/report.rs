@@ -108,6 +108,40 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
 }
 
 #[tokio::test]
+async fn the_report_begins_with_bypasses_and_actions_and_folds_the_warm_up() {
+    let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
+    let sessions = r#"SELECT 1 FROM "django_session" WHERE "django_session"."expire_date" > $1"#;
+    let bypasses = json!([
+        { "name": "setting", "arguments": ["app.mode", "gcache\";\n"], "count": 1 },
+        { "name": "replica", "count": 2 },
+        { "name": "of-a-newer-hook", "count": 9 },
+    ]);
+    let usage = json!([
+        { "sql": LISTED, "outcomes": { "miss": [5, 9000] } },
+        { "sql": sessions, "outcomes": { "declined": [2, 8000] } },
+        { "sql": "", "outcomes": { "token": [1, 7000] }, "bypasses": bypasses },
+        { "sql": UNLISTED, "outcomes": { "session": [3, 1000] } },
+    ]);
+    let report = add(&f, usage, 10).await;
+    let text = f.cluster.must(&["group", "report", "shop"]).await;
+    let mut rest = text.as_str();
+    for words in [
+        "2 times, because it is connected to a replica\n  remedy: send",
+        "ALTER ROLE \"gcache\" SET app.mode = <value>",
+        "session, 3 times",
+        "the current time as an argument\n    remedy: none\n",
+        "checks, 1 time:",
+        "warm-up, 5 times",
+    ] {
+        assert!(rest.contains(words), "{words}: {text}");
+        rest = rest.split_once(words).unwrap().1;
+    }
+    assert!(!text.contains("token") && !text.contains("many:"), "{text}");
+    assert_eq!(report["bypasses"].as_array().unwrap().len(), 2);
+    assert_eq!(report["statements"][0]["name"], "many");
+}
+
+#[tokio::test]
 async fn a_report_of_few_reads_has_a_caveat_and_no_negative_zero() {
     let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
     let usage = json!([
