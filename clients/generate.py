@@ -1,5 +1,6 @@
-"""Writes the hooks' lists of read-only functions from the server's. With --check, fails unless they are current."""
+"""Writes the hooks' copies of the server's function list and bypass causes. --check fails unless they are current."""
 
+import json
 import sys
 import textwrap
 from pathlib import Path
@@ -7,9 +8,10 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 SOURCE = "src/statements/learning/functions.txt"
 NOTICE = f"Generated from {SOURCE} by clients/generate.py. Do not edit."
+BYPASSES = "src/statements/usage/bypasses.txt"
 
 
-def generated() -> dict[Path, str]:
+def functions() -> dict[Path, str]:
     lines = (HERE.parent / SOURCE).read_text().splitlines()
     words = sorted({word for line in lines if not line.startswith(("#", "[")) for word in line.split()})
     names = textwrap.indent(textwrap.fill(" ".join(words), 112), "    ")
@@ -18,8 +20,17 @@ def generated() -> dict[Path, str]:
     return {HERE / "django/gcache_django/functions.py": python, HERE / "node-postgres/functions.cjs": node}
 
 
+def explanations() -> dict[Path, str]:
+    notice = NOTICE.replace(SOURCE, BYPASSES)
+    paragraphs = [it.splitlines() for it in (HERE.parent / BYPASSES).read_text().split("\n\n")[1:]]
+    table = json.dumps({name: [cause, remedy] for name, cause, remedy in paragraphs}, indent=2)
+    python = f'"""{notice}"""\n\nEXPLANATIONS = {table}  # fmt: skip\n'
+    node = f"// {notice}\n/** @type {{Record<string, string[]>}} */\nexports.EXPLANATIONS = {table};\n"
+    return {HERE / "django/gcache_django/explanations.py": python, HERE / "node-postgres/explanations.cjs": node}
+
+
 if __name__ == "__main__":
-    for path, text in generated().items():
+    for path, text in (functions() | explanations()).items():
         if "--check" not in sys.argv:
             path.write_text(text)
         elif path.read_text() != text:

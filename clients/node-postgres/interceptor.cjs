@@ -100,7 +100,10 @@ class Interceptor {
     if (typeof original !== "string") return;
     const text = stripComments(original);
     call.effect = Math.max(classify(text), isPlain ? Effect.NONE : Effect.UNKNOWN);
-    if (call.effect >= Effect.WRITE) this.#session.watch(customNames(original, values));
+    if (call.effect >= Effect.WRITE) {
+      this.#session.watch(customNames(original, values));
+      this.#session.bypasses.beforeWrite(text);
+    }
     if (call.effect > Effect.READ && /^[\s(]*select\b.*\bfrom\b/is.test(text)) {
       if (call.effect === Effect.UNKNOWN) call.readText = text;
       const isLong = text.length > MAX_CHARS;
@@ -125,9 +128,12 @@ class Interceptor {
   /** @param {Call} call */
   #mayRead(call) {
     const [{ mode }, { name, text }] = [this.#gcache.options, call.query];
-    if (mode === "record" || this.#client.pipeline) return false;
+    if (mode === "record") return false;
     // A later call may give only the name, so the database must have prepared the statement.
-    return !name || !text || this.#client.connection.parsedStatements[name] === text;
+    const isPrepared = !name || !text || this.#client.connection.parsedStatements[name] === text;
+    if (isPrepared && !this.#client.pipeline) return true;
+    this.#session.bypasses.note(this.#client.pipeline ? "pipeline" : "unprepared");
+    return false;
   }
 
   /**
@@ -216,7 +222,9 @@ class Interceptor {
       call.readText = undefined;
       return;
     }
-    this.#gcache.usage.add(call.sql, (call.read ?? call).outcome, call.stopwatch?.msSince(call.sent) ?? 0);
+    const { outcome } = call.read ?? call;
+    this.#gcache.usage.add(call.sql, outcome, call.stopwatch?.msSince(call.sent) ?? 0);
+    if (outcome === "session") this.#gcache.usage.addBypass(this.#session.bypasses.causes);
     if (!call.readText) return;
     const ms = performance.now() - call.sent.at;
     call.read?.route.recordTime(call.read.key, ms);

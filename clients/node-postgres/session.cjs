@@ -1,7 +1,7 @@
 // Tracks a database connection, and decides whether and after which token gcache may answer for it.
+const { Bypasses, causesOfCheck } = require("./bypasses.cjs");
 const { Budget } = require("./costs.cjs");
 const extensions = require("./extensions.cjs");
-const { warnOnce } = require("./report.cjs");
 const { contents } = require("./results.cjs");
 const { currentBudget, isInScope } = require("./scopes.cjs");
 const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts, zoneOf } = require("./settings.cjs");
@@ -59,6 +59,7 @@ let lastDdlAt = -Infinity;
 const [ownQueries, hits] = [new Stopwatch(), new Stopwatch()];
 
 class Session {
+  bypasses = new Bypasses();
   #client;
   #wire;
   #gcache;
@@ -109,6 +110,7 @@ class Session {
   observe(effect) {
     const [{ status }, attached] = [this.#wire, this.#attached];
     this.#attached = null;
+    if (effect !== Effect.READ) this.bypasses.afterCommand();
     this.#transaction = Math.max(this.#transaction, effect);
     this.#mayHoldLock ||= effect >= Effect.UNKNOWN;
     if (this.#transaction) tokens.invalidate(attached?.ticket);
@@ -173,7 +175,8 @@ class Session {
     if (this.#gcache.isDown() || now < budget.pausedUntil) return "unavailable";
     if (isServing && now < budget.laggingUntil && route.isFast(key)) return "unavailable";
     if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return "transaction";
-    if (now < this.#bypassUntil || !this.#canWait(timeoutMs, "a query_timeout")) return "session";
+    if (now < this.#bypassUntil || this.bypasses.isInTenantSchema(now)) return "session";
+    if (!this.#canWait(timeoutMs, "query_timeout")) return "session";
     const hasToken = !this.#transaction && tokens.shared();
     if (this.#mayShare && (hasToken || budget.affordsToken(route.cost))) return "";
     read.cost = route.cost;
@@ -204,7 +207,11 @@ class Session {
     }
     if (!after || !(await this.#keepAlive())) return null;
     statement.zone = zoneOf(this.#wire.timeZone);
-    if (statement.zone && !gcache.session()?.features.includes("zone")) return null;
+    if (statement.zone && !gcache.session()?.features.includes("zone")) {
+      if (gcache.session()) this.bypasses.note("time-zone");
+      else read.outcome = "unavailable";
+      return null;
+    }
     const sent = mark();
     const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
     read.budget.recordCache(read.route.cost, Boolean(reply.answer), hasSharedToken);
@@ -240,7 +247,7 @@ class Session {
    */
   #canWait(limitMs, name) {
     if (limitMs >= MAX_WAITS * this.#gcache.options.timeoutMs) return true;
-    warnOnce(`reads bypass gcache under ${name} of less than ${MAX_WAITS} times its timeoutMs`);
+    this.bypasses.note("short-timeout", name, String(MAX_WAITS));
     return false;
   }
 
@@ -248,7 +255,8 @@ class Session {
   #idleLimit() {
     const inTransaction = this.#wire.status === "T";
     const timeout = inTransaction ? this.#timeouts.idleInTransaction : this.#timeouts.idle;
-    if (!this.#canWait(timeout, "an idle timeout")) return null;
+    const name = inTransaction ? "idle_in_transaction_session_timeout" : "idle_session_timeout";
+    if (!this.#canWait(timeout, name)) return null;
     return Math.min(timeout * IDLE_SHARE, inTransaction ? MAX_IDLE_IN_TRANSACTION_MS : Infinity);
   }
 
@@ -288,6 +296,7 @@ class Session {
   async #takeToken(query) {
     tokens.share(query.then((row) => (this.#isSuitable ? tokenOf(row) : null)));
     const row = await query;
+    if (this.#isSuitable && !row.wrote) this.bypasses.note("replica");
     if (!this.#isSuitable || !row.wrote) return null;
     this.#transaction = row.wrote === "t" ? Effect.WRITE : Effect.NONE;
     if (this.#transaction) return null;
@@ -309,18 +318,16 @@ class Session {
       row = await this.#selectWithToken(`${columns}, ${IDENTITY}`);
       if (row.user) identities.set(identityKey(row), row);
     }
-    let causes = ["a denied check"];
+    let causes = [["denied-check"]];
     if (row.user) {
       row = { ...identities.get(identityKey(row)), ...row };
-      const wanted = Object.entries({ ...expected.facts, replica: "f", temporary_schema: 0, advisory_lock: "f" });
       const { differences, limits } = expected.compare(this.#customNames, row.settings);
-      causes = wanted.filter(([name, value]) => row[name] !== String(value)).map(([name]) => name);
-      if (!this.#gcache.options.roles.includes(row.user)) causes.push("roles");
+      causes = causesOfCheck(row, expected, this.#gcache.options.roles);
       if (!causes.length) causes = differences;
       [this.#timeouts, this.#maySleep, this.#wire.timeZone] = [limits, row.may_sleep === "t", row.time_zone];
       this.#hasPooler = row.pid !== String(this.#client.processID);
     }
-    for (const cause of causes) warnOnce(`a connection bypasses gcache because of: ${cause}`);
+    this.bypasses.recordCheck(causes, expected);
     [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];
     this.#failedChecks = causes.length ? this.#failedChecks + 1 : 0;
     this.#bypassUntil = this.#failedChecks > 1 ? performance.now() + RECHECK_MS : 0;

@@ -85,7 +85,7 @@ class Expected {
   }
 
   /**
-   * Returns a cause, with its remedy, for each setting that differs, and the session's timeouts.
+   * Returns a cause for each setting that differs, and the session's timeouts.
    * @param {Set<string>} custom
    * @param {string} settings The value of `column`.
    */
@@ -95,8 +95,8 @@ class Expected {
     const differences = this.#names(custom).flatMap((name, index) => {
       return index < TIMEOUTS.length ? [] : this.#difference(name, values[index] ?? "");
     });
-    if (custom.size > MAX_CUSTOM_NAMES) differences.push(`more than ${MAX_CUSTOM_NAMES} custom settings`);
-    if (custom.has(COMPUTED)) differences.push("set_config() with a computed name");
+    if (custom.size > MAX_CUSTOM_NAMES) differences.push(["custom-settings", String(MAX_CUSTOM_NAMES)]);
+    if (custom.has(COMPUTED)) differences.push(["computed-setting"]);
     return { differences, limits: timeouts(values.slice(0, TIMEOUTS.length).map(String)) };
   }
 
@@ -106,16 +106,15 @@ class Expected {
    */
   #difference(name, value) {
     const [wanted, digests] = [this.fixed[name], this.comparison.digests[name]];
-    if (wanted !== undefined)
-      return (SYNONYMS.get(value) ?? value) === wanted ? [] : [`${name}, which must be ${wanted}`];
+    if ((SYNONYMS.get(value) ?? value) === wanted) return [];
+    if (wanted !== undefined) return [name === "role" ? ["set-role"] : ["fixed-setting", name, wanted]];
     if (value === (digests ? this.#matched.get(name) : "")) return [];
     if (digests?.includes(crypto.createHash("sha256").update(value).digest("hex").slice(0, 16))) {
       this.#matched.set(name, value);
       return [];
     }
     // The value can be private, such as a tenant or an API key.
-    const remedy = `ALTER ROLE "${this.comparison.role.replaceAll('"', '""')}" SET ${name} = <value>`;
-    return [`${name}. To give gcache this connection's value, a superuser can run: ${remedy}`];
+    return [["setting", name, this.comparison.role.replaceAll('"', '""')]];
   }
 }
 

@@ -8,6 +8,9 @@ const MAX_TOTAL_CHARS = 2 << 20;
 const MAX_COMMAND_BYTES = 255 << 10;
 // Longer than a listed statement, and fits in a command however it is escaped.
 const MAX_SQL_CHARS = 20000;
+// Further causes of bypasses are only logged, and longer arguments are truncated.
+const MAX_CAUSES = 64;
+const MAX_ARGUMENT_CHARS = 128;
 // The factor by which each hit moves the estimate of the median.
 const MEDIAN_STEP = 1.05;
 
@@ -17,6 +20,8 @@ class Usage {
   #pool;
   /** @type {Map<string, Record<string, [count: number, ms: number]>>} By SQL and outcome. */
   #tallies = new Map();
+  /** @type {Map<string, {name: string, arguments: string[], count: number}>} */
+  #bypasses = new Map();
   #chars = 0;
   #estimator = new Estimator();
   /** @type {Map<boolean, number>} By whether the read has a barrier of its own. */
@@ -55,6 +60,21 @@ class Usage {
   }
 
   /**
+   * Follows `add` for a read with the outcome `session`.
+   * @param {import("./bypasses.cjs").Cause[]} causes
+   */
+  addBypass(causes) {
+    for (const cause of causes) {
+      const known = this.#bypasses.get(String(cause));
+      if (known) known.count++;
+      else if (this.#bypasses.size < MAX_CAUSES) {
+        const [name, ...values] = cause.map((it) => [...it].slice(0, MAX_ARGUMENT_CHARS).join(""));
+        this.#bypasses.set(String(cause), { name, arguments: values, count: 1 });
+      }
+    }
+  }
+
+  /**
    * Moves the estimate of a typical hit's wait, faster downwards, because the first hits are slow.
    * @param {string} after
    * @param {number} ms
@@ -85,13 +105,19 @@ class Usage {
     if (this.isSupported) for (const command of commands) await this.#pool.sendInBackground(command);
   }
 
+  *#entries() {
+    for (const [sql, outcomes] of this.#tallies) {
+      for (const tally of Object.values(outcomes)) tally[1] = Math.round(tally[1] * 1000);
+      yield JSON.stringify({ sql: sql.slice(0, MAX_SQL_CHARS), outcomes });
+    }
+    for (const it of this.#bypasses.values()) yield JSON.stringify({ sql: "", outcomes: {}, bypasses: [it] });
+  }
+
   #takeCommands() {
     /** @type {string[][]} */
     const reports = [];
     let bytes = Infinity;
-    for (const [sql, outcomes] of this.#tallies) {
-      for (const tally of Object.values(outcomes)) tally[1] = Math.round(tally[1] * 1000);
-      const entry = JSON.stringify({ sql: sql.slice(0, MAX_SQL_CHARS), outcomes });
+    for (const entry of this.#entries()) {
       const size = Buffer.byteLength(entry) + 1;
       if ((bytes += size) > MAX_COMMAND_BYTES) {
         reports.push([]);
@@ -99,7 +125,7 @@ class Usage {
       }
       reports[reports.length - 1].push(entry);
     }
-    [this.#tallies, this.#chars] = [new Map(), 0];
+    [this.#tallies, this.#bypasses, this.#chars] = [new Map(), new Map(), 0];
     return reports.map((entries) => ["GCACHE.REPORT", this.#options.group, `[${entries}]`]);
   }
 }

@@ -105,7 +105,9 @@ class CachingCursor(psycopg.Cursor[Any]):
             raise
         finally:
             session.running, self._carrier, seconds = None, None, time.monotonic() - started_at
-            usage.add(call.sql, call.database_outcome(), seconds)
+            usage.add(call.sql, outcome := call.database_outcome(), seconds)
+            if outcome == "session":
+                usage.add_bypass(session.bypasses.causes)
         if (read := call.read) and self.pgresult:
             read.route.record_time(read.key, seconds)
             if read.ticket:
@@ -150,6 +152,7 @@ class CachingCursor(psycopg.Cursor[Any]):
         if not route:
             if call.effect >= Effect.WRITE:
                 session.watch(settings.custom_names(original, call.params))
+                session.bypasses.before_write(text)
             return
         if session.client.options.mode == "record":
             call.statement = self._bind(session, call, options)

@@ -15,12 +15,11 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
-from . import extensions, scopes, settings, tokens
+from . import bypasses, extensions, scopes, settings, tokens
 from .client import Answer, Client, Decline, Statement
 from .costs import Budget, Cost
-from .report import warn_once
 from .routes import Route
-from .settings import Expected
+from .settings import Cause, Expected
 from .sql import Effect, is_terminated
 from .waiting import Waiter, WaiterError
 
@@ -93,6 +92,7 @@ class Session:
         self.running: Effect | None = None
         self.budget = Budget(CONNECTION_PAUSE_SECONDS)
         self.last_read: Read | None = None
+        self.bypasses = bypasses.Bypasses()
         self._connection = connection
         self._transaction = Effect.UNKNOWN if connection.pgconn.transaction_status in IN_PROGRESS else Effect.NONE
         self._checked_against: Expected | None = None
@@ -142,6 +142,7 @@ class Session:
                 tokens.share(ticket, _token(row))
             return
         effect = OPERATIONS.get(operation, Effect.UNKNOWN) if self.running is None else self.running
+        self.bypasses.after_command()
         self._transaction = max(self._transaction, effect)
         self._may_hold_lock |= effect >= Effect.UNKNOWN
         has_ended = self._connection.pgconn.transaction_status not in IN_PROGRESS
@@ -204,7 +205,7 @@ class Session:
             return "unavailable"
         if self._transaction >= Effect.WRITE:
             return "transaction"
-        if now < self._bypass_until:
+        if now < self._bypass_until or self.bypasses.is_in_tenant_schema(now):
             return "session"
         has_token = not self._transaction and tokens.shared()
         if not (self._sharing_scope() and (has_token or read.budget.affords_token(read.route.cost))):
@@ -214,7 +215,10 @@ class Session:
             return "transaction"
         if read.is_diverted:
             return read.route.cause or "direct"
-        return "session" if connection.pgconn.pipeline_status else ""
+        if connection.pgconn.pipeline_status:
+            self.bypasses.note("pipeline")
+            return "session"
+        return ""
 
     def _sharing_scope(self) -> scopes.Scope | None:
         return scopes.current() if self.client.options.share_tokens and self._token_sql == TOKEN else None
@@ -261,7 +265,10 @@ class Session:
     def _can_use_zone(self, zone: str) -> bool:
         """The hook's own query can have brought a new one, after a configuration reload."""
         expected = self._checked_against
-        return zone == self.zone and (not zone or (expected is not None and "zone" in expected.features))
+        if zone == self.zone and (not zone or (expected is not None and "zone" in expected.features)):
+            return True
+        self.bypasses.note("time-zone")
+        return False
 
     def _pause(self, read: Read, seconds: float) -> None:
         """Sleeps in the database, where a cancel request reaches the session and no idle timeout does."""
@@ -281,10 +288,12 @@ class Session:
         if timeout == math.inf:
             return MAX_IDLE_IN_TRANSACTION_SECONDS if in_transaction else timeout
         if timeout < MAX_WAITS * self.client.options.timeout:
-            warn_once(f'reads bypass gcache under an idle timeout of less than {MAX_WAITS} times its "timeout"')
+            name = "idle_in_transaction_session_timeout" if in_transaction else "idle_session_timeout"
+            self.bypasses.note("short-timeout", name, str(MAX_WAITS))
             return None
         # Without the hook, this read begins a transaction, in which idle_session_timeout does not apply.
         if not (in_transaction or self._connection.autocommit):
+            self.bypasses.note("manual-commit")
             return None
         return min(timeout * IDLE_SHARE, MAX_IDLE_IN_TRANSACTION_SECONDS if in_transaction else math.inf)
 
@@ -315,6 +324,8 @@ class Session:
         else:
             text = TOKEN_QUERY if self._token_sql == TOKEN else f"SELECT {WROTE}, {self._token_sql}"
             ticket, row = tokens.Ticket(), self._send(text)
+            if not row:
+                self.bypasses.note("replica")
         if not (self._is_suitable and row):
             return None
         self._transaction = Effect.WRITE if row["wrote"] == "t" else Effect.NONE
@@ -341,18 +352,13 @@ class Session:
         # Behind a pooler, a second statement can reach another server, so it repeats all columns.
         if not (row and IDENTITY_KEY(row) in identities) and (row := self._select_with_token(*columns, IDENTITY)):
             identities[IDENTITY_KEY(row)] = row
-        causes = ["a denied check"]
+        causes: list[Cause] = [("denied-check",)]
         if row:
             row = identities[IDENTITY_KEY(row)] | row
             self._may_sleep = row["may_sleep"] == "t"
-            wanted = expected.facts | {"replica": "f", "temporary_schema": "0", "advisory_lock": "f"}
             differences, self._timeouts = settings.compare(expected, self._custom_names, row["settings"])
-            causes = [name for name, value in wanted.items() if row.get(name) != value]
-            if row["user"] not in self.client.options.roles:
-                causes.append("roles")
-            causes = causes or differences
-        for cause in causes:
-            warn_once(f"a connection bypasses gcache because of: {cause}")
+            causes = bypasses.of_check(row, expected, self.client.options.roles) or differences
+        self.bypasses.record_check(causes, expected)
         self._is_suitable, self._may_hold_lock = not causes, row.get("advisory_lock") != "f"
         self._checked_against, self._checked_at, self._may_have_changed = expected, since, False
         self._failed_checks = self._failed_checks + 1 if causes else 0

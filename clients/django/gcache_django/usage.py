@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from .options import Options
 from .polling import Steps, Task
 from .resp import Command, Connection, RespPool
+from .settings import Cause
 from .timing import Estimator
 
 INTERVAL_SECONDS = 10
@@ -27,6 +28,9 @@ MAX_TOTAL_CHARS = 2 << 20
 MAX_COMMAND_BYTES = 255 << 10
 # Longer than a listed statement, and fits in a command however it is escaped.
 MAX_SQL_CHARS = 20_000
+# Further causes of bypasses are only logged, and longer arguments are truncated.
+MAX_CAUSES = 64
+MAX_ARGUMENT_CHARS = 128
 # The factor by which each hit moves the estimate of the median.
 MEDIAN_STEP = 1.05
 
@@ -38,6 +42,7 @@ class Batch:
         self.pid, self.chars = os.getpid(), 0
         # The count and the seconds, by SQL and outcome.
         self.tallies: dict[str, dict[str, list[float]]] = {}
+        self.bypasses: dict[Cause, int] = {}
         self.due_at = time.monotonic() + INTERVAL_SECONDS
         # Held by the task that sends it. Nothing waits for it.
         self.claim = threading.Lock()
@@ -77,6 +82,13 @@ class Usage:
         tally[0] += 1
         if seconds:
             tally[1] += self._estimator.database_seconds(sql, outcome, seconds)
+
+    def add_bypass(self, causes: list[Cause]) -> None:
+        """Follows `add` for a read with the outcome `session`."""
+        if batch := self._batch:
+            for cause in causes:
+                if cause in batch.bypasses or len(batch.bypasses) < MAX_CAUSES:
+                    batch.bypasses[cause] = batch.bypasses.get(cause, 0) + 1
 
     def record_hit(self, after: str, seconds: float) -> None:
         """Moves the estimate of a typical hit's wait, faster downwards, because the first hits are slow."""
@@ -134,12 +146,19 @@ class Usage:
             time.sleep(POLL_SECONDS)
 
 
+def _entries(batch: Batch) -> Iterator[object]:
+    for sql, tallies in batch.tallies.copy().items():
+        outcomes = {name: [count, round(seconds * 1e6)] for name, (count, seconds) in tallies.copy().items()}
+        yield {"sql": sql[:MAX_SQL_CHARS], "outcomes": outcomes}
+    for (name, *arguments), reads in batch.bypasses.copy().items():
+        bypass = {"name": name, "arguments": [it[:MAX_ARGUMENT_CHARS] for it in arguments], "count": reads}
+        yield {"sql": "", "outcomes": {}, "bypasses": [bypass]}
+
+
 def _encode(batch: Batch) -> Iterator[str]:
     entries: list[str] = []
     size = 0
-    for sql, tallies in batch.tallies.copy().items():
-        outcomes = {name: [count, round(seconds * 1e6)] for name, (count, seconds) in tallies.copy().items()}
-        entry = json.dumps({"sql": sql[:MAX_SQL_CHARS], "outcomes": outcomes})
+    for entry in map(json.dumps, _entries(batch)):
         if (size := size + len(entry) + 1) > MAX_COMMAND_BYTES:
             yield f"[{','.join(entries)}]"
             entries, size = [], len(entry)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from . import (  # noqa: F401
     arguments,
+    bypasses,
     declines,
     deployment,
     freshness,

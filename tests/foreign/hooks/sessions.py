@@ -17,6 +17,7 @@ from .scenarios import (
     scenario,
     served,
 )
+from .site import RELEASED
 
 
 @scenario()
@@ -282,4 +283,5 @@ def a_copy_of_the_database_is_not_served(app):
         served(app)
         app.connect(url=app.site.copy_url)
         bypassed(app)
-        assert "because of: server_started_us\n" in app.exit()
+        cause = "because of: server_started_us\n" if app.stack in RELEASED else "connected to another server"
+        assert cause in app.exit()

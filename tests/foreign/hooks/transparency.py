@@ -152,7 +152,7 @@ def a_session_that_cannot_wait_for_gcache_bypasses_it(app):
     served(app)
     app.sql("BEGIN")
     bypassed(app)
-    assert "idle timeout" in app.exit()
+    assert "idle_in_transaction_session_timeout is less than" in app.exit()
 
 
 @scenario(warm=False)
