@@ -42,7 +42,7 @@ pub(super) fn required_change(
 
 /// The change from an identity index that gcache set up to `FULL`, unless `FULL` would break writes. Without
 /// `is_forced`, an index that the user selected stays too, and so does one that protects a table from
-/// [`upgrade_warning`].
+/// [`full_hazard`].
 pub(super) fn conversion(
     server: &Server,
     record: &Record,
@@ -53,8 +53,7 @@ pub(super) fn conversion(
     if !matches!(current, Identity::Index(_)) {
         return None;
     }
-    let is_wanted = record.prefers_index(&leaf.table)
-        || upgrade_warning(server, leaf, &Identity::Full).is_some();
+    let is_wanted = record.prefers_index(&leaf.table) || full_hazard(server, leaf).is_some();
     // SQL that was copied from `group plan` leaves no record.
     let is_own = current.generated_index().is_some()
         || (record.identity(&leaf.table))
@@ -62,6 +61,24 @@ pub(super) fn conversion(
     let change = (is_own && (is_forced || !is_wanted)).then(|| IdentityChange::full(leaf))?;
     let check = check_leaf(server, leaf, &BTreeSet::new(), Some(&change));
     check.is_ok().then_some(change)
+}
+
+/// Another consumer of the table's changes, which may depend on its replica identity.
+pub(super) fn other_consumer(server: &Server, leaf: &Relation) -> Option<String> {
+    let other = leaf
+        .memberships
+        .iter()
+        .find(|it| it.publication != server.publication_name);
+    let other = other.map(|it| format!("the publication {}", identifier(&it.publication)));
+    other.or_else(|| server.unlisted_consumer.clone())
+}
+
+/// Why the table must not get `FULL` unless a group requires it.
+pub(super) fn full_hazard(server: &Server, leaf: &Relation) -> Option<String> {
+    if upgrade_warning(server, leaf, &Identity::Full).is_some() {
+        return Some("with a generated column, REPLICA IDENTITY FULL breaks writes after an upgrade to PostgreSQL 18".to_owned());
+    }
+    other_consumer(server, leaf).map(|it| format!("REPLICA IDENTITY FULL would affect {it}"))
 }
 
 /// A warning if the table's writes work with `identity` now, but would fail on PostgreSQL 18.

@@ -36,6 +36,8 @@ pub(super) struct Server {
     pub(super) own_slot: Option<String>,
     /// The database's other logical replication slots.
     pub(super) other_slots: Vec<String>,
+    /// A consumer that needs no publication, and so may read any table.
+    pub(super) unlisted_consumer: Option<String>,
     role: Option<Role>,
     pub(super) publication: Option<Publication>,
     #[serde(skip)]
@@ -197,7 +199,7 @@ impl Server {
         if !self.limits_slot_wal {
             warnings.push(
                 "max_slot_wal_keep_size is unlimited; set it above changes.max_retained, as a second guard against \
-                 a full disk. For the default of 4GiB: ALTER SYSTEM SET max_slot_wal_keep_size = '6GB'; \
+                 a full disk. It limits other consumers' slots too. For the default of 4GiB: ALTER SYSTEM SET max_slot_wal_keep_size = '6GB'; \
                  SELECT pg_reload_conf();"
                     .to_owned(),
             );

@@ -27,6 +27,10 @@ SELECT pg_catalog.json_build_object(
   'other_slots', ARRAY(
     SELECT slot_name FROM pg_catalog.pg_replication_slots
     WHERE database = pg_catalog.current_database() AND slot_name NOT IN (SELECT slot_name FROM own) ORDER BY 1),
+  'unlisted_consumer', coalesce(
+    (SELECT 'the slot ' || min(slot_name::text) FROM pg_catalog.pg_replication_slots
+      WHERE database = pg_catalog.current_database() AND plugin <> 'pgoutput'),
+    (SELECT min(extname::text) FROM pg_catalog.pg_extension WHERE extname IN ('pglogical', 'spock', 'bdr', 'pgactive'))),
   'role', (
     SELECT pg_catalog.json_build_object(
       'name', r.rolname,

@@ -8,7 +8,7 @@ use super::catalog::{Relation, Relations};
 use super::identity::{Identity, IdentityChange, IdentityPreference};
 use super::publish::{RequiredTable, columns_by_leaf};
 use super::record::Record;
-use super::safety::required_change;
+use super::safety::{full_hazard, required_change};
 use super::server::Server;
 use super::session::Session;
 use super::wal_cost::{self, WalCosts};
@@ -56,6 +56,8 @@ pub(super) struct Widening {
     pub(super) logged: LoggedColumns,
     /// For each table, the reason and the alternative.
     pub(super) notes: Vec<String>,
+    /// The names of the tables, by a short reason.
+    pub(super) tables: BTreeMap<String, Vec<String>>,
 }
 
 /// The inputs of a [`Widening`].
@@ -79,6 +81,8 @@ struct Candidate<'a> {
     spared: Vec<u32>,
     /// Why the identity cannot have the omitted columns.
     conflict: Option<String>,
+    /// What `FULL` would endanger.
+    hazard: Option<String>,
     /// Whether the table is published with such an identity now.
     is_ready: bool,
 }
@@ -94,6 +98,18 @@ impl Planner<'_> {
         let costs = wal_cost::read(session, spared).await?;
         for candidate in candidates {
             if let Some(reason) = candidate.reason(&costs, self.stage) {
+                let short = match (&candidate.hazard, &candidate.conflict) {
+                    (Some(hazard), _) => hazard.as_str(),
+                    (None, Some(_)) => {
+                        "REPLICA IDENTITY FULL conflicts with a generated column or a publication"
+                    }
+                    (None, None) => "REPLICA IDENTITY FULL would add much WAL",
+                };
+                widening
+                    .tables
+                    .entry(short.to_owned())
+                    .or_default()
+                    .push(candidate.table.table.to_string());
                 widening.notes.push(format!(
                     "dependencies on {} are not narrowed by {}, which its replica identity omits, so a write \
                      invalidates more results: {reason}",
@@ -121,6 +137,7 @@ impl Planner<'_> {
         let candidates = wanted.into_iter().filter_map(|(oid, wanted)| {
             let (mut columns, mut spared, mut conflict, mut is_ready) =
                 (Vec::new(), Vec::new(), None, true);
+            let mut hazard = None;
             for leaf in self.relations.leaves(oid) {
                 let change = |needed: &BTreeSet<&str>| {
                     required_change(self.server, &record, leaf, needed, self.preference)
@@ -131,7 +148,10 @@ impl Planner<'_> {
                 let is_full =
                     |it: &Option<IdentityChange>| it.as_ref().is_some_and(IdentityChange::is_full);
                 match change(&(&required | &wanted)) {
-                    Ok(change) if is_full(&change) && !is_full(&minimal) => spared.push(leaf.oid),
+                    Ok(change) if is_full(&change) && !is_full(&minimal) => {
+                        spared.push(leaf.oid);
+                        hazard = hazard.or_else(|| full_hazard(self.server, leaf));
+                    }
                     Ok(_) => {}
                     Err(error) => conflict = Some(error),
                 }
@@ -157,6 +177,7 @@ impl Planner<'_> {
                 logged,
                 spared,
                 conflict,
+                hazard,
                 is_ready,
             })
         });
@@ -170,8 +191,11 @@ impl Candidate<'_> {
         const REMEDY: &str = "to narrow them, run the script of `gcache changes sql`";
         match wal_cost::highest(costs, self.spared.iter().copied()) {
             _ if self.conflict.is_some() => self.conflict.clone(),
+            _ if self.hazard.is_some() => (self.hazard.as_ref()).map(|it| {
+                format!("{it}; to narrow them anyway, pass --full-identity to `gcache changes sql`")
+            }),
             Some(cost) if cost.is_high() => Some(format!(
-                "{cost}; to narrow them anyway, which a cluster below version 19 requires, pass --full-identity to \
+                "{cost}; to narrow them anyway, which a gcache cluster below version 19 requires, pass --full-identity to \
                  `gcache changes sql`, or --index-identity for NOT NULL columns"
             )),
             _ if stage == Stage::AfterScript || !self.is_ready => None,

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Batch;
 use crate::origin::postgres::analysis::follow::catalog::{Generated, IdentityKind, Relations};
-use crate::origin::postgres::analysis::follow::identity::{Identity, IdentityPreference};
+use crate::origin::postgres::analysis::follow::identity::IdentityPreference;
 use crate::origin::postgres::analysis::follow::publish::RequiredTable;
 use crate::origin::postgres::analysis::follow::record::Record;
-use crate::origin::postgres::analysis::follow::safety::{required_change, upgrade_warning};
+use crate::origin::postgres::analysis::follow::safety::{full_hazard, required_change};
 use crate::origin::postgres::analysis::follow::server::Server;
 use crate::origin::postgres::analysis::follow::session::Session;
 use crate::origin::postgres::analysis::follow::wal_cost;
@@ -136,7 +136,7 @@ pub(in crate::origin::postgres::analysis::follow) async fn optional_needs(
             !keeps_index
                 && required_change(server, &record, leaf, &columns, IdentityPreference::Full)
                     .is_ok()
-                && upgrade_warning(server, leaf, &Identity::Full).is_none()
+                && full_hazard(server, leaf).is_none()
         })
     });
     let leaves = |need: &RequiredTable| relations.leaves(need.table).into_iter().map(|it| it.oid);
