@@ -12,6 +12,7 @@ mod environment;
 mod error;
 mod login;
 mod parts;
+pub(super) mod search_path;
 #[cfg(test)]
 mod tests;
 mod tls;
