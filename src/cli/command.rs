@@ -60,13 +60,14 @@ pub(super) enum Command {
     Dev(Dev),
     /// Prepare a database and gcache for an application
     ///
-    /// Checks the server, prints the SQL with its WAL cost, and runs it after confirmation. It creates a read-only
-    /// role, publishes the tables, writes a group that learns their statements, and prints the application's lines.
-    /// The administrator's password is not stored. Run it again to add tables.
+    /// Checks the server and the privileges, prints a summary, and asks for confirmation. It then creates a read-only
+    /// role, publishes the tables, writes a group that learns their statements, tests the role, and prints the
+    /// application's lines. The administrator's password is not stored. Run it again to add or repair tables.
     ///
     /// With the Debian package, `gcache-setup --learn URL` runs this and starts `gcache.service`.
     #[command(after_help = examples(&[
         "gcache setup --origin postgres://postgres@localhost/app",
+        "gcache setup --origin postgres://postgres@localhost/app --app-role shop --dry-run",
         "gcache setup --origin postgres://postgres@localhost/app --undo",
     ]))]
     Setup(Setup),

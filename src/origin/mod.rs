@@ -19,7 +19,10 @@ pub use self::postgres::changes::ChangeSource;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::Reader;
-pub(crate) use self::postgres::role::{Administrator, ReaderAccess, provision_reader};
+pub(crate) use self::postgres::role::{
+    Administrator, Progress, ReaderAccess, provision_reader, search_path_in, verify_reader,
+    with_search_path,
+};
 pub(crate) use self::postgres::{OUTPUT_SETTINGS, PgError, catalog, changes};
 
 use std::future::Future;
@@ -45,6 +48,7 @@ use crate::config;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::statements::learning::Learning;
 use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
@@ -184,6 +188,27 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// The origin is unavailable.
     fn server_warnings(&self) -> BoxFuture<'_, Result<Vec<String>, LoadError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Describes each published table on which UPDATE and DELETE fail, with the repair. Cancel-safe; the caller applies
+    /// the timeout.
+    ///
+    /// # Errors
+    /// The origin is unavailable.
+    fn unwritable_tables(&self) -> BoxFuture<'_, Result<Vec<String>, LoadError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Compares what the named learning groups can read with the application's privileges. Cancel-safe; the caller
+    /// applies the timeout.
+    ///
+    /// # Errors
+    /// The origin is unavailable.
+    fn audit_access<'a>(
+        &'a self,
+        _: &'a [(&'a str, &'a Learning)],
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 

@@ -13,10 +13,12 @@ use crate::escape;
 use crate::origin::PgError;
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{IdentityPreference, Readiness, Setup, SetupOptions};
+use crate::task::boxed_local;
 use crate::telemetry::complain;
 use crate::topology::model::group::GroupDefinition;
 
 #[derive(Debug, ClapArgs)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(in crate::cli) struct Sql {
     /// Groups file: a path, - for stdin, or env:NAME for an environment variable; optional with --undo
     #[arg(required_unless_present = "undo")]
@@ -27,6 +29,12 @@ pub(in crate::cli) struct Sql {
     /// Role that the nodes use, if it is not the one in the URL
     #[arg(long, value_name = "NAME")]
     role: Option<String>,
+    /// Database role of the application, which must be able to read the tables of learn; can be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "undo")]
+    app_role: Vec<String>,
+    /// Add an event trigger that unpublishes a table if a migration makes it unwritable; restores then need a superuser
+    #[arg(long)]
+    guard: bool,
     /// Publication name, as in changes.publication [default: gcache]
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
@@ -41,6 +49,75 @@ pub(in crate::cli) struct Sql {
     undo: bool,
     #[command(flatten)]
     common: Common,
+}
+
+impl Sql {
+    fn options(
+        &self,
+        config: &RuntimeConfig,
+        groups: &[(String, GroupDefinition)],
+    ) -> SetupOptions {
+        let learning = groups
+            .iter()
+            .filter(|(_, it)| it.learning().is_some() && !self.app_role.is_empty());
+        SetupOptions {
+            role: self.role.clone().or_else(|| reader_role(config)),
+            identity: if self.index_identity {
+                IdentityPreference::Index
+            } else if self.full_identity {
+                IdentityPreference::Full
+            } else {
+                IdentityPreference::Safe
+            },
+            applications: learning
+                .map(|(name, _)| (name.clone(), self.app_role.clone()))
+                .collect(),
+            wants_guard: self.guard,
+            ..SetupOptions::new(&config.changes.publication)
+        }
+    }
+
+    /// Fails if a token would read more than its application. If the application's role is unknown, it only warns.
+    async fn check_access(
+        &self,
+        catalog: &Catalog,
+        groups: &[(String, GroupDefinition)],
+        options: &SetupOptions,
+    ) -> Result<(), Failure> {
+        let failed =
+            |error: PgError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
+        let learning: Vec<_> = groups
+            .iter()
+            .filter_map(|(name, it)| Some((&**name, &**it.learning()?)))
+            .collect();
+        if learning.is_empty() {
+            if !self.app_role.is_empty() {
+                warn("--app-role has no effect, because no group has learn");
+            }
+            return Ok(());
+        }
+        let roles = catalog
+            .roles(options, &self.app_role)
+            .await
+            .map_err(failed)?;
+        for (name, learning) in learning {
+            let mut known = roles.named(&self.app_role).map_err(Failure::Usage)?;
+            if known.is_empty() {
+                known = roles.recorded(name, true);
+            }
+            for finding in catalog
+                .audit(&roles, (name, learning), &known)
+                .await
+                .map_err(failed)?
+            {
+                if finding.is_error && !known.is_empty() {
+                    return Err(Failure::Failed(finding.text));
+                }
+                warn(&finding.text);
+            }
+        }
+        Ok(())
+    }
 }
 
 pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
@@ -61,17 +138,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         .map(|(_, definition)| definition)
         .collect();
     let catalog = open_catalog(&config)?;
-    let options = SetupOptions {
-        role: args.role.clone().or_else(|| reader_role(&config)),
-        identity: if args.index_identity {
-            IdentityPreference::Index
-        } else if args.full_identity {
-            IdentityPreference::Full
-        } else {
-            IdentityPreference::Safe
-        },
-        ..SetupOptions::new(&config.changes.publication)
-    };
+    let options = args.options(&config, groups.as_deref().unwrap_or_default());
     let failed =
         |error: PgError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
     if args.undo {
@@ -88,7 +155,9 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         .follow_setup(&specs, &options)
         .await
         .map_err(failed)?;
-    check_supported(groups.as_deref().unwrap_or_default(), &setup)?;
+    let groups = groups.as_deref().unwrap_or_default();
+    check_supported(groups, &setup)?;
+    boxed_local(args.check_access(&catalog, groups, &options)).await?;
     let nothing_to_run = if setup.server_errors.is_empty() {
         "Nothing to do: the role, tables and publication are ready."
     } else {

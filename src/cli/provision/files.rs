@@ -23,13 +23,31 @@ use crate::topology::model::group::GroupDefinition;
 const CONFIG_HEADER: &str =
     "# Written by gcache setup. It has the password of gcache's database role.";
 
+/// The first line of a configuration with the role of `--role-url`.
+const EXISTING_ROLE_HEADER: &str =
+    "# Written by gcache setup. It has the password of a role that the setup did not create.";
+
+/// The line of a configuration whose `search_path` a repeated setup updates.
+const COPIED_PATH: &str =
+    "# The URL has the search_path of the application's role. gcache setup updates it.";
+
+/// gcache's login to the database.
+pub(super) struct Login {
+    pub(super) reader: Reader,
+    pub(super) url: String,
+    /// Whether the role predates the setup.
+    pub(super) is_existing: bool,
+    /// Whether the URL's `search_path` is a copy, and not the user's choice.
+    pub(super) has_copied_path: bool,
+}
+
 /// The files as they were at the start.
 pub(super) struct Files {
     group: String,
     includes_secrets: bool,
     pub(super) config_path: PathBuf,
     pub(super) groups_path: PathBuf,
-    token_path: PathBuf,
+    pub(super) token_path: PathBuf,
     config: Option<String>,
     groups_text: String,
     pub(super) groups: Vec<(String, GroupDefinition)>,
@@ -37,11 +55,10 @@ pub(super) struct Files {
 
 /// What the files are to contain.
 pub(super) struct Contents {
-    config: String,
     groups_text: String,
     pub(super) definition: GroupDefinition,
     /// `None` if the group exists, and its token is not in the token file.
-    pub(super) token: Option<String>,
+    token: Option<String>,
 }
 
 fn read(path: &Path) -> Result<Option<String>, Failure> {
@@ -125,33 +142,45 @@ impl Files {
         self.definition()?.learning().map(|it| &**it)
     }
 
-    /// The role of an earlier setup of this database.
-    pub(super) fn reader(&self, administrator: &Administrator) -> Result<Option<Reader>, Failure> {
+    pub(super) fn other_group(&self) -> Option<&str> {
+        self.groups
+            .iter()
+            .map(|(name, _)| &**name)
+            .find(|name| *name != self.group)
+    }
+
+    /// The login of an earlier setup of this database.
+    pub(super) fn login(&self, administrator: &Administrator) -> Result<Option<Login>, Failure> {
         let Some(text) = &self.config else {
             return Ok(None);
         };
+        let has_line = |line| text.lines().any(|it| it == line);
         let url = find(text, &["origin", "url"], |it, _| {
             it.as_str().map(str::to_owned)
         });
-        let url = url.filter(|_| text.lines().any(|it| it == CONFIG_HEADER));
-        let reader = url
+        let is_existing = has_line(EXISTING_ROLE_HEADER);
+        let url = url.filter(|_| is_existing || has_line(CONFIG_HEADER));
+        let login = url
             .ok_or_else(|| "it is not from gcache setup".to_owned())
-            .and_then(|it| administrator.reader_in(&it));
+            .and_then(|url| {
+                Ok(Login {
+                    reader: administrator.reader_in(&url)?,
+                    url,
+                    is_existing,
+                    has_copied_path: has_line(COPIED_PATH),
+                })
+            });
         let failed = |cause| {
             Failure::Failed(format!(
-                "cannot use {}: {cause}; choose another --dir",
+                "cannot use {}: {cause}; choose another --dir, or correct its origin.url",
                 self.config_path.display()
             ))
         };
-        reader.map(Some).map_err(failed)
+        login.map(Some).map_err(failed)
     }
 
-    /// The files with which the group learns `tables`, as the role of `url`.
-    pub(super) fn contents(
-        &self,
-        url: &str,
-        tables: BTreeSet<String>,
-    ) -> Result<Contents, Failure> {
+    /// The files with which the group learns `tables`.
+    pub(super) fn contents(&self, tables: BTreeSet<String>) -> Result<Contents, Failure> {
         let (group, learn) = (
             &self.group,
             toml_text::array_field("learn", tables.into_iter()),
@@ -191,10 +220,6 @@ impl Files {
             .into_iter()
             .find(|(name, _)| name == group);
         Ok(Contents {
-            config: format!(
-                "{CONFIG_HEADER}\n[origin]\n{}",
-                toml_text::field("url", url)
-            ),
             definition: definition.expect("the text has the group").1,
             groups_text,
             token,
@@ -221,12 +246,32 @@ impl Files {
         Ok(text)
     }
 
-    pub(super) fn write_config(&self, contents: &Contents) -> Result<(), Failure> {
-        if self.config.is_some() {
-            Ok(())
+    /// Returns whether an existing configuration has changed.
+    pub(super) fn write_config(&self, login: &Login) -> Result<bool, Failure> {
+        let field = toml_text::field("url", &login.url);
+        let header = if login.is_existing {
+            EXISTING_ROLE_HEADER
         } else {
-            replace(&self.config_path, &contents.config, 0o600)
+            CONFIG_HEADER
+        };
+        let mut text = self
+            .config
+            .clone()
+            .unwrap_or_else(|| format!("{header}\n[origin]\n{field}"));
+        if let Some(range) = find(&text, &["origin", "url"], |it, range| {
+            (it.as_str()? != login.url).then_some(range)
+        }) {
+            text.replace_range(range, field.trim_start_matches("url = ").trim_end());
         }
+        if !login.has_copied_path {
+            text = text.replace(COPIED_PATH, "");
+        } else if !text.contains(COPIED_PATH) {
+            text = text.replacen(header, &format!("{header}\n{COPIED_PATH}"), 1);
+        }
+        if self.config.as_ref() == Some(&text) {
+            return Ok(false);
+        }
+        replace(&self.config_path, &text, 0o600).map(|()| self.config.is_some())
     }
 
     pub(super) fn write_group(&self, contents: &Contents) -> Result<(), Failure> {

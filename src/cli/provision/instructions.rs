@@ -5,54 +5,53 @@ use serde_json::json;
 use super::Context;
 use crate::cli::group::init::shell_word;
 
-/// `token` is `None` if it is unknown. `roles` are those that the application may use.
-pub(super) fn text(
-    context: &Context<'_>,
-    token: Option<&str>,
-    roles: &[String],
-    omits_secrets: bool,
-) -> String {
-    let (files, group) = (&context.files, &context.args.group);
-    let [config, groups] =
-        [&files.config_path, &files.groups_path].map(|it| shell_word(&it.display().to_string()));
-    let start = if context.args.service {
-        String::new()
+/// `roles` are those that the application uses. `has_new_url` is whether a running gcache has another.
+pub(super) fn text(context: &Context<'_>, roles: &[String], has_new_url: bool) -> String {
+    let (files, group, roles) = (&context.files, &context.args.group, json!(roles));
+    let [config, groups, token] = [&files.config_path, &files.groups_path, &files.token_path]
+        .map(|it| shell_word(&it.display().to_string()));
+    let running = if has_new_url {
+        "restart it, because its URL has changed".to_owned()
     } else {
-        format!(
-            "\nStart gcache, or send it SIGHUP if it runs:\n\n  gcache serve --config {config} --groups {groups}\n"
+        format!("send it SIGHUP if it runs (on a cluster: gcache group apply {groups})")
+    };
+    let (start, cat) = if context.args.service {
+        (String::new(), "sudo cat")
+    } else {
+        (
+            format!(
+                "\nStart gcache, or {running}:\n\n  gcache serve --config {config} --groups {groups}\n"
+            ),
+            "cat",
         )
     };
-    let roles = if roles.is_empty() {
-        json!(["ROLE_OF_THE_APPLICATION"])
+    let value = if files.token_path.exists() {
+        format!("\"$({cat} {token})\"")
     } else {
-        json!(roles)
+        "THE_EXISTING_TOKEN".to_owned()
     };
-    let url = json!(format!(
-        "redis://:{}@127.0.0.1:9379",
-        token.unwrap_or("TOKEN")
-    ));
-    let secrets = omits_secrets.then_some(
-        "\nStatements that use secrets, such as password hashes, stay uncached. To cache them, repeat this with \
-         --include-secrets.\n",
-    );
     format!(
         r#"
 The database is ready.
 {start}
+Put the group's token in the application's environment:
+
+  export GCACHE_TOKEN={value}
+
 For Django, install the hook gcache_django, and end settings.py with:
 
+import os
 INSTALLED_APPS = ["gcache_django", *INSTALLED_APPS]
 MIDDLEWARE = ["gcache_django.middleware", *MIDDLEWARE]
-GCACHE = {{"mode": "serve", "group": "{group}", "roles": {roles}, "url": {url}}}
+GCACHE = {{"mode": "serve", "group": "{group}", "roles": {roles}, "url": f"redis://:{{os.environ['GCACHE_TOKEN']}}@127.0.0.1:9379"}}
 
 For Node.js, install the hook gcache-pg, and add this before the application connects and defines its routes:
 
 import gcache from "gcache-pg";
-gcache.install(pg, {{ mode: "serve", group: "{group}", roles: {roles}, url: {url} }});
+gcache.install(pg, {{ mode: "serve", group: "{group}", roles: {roles}, url: `redis://:${{process.env.GCACHE_TOKEN}}@127.0.0.1:9379` }});
 app.use(gcache.middleware);
 
-The URL has the group's token, which can read the tables. Guard it like the application's database password.
-{}"#,
-        secrets.unwrap_or_default()
+{config} and {token} are secrets that can read the tables. Keep them out of version control.
+"#
     )
 }

@@ -3,38 +3,47 @@
 mod files;
 mod instructions;
 mod plan;
+mod roles;
+mod summary;
+mod tables;
+mod undo;
 
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args as ClapArgs;
+use tokio::time::Instant;
 
-use self::files::Files;
-use self::plan::Plan;
+use self::files::{Files, Login};
+use self::summary::Summary;
 use super::args::common::{Common, flag};
 use super::failure::Failure;
 use super::group::init::{open_catalog, table_names};
 use super::print::write;
 use super::setup::{Configured, configure};
-use crate::config::{OriginUrl, RuntimeConfig};
+use crate::config::{OriginUrl, PostgresUrl, RuntimeConfig};
 use crate::escape;
-use crate::origin::Administrator;
 use crate::origin::catalog::Catalog;
-use crate::origin::follow::SetupOptions;
+use crate::origin::follow::{RoleAccess, SetupOptions};
+use crate::origin::{Administrator, Progress};
 use crate::task::boxed_local;
 use crate::telemetry::complain;
 use crate::topology::model::rules::is_group_name;
 
-/// The limit of the reply to the confirmation.
-const MAX_REPLY_BYTES: u64 = 64;
+/// The limit of the reply to a question.
+const MAX_REPLY_BYTES: u64 = 256;
+
+/// The minimum time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, ClapArgs)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(super) struct Setup {
-    /// Tables to cache, as TABLE or SCHEMA.TABLE; the first setup has all by default
+    /// Tables to cache, as TABLE or SCHEMA.TABLE; by default, the first setup has those that the application reads
     #[arg(value_name = "TABLE", conflicts_with = "undo")]
     tables: Vec<String>,
-    /// PostgreSQL URL of a superuser, or of a managed service's administrator
+    /// Direct PostgreSQL URL of a superuser, or of a managed service's administrator
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
     /// Statement group to create or extend
@@ -43,6 +52,15 @@ pub(super) struct Setup {
     /// Database role to create for gcache [default: gcache]
     #[arg(long, value_name = "NAME")]
     role: Option<String>,
+    /// PostgreSQL URL of an existing role to use for gcache, with its password
+    #[arg(long, value_name = "URL", conflicts_with = "role")]
+    role_url: Option<String>,
+    /// Database role of the application, if several can read tables; can be repeated
+    #[arg(long, value_name = "NAME")]
+    app_role: Vec<String>,
+    /// Add an event trigger that unpublishes a table if a migration makes it unwritable; restores then need a superuser
+    #[arg(long)]
+    guard: bool,
     /// Also cache statements on tables and columns whose names suggest secrets
     #[arg(long, conflicts_with = "undo")]
     include_secrets: bool,
@@ -52,6 +70,9 @@ pub(super) struct Setup {
     /// Run the SQL without asking
     #[arg(long)]
     yes: bool,
+    /// Print the SQL and the whole summary, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Restore the database, drop the role, and delete the files
     #[arg(long)]
     undo: bool,
@@ -66,6 +87,10 @@ pub(super) struct Setup {
 struct Context<'a> {
     args: &'a Setup,
     config: &'a RuntimeConfig,
+    /// The administrator's.
+    url: &'a PostgresUrl,
+    /// The tables that the user has named.
+    names: Vec<String>,
     catalog: Catalog,
     files: Files,
 }
@@ -75,34 +100,68 @@ impl Context<'_> {
         Failure::Failed(format!("{}: {cause}", self.catalog.describe()))
     }
 
-    fn options(&self, role: &str, is_new_role: bool) -> SetupOptions {
+    fn options(&self, login: &Login, is_new_role: bool) -> SetupOptions {
         SetupOptions {
-            role: Some(role.to_owned()),
+            role: Some(login.reader.name.clone()),
+            access: Some(RoleAccess {
+                is_existing: login.is_existing,
+                is_repeated: self.files.learning().is_some(),
+                ..RoleAccess::default()
+            }),
             is_new_role,
             ..SetupOptions::new(&self.config.changes.publication)
         }
     }
 
-    /// Prints the SQL, and fails unless the user agrees to `question`.
-    fn confirm(&self, sql: &str, warnings: &[String], question: &str) -> Result<(), Failure> {
-        write(sql.as_bytes(), true)?;
-        warnings.iter().for_each(|it| warn(it));
-        if self.args.yes {
-            return Ok(());
+    /// Prints the summary, and fails unless the user agrees to `question`. A dry run prints `sql`, and returns false.
+    fn confirm(&self, summary: &Summary, sql: &str, question: &str) -> Result<bool, Failure> {
+        let args = self.args;
+        write(
+            if args.dry_run { sql } else { &summary.text }.as_bytes(),
+            false,
+        )?;
+        if args.dry_run {
+            complain(summary.text.trim_end());
         }
-        write(format!("{question} [y/N] ").as_bytes(), false)?;
-        let mut reply = String::new();
-        let read = std::io::stdin()
-            .lock()
-            .take(MAX_REPLY_BYTES)
-            .read_line(&mut reply);
-        if read.is_ok() && matches!(&*reply.trim().to_ascii_lowercase(), "y" | "yes") {
-            return Ok(());
+        summary.warnings.iter().for_each(|it| warn(it));
+        if args.dry_run
+            || args.yes
+            || matches!(
+                &*ask(&format!("{question} [y/N] "))?.to_ascii_lowercase(),
+                "y" | "yes"
+            )
+        {
+            return Ok(!args.dry_run);
         }
-        write(b"", reply.is_empty())?;
         Err(Failure::Failed(
             "nothing was changed; to proceed, answer y or pass --yes".to_owned(),
         ))
+    }
+}
+
+/// Returns the user's reply, which is empty if there is none.
+fn ask(question: &str) -> Result<String, Failure> {
+    write(question.as_bytes(), false)?;
+    let mut reply = String::new();
+    let _counts_as_empty = std::io::stdin()
+        .lock()
+        .take(MAX_REPLY_BYTES)
+        .read_line(&mut reply);
+    write(b"", reply.is_empty())?;
+    Ok(reply.trim().to_owned())
+}
+
+fn report_progress() -> impl FnMut(Progress<'_>) {
+    let mut printed = Instant::now();
+    move |progress: Progress<'_>| match progress {
+        Progress::Blocked(cause) => warn(&format!("{cause}; trying again")),
+        Progress::Tables { done, total }
+            if done == total || printed.elapsed() >= PROGRESS_INTERVAL =>
+        {
+            printed = Instant::now();
+            complain(&format!("gcache: {done} of {}", summary::tables(total)));
+        }
+        Progress::Tables { .. } => {}
     }
 }
 
@@ -148,78 +207,19 @@ pub(super) async fn setup(args: &Setup) -> Result<(), Failure> {
     let context = Context {
         args,
         config: &config,
+        url,
+        names: tables,
         catalog: open_catalog(&config)?,
         files: Files::read(args)?,
     };
-    let mut administrator = Administrator::connect(url, &config.origin)
+    let mut administrator = boxed_local(Administrator::connect(url, &config.origin))
         .await
         .map_err(Failure::Failed)?;
     let result = if args.undo {
-        boxed_local(undo(&context, &mut administrator)).await
+        boxed_local(undo::run(&context, &mut administrator)).await
     } else {
-        match boxed_local(Plan::new(&context, &mut administrator, &tables)).await {
-            Ok(plan) => boxed_local(plan.run(&context, &administrator, url)).await,
-            Err(failure) => Err(failure),
-        }
+        boxed_local(plan::run(&context, &mut administrator)).await
     };
     administrator.close().await;
     result
-}
-
-async fn undo(context: &Context<'_>, administrator: &mut Administrator) -> Result<(), Failure> {
-    let (files, failed) = (&context.files, |cause: String| context.failed(&cause));
-    let reader = files.reader(administrator)?.ok_or_else(|| {
-        Failure::Failed(format!(
-            "{} does not exist; run this where you ran the setup, or see `gcache changes sql --undo`",
-            files.config_path.display()
-        ))
-    })?;
-    if let Some((other, _)) = files
-        .groups
-        .iter()
-        .find(|(name, _)| *name != context.args.group)
-    {
-        return Err(Failure::Failed(format!(
-            "{} has the group {other}, which needs the role; remove that group, or name it with --group",
-            files.groups_path.display()
-        )));
-    }
-    let has_role = administrator.has_role(&reader.name).await.map_err(failed)?;
-    let script = context
-        .catalog
-        .follow_undo(None, &context.options(&reader.name, !has_role))
-        .await;
-    let mut script = script.map_err(|error| failed(error.message))?;
-    if script.is_followed {
-        return Err(context.failed("gcache still follows this database; stop it first"));
-    }
-    for other in script.roles.iter().filter(|it| **it != reader.name) {
-        if administrator.has_role(other).await.map_err(failed)? {
-            script.sql.clear();
-            script.warnings = vec![format!(
-                "the tables stay published, because the role {other} may follow them; `gcache changes sql --undo` prints \
-                 the rest"
-            )];
-        }
-    }
-    if has_role {
-        script.sql += &administrator
-            .removal_of(&reader.name)
-            .await
-            .map_err(failed)?;
-    }
-    context.confirm(
-        without_header(&script.sql),
-        &script.warnings,
-        &format!("Run this SQL, and delete {}?", files.describe()),
-    )?;
-    administrator
-        .run(&script.sql)
-        .await
-        .map_err(|cause| failed(format!("{cause}\nrun this command again to finish")))?;
-    files.delete()?;
-    write(
-        b"gcache is removed from the database. Remove the hook, and gcache's data directory.",
-        true,
-    )
 }

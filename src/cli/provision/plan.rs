@@ -1,246 +1,388 @@
-//! Determines what `gcache setup` will change, and then changes it.
+//! Determines what `gcache setup` will change, and then changes and verifies it.
 
 use std::collections::BTreeSet;
 
-use super::files::Contents;
-use super::{Context, instructions, warn, without_header};
+use super::files::{Contents, Login};
+use super::roles::{Application, choose_application, choose_login};
+use super::summary::{self, Summary};
+use super::tables::{Selection, entry, set_visibility};
+use super::{Context, instructions, report_progress, without_header};
 use crate::cli::failure::Failure;
-use crate::cli::group::init::select::select;
-use crate::cli::group::init::token::random_hex;
 use crate::cli::print::write;
-use crate::config::PostgresUrl;
-use crate::origin::catalog::{Kind, RowSecurity, Table};
-use crate::origin::follow::Readiness;
-use crate::origin::{Administrator, Reader, provision_reader};
-use crate::sql_names::TableName;
+use crate::origin::catalog::{Kind, Table};
+use crate::origin::follow::{Effects, Readiness, RoleAccess, Setup, SetupOptions};
+use crate::origin::{Administrator, PgError, verify_reader};
+use crate::sql_names::quote_identifier;
+use crate::task::boxed_local;
 
-const DEFAULT_ROLE: &str = "gcache";
+const NO_TABLE: &str = "found no table to cache";
 
 /// A setup whose prerequisites hold.
-pub(super) struct Plan {
-    reader: Reader,
-    schemas: Vec<String>,
-    contents: Contents,
-    /// The SQL for the role, to be shown.
-    role_statements: Vec<String>,
-    /// The SQL for the publication and the tables.
-    script: String,
-    warnings: Vec<String>,
-    application_roles: Vec<String>,
-    table_count: usize,
-    /// Whether statements on some table are refused for its secrets.
-    omits_secrets: bool,
+struct Plan<'a> {
+    context: &'a Context<'a>,
+    login: Login,
+    is_new_role: bool,
+    application: Application,
+    selection: Selection<'a>,
+    /// The tables whose reads can be served.
+    served: Vec<&'a Table>,
+    includes_secrets: bool,
+    setup: Setup,
 }
 
-impl Plan {
-    /// Changes nothing.
-    pub(super) async fn new(
-        context: &Context<'_>,
-        administrator: &mut Administrator,
-        names: &[String],
-    ) -> Result<Self, Failure> {
-        let (files, failed) = (&context.files, |cause: String| context.failed(&cause));
-        let all = context
-            .catalog
-            .tables()
-            .await
-            .map_err(|error| failed(error.message))?;
-        let (tables, mut warnings) = choose_tables(context, &all, names)?;
-        let (reader, is_new_role) = choose_role(context, administrator).await?;
-        let url = administrator.url_of(&reader).map_err(failed)?;
-        let contents = files.contents(&url, tables.iter().map(|it| entry(it)).collect())?;
-        let options = context.options(&reader.name, is_new_role);
+/// Changes nothing before all checks have passed and the user has agreed. Every step can be repeated.
+pub(super) async fn run(
+    context: &Context<'_>,
+    administrator: &mut Administrator,
+) -> Result<(), Failure> {
+    let (files, failed) = (&context.files, |error: PgError| {
+        context.failed(&error.message)
+    });
+    let mut all = boxed_local(context.catalog.tables())
+        .await
+        .map_err(failed)?;
+    if all
+        .iter()
+        .all(|it| it.kind != Kind::Table || it.is_from_extension)
+    {
+        return Err(context.failed(&format!(
+            "{NO_TABLE}; run the application's migrations first"
+        )));
+    }
+    let (mut login, is_new_role) = boxed_local(choose_login(context, administrator)).await?;
+    let options = context.options(&login, is_new_role);
+    let roles = boxed_local(context.catalog.roles(&options, &context.args.app_role))
+        .await
+        .map_err(failed)?;
+    let application = choose_application(context, &roles, &all, &mut login)?;
+    set_visibility(&mut all, &application.schemas);
+    let renamed = boxed_local(context.catalog.renamed_tables(&options))
+        .await
+        .map_err(failed)?;
+    let mut plan = Box::new(Plan {
+        context,
+        selection: Selection::new(
+            &all,
+            files.learning(),
+            &renamed,
+            &context.names,
+            &application,
+        )?,
+        login,
+        is_new_role,
+        application,
+        served: Vec::new(),
+        includes_secrets: context.args.include_secrets
+            || files.learning().is_some_and(|it| it.includes_secrets),
+        setup: Setup::default(),
+    });
+    boxed_local(plan.analyze()).await?;
+    if plan.selection.remove_unsafe(&plan.setup.effects) {
+        boxed_local(plan.analyze()).await?;
+    }
+    plan.served = plan
+        .selection
+        .served(&plan.setup.effects, plan.includes_secrets);
+    // A repair must not depend on there being something to cache.
+    if plan.served.is_empty() && plan.setup.effects.repaired.is_empty() {
+        return Err(plan.no_table());
+    }
+    let contents = files.contents(plan.selection.tables.iter().map(|it| entry(it)).collect())?;
+    let warnings = boxed_local(plan.check(administrator)).await?;
+    let question = format!("Change the database, and write {}?", files.describe());
+    if context.confirm(&plan.summary(warnings), &plan.sql(), &question)? {
+        boxed_local(plan.apply(administrator, &contents)).await?;
+    }
+    Ok(())
+}
+
+impl Plan<'_> {
+    fn no_table(&self) -> Failure {
+        let mut summary = Summary::new(NO_TABLE, false);
+        self.describe_left_out(&mut summary);
+        let remedy = if self.selection.withdrawn.is_empty() {
+            "If the application sets a search_path when it connects, add that to --origin, as in ?search_path=a,b"
+        } else {
+            "The token still reads the group's tables. Name another table or --app-role, or stop gcache and use --undo"
+        };
+        self.context.failed(&format!("{}{remedy}", summary.text))
+    }
+
+    async fn analyze(&mut self) -> Result<(), Failure> {
+        let (context, tables) = (self.context, &self.selection.tables);
+        if tables.is_empty() {
+            return Err(self.no_table());
+        }
+        // The administrator's search_path is not the application's.
+        let contents = context.files.contents(
+            tables
+                .iter()
+                .map(|it| it.qualified_name().to_string())
+                .collect(),
+        )?;
+        let has_all_groups = context.files.other_group().is_none();
+        let has_listed = contents
+            .definition
+            .statements()
+            .is_some_and(|it| !it.texts().is_empty());
+        let withdrawn = self
+            .selection
+            .withdrawn
+            .iter()
+            .filter(|_| has_all_groups && !has_listed);
+        // A statement can name a column's type in a cast.
+        let types = tables
+            .iter()
+            .flat_map(|it| &it.columns)
+            .map(|it| &it.type_schema);
+        let types = types.filter(|it| self.application.usable_schemas.contains(*it));
+        let options = SetupOptions {
+            access: Some(RoleAccess {
+                is_existing: self.login.is_existing,
+                is_repeated: context.files.learning().is_some(),
+                schemas: types.chain(&self.application.schemas).cloned().collect(),
+                withdrawn: withdrawn.map(|it| it.oid).collect(),
+            }),
+            applications: [(context.args.group.clone(), self.application.logins.clone())].into(),
+            has_all_groups,
+            wants_guard: context.args.guard,
+            ..context.options(&self.login, self.is_new_role)
+        };
         let setup = context
             .catalog
             .follow_setup(&[&contents.definition], &options)
             .await;
-        let mut setup = setup.map_err(|error| failed(error.message))?;
-        if let [Readiness::Unsupported(reason)] = &setup.groups[..]
-            && !setup.server_errors.contains(reason)
-        {
-            setup.server_errors.push(reason.clone());
-        }
-        if !setup.server_errors.is_empty() {
-            return Err(failed(format!(
-                "nothing was changed: {}",
-                setup.server_errors.join("\n")
-            )));
-        }
-        let schemas = Vec::from_iter(
-            tables
-                .iter()
-                .map(|it| it.schema.clone())
-                .collect::<BTreeSet<_>>(),
-        );
-        let role_statements = administrator
-            .preview(&reader, &schemas, &setup.script)
-            .await
-            .map_err(|cause| {
-                failed(format!(
-                    "cannot set up the role {}: {cause}; --origin must be an administrator's URL",
-                    reader.name
-                ))
-            })?;
-        let oids: Vec<u32> = tables.iter().map(|it| it.oid).collect();
-        let mut application_roles = administrator.readers_of(&oids).await.map_err(failed)?;
-        application_roles.retain(|it| *it != reader.name);
-        warnings.extend(setup.warnings.into_iter().chain(setup.wal_warnings));
-        let includes_secrets = contents
-            .definition
-            .learning()
-            .is_some_and(|it| it.includes_secrets);
-        Ok(Self {
-            reader,
-            schemas,
-            contents,
-            role_statements,
-            script: setup.script,
-            warnings,
-            application_roles,
-            table_count: tables.len(),
-            omits_secrets: !includes_secrets && tables.iter().any(|it| it.has_secrets()),
-        })
+        self.setup = setup.map_err(|error| context.failed(&error.message))?;
+        Ok(())
     }
 
-    /// Asks for confirmation first. Every step can be repeated.
-    pub(super) async fn run(
-        self,
-        context: &Context<'_>,
-        administrator: &Administrator,
-        url: &PostgresUrl,
+    /// Fails unless the server and the administrator allow the setup. Returns the warnings.
+    async fn check(&self, administrator: &mut Administrator) -> Result<Vec<String>, Failure> {
+        let (login, setup) = (&self.login, &self.setup);
+        let failed = |cause: String| {
+            self.context.failed(&format!(
+                "nothing was changed: {}",
+                cause.trim_start_matches("nothing was changed, because ")
+            ))
+        };
+        let mut errors = setup.server_errors.clone();
+        if let [Readiness::Unsupported(reason)] = &setup.groups[..]
+            && !errors.contains(reason)
+        {
+            errors.push(reason.clone());
+        }
+        if self.application.logins.contains(&login.reader.name) {
+            errors.push(format!(
+                "{} is the application's role, but gcache needs its own",
+                login.reader.name
+            ));
+        }
+        if !errors.is_empty() {
+            return Err(failed(errors.join("\n")));
+        }
+        let schemas = self
+            .served
+            .iter()
+            .map(|it| &it.schema)
+            .chain(&self.application.schemas);
+        let schemas = Vec::from_iter(schemas.map(String::as_str).collect::<BTreeSet<_>>());
+        let mut warnings = boxed_local(administrator.rehearse(
+            &login.reader,
+            login.is_existing,
+            &schemas,
+            &setup.script,
+        ))
+        .await
+        .map_err(failed)?;
+        if login.is_existing
+            && let Some(excess) = administrator
+                .excess_of(&login.reader.name)
+                .await
+                .map_err(failed)?
+        {
+            let (role, path) = (&login.reader.name, self.context.files.config_path.display());
+            warnings = vec![format!(
+                "the role {role} {excess}; gcache only reads, but {path} will have that role's password"
+            )];
+        }
+        warnings.extend(setup.effects.warnings.iter().cloned());
+        Ok(warnings)
+    }
+
+    fn sql(&self) -> String {
+        let (role, script) = (
+            quote_identifier(&self.login.reader.name),
+            without_header(&self.setup.script),
+        );
+        match script {
+            "" => "-- Nothing to do: the role, tables and publication are ready.\n".to_owned(),
+            _ if self.is_new_role => format!(
+                "-- gcache's read-only role. The setup also gives it a random password.\nCREATE ROLE {role} LOGIN;\n\
+                 ALTER ROLE {role} SET default_transaction_read_only = on;\n\n{script}"
+            ),
+            _ => script.to_owned(),
+        }
+    }
+
+    fn describe_left_out(&self, summary: &mut Summary) {
+        let items = self
+            .selection
+            .left_out
+            .iter()
+            .map(|(reason, names)| format!("{}: {reason}", summary.names(names)));
+        summary.row("Left out", items.collect());
+    }
+
+    fn describe_access(&self, summary: &mut Summary) {
+        let (role, application) = (
+            &self.login.reader.name,
+            summary.names(&self.application.logins),
+        );
+        let mut access = vec![format!(
+            "The token reads these tables, as the application's role does: {application}."
+        )];
+        if self.served.iter().any(|it| it.has_secrets()) {
+            access.push(if self.includes_secrets {
+                "That includes secrets, such as password hashes.".to_owned()
+            } else {
+                "It reads no secrets, such as password hashes, unless you pass --include-secrets."
+                    .to_owned()
+            });
+        }
+        let new = if self.is_new_role { "new " } else { "" };
+        access.push(format!("The {new}role {role} reads them too. Through replication, it can read any table's changes."));
+        if self.application.schemas != ["public"] {
+            access.push(format!(
+                "It uses the application's search_path: {}.",
+                summary.names(&self.application.schemas)
+            ));
+        }
+        summary.row("Access", access);
+    }
+
+    fn summary(&self, warnings: Vec<String>) -> Summary {
+        let (context, effects) = (self.context, &self.setup.effects);
+        let title = format!(
+            "Group {} in {} (--dry-run prints the SQL)",
+            context.args.group,
+            context.catalog.describe()
+        );
+        let mut summary = Summary::new(&title, context.args.dry_run);
+        let names = |tables: &[&Table]| Vec::from_iter(tables.iter().map(|it| entry(it)));
+        summary.row(
+            "Tables",
+            vec![format!(
+                "{}: {}",
+                summary::tables(self.served.len()),
+                summary.names(&names(&self.served))
+            )],
+        );
+        self.describe_left_out(&mut summary);
+        self.describe_access(&mut summary);
+        describe_wal(&mut summary, effects);
+        summary.locks(effects.exclusive_locks);
+        let repairs = [
+            (
+                &effects.repaired,
+                "UPDATE and DELETE fail now, and will work again",
+            ),
+            (
+                &effects.restored,
+                "the earlier replica identity is restored",
+            ),
+            (
+                &names(&self.selection.withdrawn),
+                "removed from the group; reload it afterwards",
+            ),
+        ];
+        let repairs = repairs.iter().filter(|(names, _)| !names.is_empty());
+        summary.row(
+            "Repairs",
+            repairs
+                .map(|(names, text)| format!("{}: {text}", summary.names(names)))
+                .collect(),
+        );
+        let role = &self.login.reader.name;
+        let mut backups = vec![format!(
+            "A restore on a server without the role {role} needs --no-acl."
+        )];
+        let migrations = if let Some(guard) = &effects.guard {
+            backups.push(format!(
+                "A restore needs a superuser, or pg_restore -L without the entries of {guard}."
+            ));
+            "The guard unpublishes a table that a migration would leave unwritable. Then repeat the setup."
+        } else {
+            "Dropping a primary key, or adding a virtual generated column, can make a published table's UPDATE and \
+             DELETE fail until you repeat the setup. --guard prevents that."
+        };
+        summary.row("Backups", backups);
+        summary.row("Warning", vec![migrations.to_owned()]);
+        summary.warn(warnings);
+        summary
+    }
+
+    async fn apply(
+        &self,
+        administrator: &mut Administrator,
+        contents: &Contents,
     ) -> Result<(), Failure> {
-        let (files, count) = (&context.files, self.table_count);
-        let sql = format!(
-            "-- gcache's read-only role.\n{};\n\n{}",
-            self.role_statements.join(";\n"),
-            without_header(&self.script)
-        );
-        let plural = if count == 1 { "" } else { "s" };
-        let question = format!(
-            "The group will have {count} table{plural}. Run this SQL, and write {}?",
-            files.describe()
-        );
-        context.confirm(&sql, &self.warnings, &question)?;
+        let (context, login) = (self.context, &self.login);
         // First, so that the password of a role that exists is never lost.
-        files.write_config(&self.contents)?;
+        let has_new_url = context.files.write_config(login)?;
         let failed = |cause: String| {
             context.failed(&format!(
                 "{cause}\nrun this command again to finish, or with --undo"
             ))
         };
-        let access = provision_reader(url, &context.config.origin, &self.reader, &self.schemas)
+        if !login.is_existing {
+            let hint = "if your provider creates roles itself, undo this, and pass --role-url";
+            boxed_local(administrator.create_role(&login.reader))
+                .await
+                .map_err(|cause| failed(format!("{cause}; {hint}")))?;
+        }
+        administrator
+            .run(&self.setup.script, report_progress())
             .await
             .map_err(failed)?;
-        access.warnings.iter().for_each(|it| warn(it));
-        if !access.unreadable.is_empty() {
-            warn(&format!(
-                "the owners of these tables must grant SELECT to the role: {}",
-                access.unreadable.join(", ")
-            ));
+        context.files.write_group(contents)?;
+        let unverified = |cause: String| failed(format!("the changes are made, but {cause}"));
+        let unwritable = boxed_local(context.catalog.unwritable_tables())
+            .await
+            .map_err(|error| unverified(error.message))?;
+        if !unwritable.is_empty() {
+            return Err(unverified(unwritable.join("\n")));
         }
-        administrator.run(&self.script).await.map_err(failed)?;
-        files.write_group(&self.contents)?;
-        let token = self.contents.token.as_deref();
+        let table = self
+            .served
+            .first()
+            .ok_or_else(|| self.no_table())?
+            .qualified_name();
+        boxed_local(verify_reader(&login.url, &table, &self.application.schemas))
+            .await
+            .map_err(unverified)?;
         write(
-            instructions::text(context, token, &self.application_roles, self.omits_secrets)
-                .as_bytes(),
+            instructions::text(context, &self.application.roles, has_new_url).as_bytes(),
             false,
         )
     }
 }
 
-/// A table's name in `learn`.
-fn entry(table: &Table) -> String {
-    let schema = Some(table.schema.clone()).filter(|it| it != "public" || !table.is_visible);
-    TableName {
-        schema,
-        name: table.name.clone(),
-    }
-    .to_string()
-}
-
-/// The existing tables of the group and the requested ones, and why others are skipped.
-fn choose_tables<'t>(
-    context: &Context<'_>,
-    all: &'t [Table],
-    names: &[String],
-) -> Result<(Vec<&'t Table>, Vec<String>), Failure> {
-    let learning = context.files.learning();
-    let is_known = |it: &&Table| {
-        learning.is_some_and(|known| known.has_table(&it.schema, &it.name, it.is_visible))
-    };
-    let (mut tables, mut warnings): (Vec<_>, _) =
-        (all.iter().filter(is_known).collect(), Vec::new());
-    for name in learning.iter().flat_map(|it| it.table_names()) {
-        if tables.iter().all(|it| it.name != name.name) {
-            warnings.push(format!(
-                "{name} no longer exists, and is removed from learn"
-            ));
-        }
-    }
-    let mut requested = select(all, names, &[]).map_err(Failure::Usage)?;
-    // The token must not gain a table that nobody has named.
-    requested.retain(|_| learning.is_none() || !names.is_empty());
-    for index in requested {
-        let table = &all[index];
-        let problem = match table.kind {
-            _ if is_known(&table) => continue,
-            _ if names.is_empty()
-                && (table.kind != Kind::Table
-                    || table.root.is_some()
-                    || table.is_from_extension) =>
-            {
-                continue;
-            }
-            Kind::Table if table.row_security == RowSecurity::Off => {
-                tables.push(table);
-                continue;
-            }
-            Kind::Table => "has row-level security",
-            Kind::View | Kind::MaterializedView | Kind::Foreign => "is not an ordinary table",
-        };
-        let message = format!("{} cannot be cached, because it {problem}", entry(table));
-        if !names.is_empty() {
-            return Err(Failure::Usage(message));
-        }
-        warnings.push(message);
-    }
-    if tables.is_empty() {
-        return Err(
-            context.failed("found no table to cache; run the application's migrations first")
-        );
-    }
-    Ok((tables, warnings))
-}
-
-/// The role of an earlier setup or else a new one, and whether it has yet to be created.
-async fn choose_role(
-    context: &Context<'_>,
-    administrator: &Administrator,
-) -> Result<(Reader, bool), Failure> {
-    let (stored, requested) = (
-        context.files.reader(administrator)?,
-        context.args.role.as_deref(),
-    );
-    let name = requested
-        .or(stored.as_ref().map(|it| it.name.as_str()))
-        .unwrap_or(DEFAULT_ROLE)
-        .to_owned();
-    let exists = administrator
-        .has_role(&name)
-        .await
-        .map_err(|cause| context.failed(&cause))?;
-    let path = context.files.config_path.display();
-    match stored {
-        Some(reader) if reader.name == name => Ok((reader, !exists)),
-        Some(reader) => Err(Failure::Usage(format!("{path} has the role {}; omit --role", reader.name))),
-        // Resetting the password would break the role's existing clients.
-        None if exists => Err(context.failed(&format!(
-            "the role {name} exists, but {path} does not; run this where you ran the setup, or choose another --role"
-        ))),
-        None => {
-            let password = random_hex().map_err(|error| Failure::Failed(error.to_string()))?;
-            Ok((Reader { name, password }, true))
-        }
-    }
+fn describe_wal(summary: &mut Summary, effects: &Effects) {
+    let added = effects
+        .added_wal
+        .as_ref()
+        .map_or("None is added.".to_owned(), |added| {
+            let (count, names) = (
+                summary::tables(effects.full.len()),
+                summary.names(&effects.full),
+            );
+            format!("REPLICA IDENTITY FULL on {count} ({names}) adds {added}.")
+        });
+    let widened = effects.widened.iter().map(|(reason, names)| {
+        format!(
+            "A write to {} invalidates more results, because {reason}.",
+            summary.names(names)
+        )
+    });
+    summary.row("WAL", [added].into_iter().chain(widened).collect());
 }

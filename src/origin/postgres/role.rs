@@ -2,6 +2,7 @@
 
 mod administrator;
 mod login;
+mod verify;
 
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Error, Transaction};
 
-pub(crate) use self::administrator::Administrator;
+pub(crate) use self::administrator::{Administrator, Progress};
 use self::login::{connect, describe};
+pub(crate) use self::verify::verify_reader;
 use super::pool::dial::connector::Connector;
 use super::url;
+pub(crate) use super::url::search_path::{search_path_in, with_search_path};
 use crate::config;
 use crate::sql_names::quote_identifier;
 

@@ -3,12 +3,18 @@
 use std::sync::Arc;
 
 use super::Catalog;
+use crate::origin::finding::Finding;
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::follow::undo::UndoScript;
 use crate::origin::postgres::analysis::follow::widening::Stage;
-use crate::origin::postgres::analysis::follow::{Setup, SetupOptions, setup};
+use crate::origin::postgres::analysis::follow::{
+    ApplicationRole, Roles, Setup, SetupOptions, application, setup, unwritable,
+};
 use crate::origin::postgres::error::PgError;
+use crate::sql_names::TableName;
+use crate::statements::learning::Learning;
 use crate::statements::{Derivation, Statements};
+use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 
 impl Catalog {
@@ -22,7 +28,74 @@ impl Catalog {
         options: &SetupOptions,
     ) -> Result<Setup, PgError> {
         let connection = self.connection().await?;
-        setup::follow_setup(Session::Command(&connection), specs, options).await
+        boxed(setup::follow_setup(
+            Session::Command(&connection),
+            specs,
+            options,
+        ))
+        .await
+    }
+
+    /// Reads the roles that may be an application's, including the `named` ones.
+    ///
+    /// # Errors
+    /// The database is unreachable or too old.
+    pub(crate) async fn roles(
+        &self,
+        options: &SetupOptions,
+        named: &[String],
+    ) -> Result<Roles, PgError> {
+        let connection = self.connection().await?;
+        boxed(setup::roles(Session::Command(&connection), options, named)).await
+    }
+
+    /// The former name and the OID of each table that was renamed or moved since the last setup.
+    ///
+    /// # Errors
+    /// The database is unreachable or too old.
+    pub(crate) async fn renamed_tables(
+        &self,
+        options: &SetupOptions,
+    ) -> Result<Vec<(TableName, u32)>, PgError> {
+        let connection = self.connection().await?;
+        boxed(setup::renamed_tables(
+            Session::Command(&connection),
+            options,
+        ))
+        .await
+    }
+
+    /// Checks that a group's token reads no more than the `known` roles, or else than the likely ones.
+    ///
+    /// # Errors
+    /// The database is unreachable.
+    pub(crate) async fn audit(
+        &self,
+        roles: &Roles,
+        group: (&str, &Learning),
+        known: &[&ApplicationRole],
+    ) -> Result<Vec<Finding>, PgError> {
+        let connection = self.connection().await?;
+        boxed(application::audit_planned(
+            Session::Command(&connection),
+            roles,
+            group,
+            known,
+        ))
+        .await
+    }
+
+    /// Describes the published tables on which UPDATE and DELETE fail, each with its repair.
+    ///
+    /// # Errors
+    /// The database is unreachable.
+    pub(crate) async fn unwritable_tables(&self) -> Result<Vec<String>, PgError> {
+        let connection = self.connection().await?;
+        unwritable::problems(
+            Session::Command(&connection),
+            &self.origin.shared.changes.publication,
+        )
+        .await
     }
 
     /// Derives the dependencies that statements have after the setup script, without running them.
@@ -56,6 +129,11 @@ impl Catalog {
         options: &SetupOptions,
     ) -> Result<UndoScript, PgError> {
         let connection = self.connection().await?;
-        setup::follow_undo(Session::Command(&connection), specs, options).await
+        boxed(setup::follow_undo(
+            Session::Command(&connection),
+            specs,
+            options,
+        ))
+        .await
     }
 }

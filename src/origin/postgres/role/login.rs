@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_postgres::config::Host;
-use tokio_postgres::{Config, Error};
+use tokio_postgres::{Config, Error, SimpleQueryMessage};
 
 use crate::origin::postgres::pool::dial::connector::{Connected, Connector};
 use crate::origin::postgres::pool::dial::dedicated::Purpose;
@@ -26,6 +26,16 @@ pub(super) async fn connect(
     endpoints: &[Endpoint],
     connector: &Connector,
 ) -> Result<Connected, String> {
+    connect_for(Purpose::Sql, config, endpoints, connector).await
+}
+
+/// Like [`connect`], for SQL or for replication.
+pub(super) async fn connect_for(
+    purpose: Purpose,
+    config: &Config,
+    endpoints: &[Endpoint],
+    connector: &Connector,
+) -> Result<Connected, String> {
     let mut failures = Vec::new();
     for endpoint in endpoints {
         let host = match (&endpoint.host, endpoint.address) {
@@ -33,7 +43,7 @@ pub(super) async fn connect(
             (Host::Tcp(name), None) => name.clone(),
             (Host::Unix(path), None) => path.display().to_string(),
         };
-        let login = boxed(connect_to_primary(config, endpoint, connector));
+        let login = boxed(connect_to_primary(purpose, config, endpoint, connector));
         let cause = match timeout(LOGIN_TIMEOUT, login).await {
             Ok(Ok(Some(session))) => return Ok(session),
             Ok(Ok(None)) => "the server is a standby; use the primary".to_owned(),
@@ -50,18 +60,23 @@ pub(super) async fn connect(
 
 /// Returns `None` if the server is a standby.
 async fn connect_to_primary(
+    purpose: Purpose,
     config: &Config,
     endpoint: &Endpoint,
     connector: &Connector,
 ) -> Result<Option<Connected>, LoginError> {
     let permit = Arc::new(Permits::new(1).take().await);
-    let login = connector.log_in(config.clone(), endpoint, &permit, Purpose::Sql);
+    let login = connector.log_in(config.clone(), endpoint, &permit, purpose);
     let session = login.await?;
-    let rows = session
+    // A replication connection has only the simple protocol.
+    let reply = session
         .client
-        .query_typed("SELECT WHERE pg_catalog.pg_is_in_recovery()", &[])
+        .simple_query("SELECT WHERE pg_catalog.pg_is_in_recovery()")
         .await?;
-    Ok(rows.is_empty().then_some(session))
+    let is_standby = reply
+        .iter()
+        .any(|it| matches!(it, SimpleQueryMessage::Row(_)));
+    Ok((!is_standby).then_some(session))
 }
 
 /// The server's message with its detail, or the driver's with its cause.

@@ -43,6 +43,15 @@ impl QualifiedName {
     }
 }
 
+impl From<&QualifiedName> for TableName {
+    fn from(table: &QualifiedName) -> Self {
+        Self {
+            schema: Some(table.schema.clone()),
+            name: table.name.clone(),
+        }
+    }
+}
+
 /// The name as written in a groups file.
 impl fmt::Display for QualifiedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -300,6 +309,10 @@ impl Relations {
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Relation> {
         self.by_oid.values().map(Arc::as_ref)
+    }
+
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Relation> {
+        self.by_oid.values_mut().map(Arc::make_mut)
     }
 
     /// The relation with the name at `position` in the call of [`read`](Self::read).

@@ -97,6 +97,8 @@ pub(super) struct IdentityChange {
     pub(super) oid: u32,
     pub(super) table: QualifiedName,
     pub(super) previous: Identity,
+    /// Whether `previous` is `NOTHING` only because its index was dropped. A dump has `DEFAULT` for that.
+    pub(super) has_lost_index: bool,
     pub(super) next: Identity,
     /// The columns that `next` logs.
     pub(super) columns: Vec<String>,
@@ -119,6 +121,7 @@ impl IdentityChange {
             oid: table.oid,
             table: table.table.clone(),
             previous: Identity::for_table(table),
+            has_lost_index: has_lost_index(table),
             next: Identity::Full,
             columns: columns.collect(),
             new_index: None,
@@ -174,6 +177,7 @@ impl IdentityChange {
             oid: table.oid,
             table: table.table.clone(),
             previous,
+            has_lost_index: has_lost_index(table),
             next,
             columns,
             new_index,
@@ -213,6 +217,10 @@ impl IdentityChange {
         ));
         statements
     }
+}
+
+pub(super) fn has_lost_index(table: &Relation) -> bool {
+    table.identity == IdentityKind::Index && Identity::for_table(table) == Identity::Nothing
 }
 
 /// The indexes that PostgreSQL accepts as a replica identity.

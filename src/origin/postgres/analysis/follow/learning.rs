@@ -1,14 +1,19 @@
 //! The setup that a group's `learn` needs, although its statements are still unknown.
 
+use std::collections::BTreeMap;
+
 use super::catalog::{Kind, Relations};
-use super::identity::IdentityPreference;
+use super::identity::{Identity, IdentityPreference};
 use super::publish::{Missing, RequiredTable};
+use super::repair::Repairs;
+use super::safety::full_hazard;
 use super::server::Server;
 use super::session::Session;
 use super::statements::{check_followable, value_type};
 use super::widening::LoggedColumns;
 use crate::origin::postgres::error::PgError;
 use crate::statements::learning::Learning;
+use crate::statements::secrets::is_credential_table;
 
 /// The tables of a `learn` list.
 #[derive(Default)]
@@ -18,6 +23,15 @@ pub(super) struct LearnedTables {
     pub(super) wanted: Vec<RequiredTable>,
     /// Why the others cannot. That is no error, because a migration may drop a table at any time.
     pub(super) warnings: Vec<String>,
+    /// The same in a few words, by OID.
+    pub(super) unusable: BTreeMap<u32, String>,
+    /// The wanted tables that have no key, and on which `FULL` is a hazard.
+    pub(super) risky: BTreeMap<u32, String>,
+}
+
+/// Whether the group refuses every statement on a table of this name, which then needs no setup.
+pub(super) fn is_withheld(learning: &Learning, table: &str) -> bool {
+    !learning.includes_secrets && is_credential_table(table)
 }
 
 impl LearnedTables {
@@ -26,23 +40,54 @@ impl LearnedTables {
         server: &Server,
         learning: Option<&Learning>,
     ) -> Result<Self, PgError> {
-        let Some(names) = learning.map(Learning::table_names) else {
-            return Ok(Self::default());
+        Self::after(session, server, learning, &Repairs::default()).await
+    }
+
+    /// The tables as they will be after `repairs`.
+    pub(super) async fn after(
+        session: Session<'_>,
+        server: &Server,
+        learning: Option<&Learning>,
+        repairs: &Repairs,
+    ) -> Result<Self, PgError> {
+        let mut tables = Self::default();
+        let Some(learning) = learning else {
+            return Ok(tables);
         };
-        let relations = Relations::read(session, &[], &names).await?;
-        let (mut wanted, mut warnings) = (Vec::new(), Vec::new());
+        let mut names = learning.table_names();
+        names.retain(|it| !is_withheld(learning, &it.name));
+        let mut relations = Relations::read(session, &[], &names).await?;
+        repairs.apply(&mut relations, &server.publication_name);
         for (position, name) in names.iter().enumerate() {
             match want(server, &relations, position) {
-                Ok(need) => wanted.push(need),
+                Ok(need) => {
+                    let mut keyless = relations
+                        .leaves(need.table)
+                        .into_iter()
+                        .filter(|it| Identity::for_table(it).columns(it).is_none());
+                    let hazard = keyless.find_map(|it| full_hazard(server, it));
+                    tables
+                        .risky
+                        .extend(hazard.map(|it| (need.table, format!("no primary key, and {it}"))));
+                    tables.wanted.push(need);
+                }
                 Err(reason) => {
-                    warnings.push(format!("no statement on {name} can be learned: {reason}"))
+                    tables
+                        .warnings
+                        .push(format!("no statement on {name} can be learned: {reason}"));
+                    let short = relations.named(position).map(|it| {
+                        (
+                            it.oid,
+                            it.unpublishable_kind().map_or(reason, str::to_owned),
+                        )
+                    });
+                    tables.unusable.extend(short);
                 }
             }
         }
         Ok(Self {
             relations,
-            wanted,
-            warnings,
+            ..tables
         })
     }
 

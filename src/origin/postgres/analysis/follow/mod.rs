@@ -5,6 +5,7 @@
 //! groups can be followed.
 
 mod analyze;
+pub(in crate::origin::postgres) mod application;
 mod catalog;
 mod dependencies;
 mod error;
@@ -14,12 +15,15 @@ mod identity;
 mod impact;
 pub(in crate::origin::postgres) mod inspect;
 mod learning;
+mod locate;
 mod mapping;
 mod monitor;
 mod owners;
+mod privileges;
 mod publish;
 mod quote;
 mod record;
+mod repair;
 mod resolve;
 mod rules;
 mod safety;
@@ -29,20 +33,26 @@ mod server;
 pub(in crate::origin::postgres) mod session;
 pub(in crate::origin::postgres) mod setup;
 mod statements;
+mod survey;
 pub(in crate::origin::postgres) mod undo;
+pub(in crate::origin::postgres) mod unwritable;
 mod usage;
 mod wal_cost;
 pub(in crate::origin::postgres) mod wal_report;
 pub(in crate::origin::postgres) mod widening;
 mod writers;
 
+pub(crate) use self::application::{ApplicationRole, Roles};
 pub(crate) use self::error::FollowError;
 pub(crate) use self::identity::IdentityPreference;
 pub(crate) use self::mapping::MappingError;
 pub(crate) use self::monitor::SchemaMonitor;
+pub(crate) use self::privileges::RoleAccess;
 pub(crate) use self::resolve::statements::{ResolvedStatements, resolve_statements, violations};
 pub(crate) use self::resolve::{
     ResolvedGroup, SchemaVerdict, are_empty, has_recovered, resolve, run_mapping, writers,
 };
-pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
+pub(in crate::origin::postgres) use self::script::LOCK_CALL;
+pub(crate) use self::setup::{Effects, Setup, SetupOptions};
+pub(crate) use self::survey::Readiness;
 pub(crate) use self::writers::{Writers, table_writers};

@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 use super::publish::Missing;
 use super::quote::identifier;
+use super::record::Record;
+use super::script::ignoring;
 use super::server::Server;
 use super::session::Session;
 use crate::origin::postgres::error::PgError;
@@ -18,6 +20,7 @@ const MAX_LISTED_OWNERS: usize = 8;
 
 /// A row of `owners.sql`.
 #[derive(Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent catalog flags")]
 struct Owner {
     role: String,
     /// One of the objects that it owns.
@@ -25,7 +28,99 @@ struct Owner {
     /// Whether it has the privileges of all the other owners.
     owns_all: bool,
     can_create_publication: bool,
+    /// The number of its objects.
+    count: usize,
+    is_superuser: bool,
+    /// Whether the session has its privileges.
+    is_held: bool,
+    session: String,
+    is_session_superuser: bool,
     database: String,
+}
+
+async fn read(
+    session: Session<'_>,
+    tables: &[u32],
+    publication: &str,
+) -> Result<Vec<Owner>, PgError> {
+    let parameters: [Parameter<'_>; 2] = [(&tables, Type::OID_ARRAY), (&publication, Type::TEXT)];
+    session
+        .documents(include_str!("owners.sql"), &parameters)
+        .await
+}
+
+/// Why this session cannot alter the tables and the publication, with the remedy.
+pub(super) async fn session_error(
+    session: Session<'_>,
+    tables: &[u32],
+    publication: &str,
+) -> Result<Option<String>, PgError> {
+    let mut owners = read(session, tables, publication).await?;
+    owners.retain(|it| !it.is_held);
+    let roles = Vec::from_iter(owners.iter().map(|it| identifier(&it.role))).join(", ");
+    Ok(owners.first().map(|first| {
+        let problem = format!(
+            "{} owns {}, so {} cannot alter it",
+            spelling(&first.role),
+            first.object,
+            spelling(&first.session)
+        );
+        if owners.iter().any(|it| it.is_superuser) {
+            return format!(
+                "{problem}; connect as a superuser, or name only tables of other owners"
+            );
+        }
+        format!(
+            "{problem}; connect as a superuser, or first run: GRANT {roles} TO {};",
+            identifier(&first.session)
+        )
+    }))
+}
+
+/// The statement that gives gcache's publication to the owner of `tables`, who needs it to restore a dump and to
+/// unpublish a table. Notes that in `record`, and adds what remains impossible to `warnings`.
+pub(super) async fn transfer(
+    session: Session<'_>,
+    server: &Server,
+    tables: &[u32],
+    record: &mut Record,
+    warnings: &mut Vec<String>,
+) -> Result<Option<String>, PgError> {
+    if !record.created_publication || record.assigned_owner {
+        return Ok(None);
+    }
+    let owners = read(session, tables, "").await?;
+    let current = read(session, &[], &server.publication_name).await?.pop();
+    let owner = owners
+        .iter()
+        .max_by_key(|it| (!it.is_superuser, it.owns_all, it.count));
+    let Some(owner) = owner.filter(|it| {
+        current
+            .as_ref()
+            .is_none_or(|current| current.role != it.role)
+    }) else {
+        return Ok(None);
+    };
+    let role = identifier(&owner.role);
+    let statement = format!(
+        "ALTER PUBLICATION {} OWNER TO {role};",
+        identifier(&server.publication_name)
+    );
+    if !owner.owns_all && owners.iter().filter(|it| !it.is_superuser).count() > 1 {
+        warnings.push(format!("the tables have several owners, and only {role} can unpublish one or restore the publication"));
+    }
+    if owner.can_create_publication {
+        record.assigned_owner = true;
+        return Ok(Some(statement));
+    }
+    warnings.push(format!(
+        "{role} may not create a publication, so its restores need --no-publications; to avoid that, repeat the setup \
+         after you run: GRANT CREATE ON DATABASE {} TO {role};",
+        identifier(&owner.database)
+    ));
+    // Only a superuser can give it to such a role.
+    let may_succeed = current.is_none() || owner.is_session_superuser;
+    Ok(may_succeed.then(|| ignoring("insufficient_privilege", &statement)))
 }
 
 /// A warning unless the session is a superuser's, or one role owns everything that the script alters and can run it.
@@ -43,14 +138,8 @@ pub(super) async fn warning(
     if tables.is_empty() {
         return Ok(None);
     }
-    let parameters: [Parameter<'_>; 2] = [
-        (&tables, Type::OID_ARRAY),
-        (&server.publication_name, Type::TEXT),
-    ];
-    let owners: Vec<Owner> = session
-        .documents(include_str!("owners.sql"), &parameters)
-        .await?;
-    if owners.is_empty() {
+    let owners = read(session, &tables, &server.publication_name).await?;
+    if owners.iter().all(|it| it.is_session_superuser) {
         return Ok(None);
     }
     let is_able =

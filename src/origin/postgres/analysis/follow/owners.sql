@@ -1,7 +1,6 @@
 -- Describes, as JSON, each distinct owner of the tables with the OIDs in $1 and of the publication named $2.
--- Returns no rows to a superuser, who can alter all of them.
 WITH owners AS (
-  SELECT oid, min(object) AS object
+  SELECT oid, min(object) AS object, count(*)
   FROM (
     SELECT relowner, 'the table ' || oid::regclass::text FROM pg_catalog.pg_class WHERE oid = ANY ($1)
     UNION ALL
@@ -15,6 +14,11 @@ SELECT pg_catalog.json_build_object(
   'object', o.object,
   'owns_all', NOT EXISTS (SELECT FROM owners other WHERE NOT pg_catalog.pg_has_role(o.oid, other.oid, 'USAGE')),
   'can_create_publication', pg_catalog.has_database_privilege(o.oid, pg_catalog.current_database(), 'CREATE'),
+  'count', o.count,
+  'is_superuser', (SELECT rolsuper FROM pg_catalog.pg_roles WHERE oid = o.oid),
+  'is_held', pg_catalog.pg_has_role(o.oid, 'USAGE'),
+  'session', current_user,
+  'is_session_superuser', pg_catalog.current_setting('is_superuser') = 'on',
   'database', pg_catalog.current_database()
 )::text
-FROM owners o WHERE pg_catalog.current_setting('is_superuser') = 'off' ORDER BY o.object
+FROM owners o ORDER BY o.object

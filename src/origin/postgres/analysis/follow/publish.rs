@@ -1,7 +1,7 @@
 //! Determines the missing prerequisites for publishing the changes of a group's tables. Pure.
 //!
-//! Publishing can make the application's UPDATE and DELETE fail. Each step therefore publishes a table in the same
-//! transaction that gives it a usable replica identity, and a table for which that is impossible is an error.
+//! Publishing can make the application's UPDATE and DELETE fail. Each step therefore publishes a table only once it
+//! has a usable replica identity, and a table for which that is impossible is an error.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +10,11 @@ use super::catalog::{Kind, QualifiedName, Relation, Relations};
 use super::identity::{Identity, IdentityChange, IdentityPreference};
 use super::quote::identifier;
 use super::record::Record;
-use super::safety::{OTHER_PUBLICATION, conversion, required_change, upgrade_warning};
+use super::safety::{
+    OTHER_PUBLICATION, conversion, other_consumer, required_change, upgrade_warning,
+};
 use super::server::Server;
 use super::wal_cost::{self, WalCosts};
-
-/// The maximum number of statements that one message quotes.
-const MAX_QUOTED_STATEMENTS: usize = 8;
 
 /// The maximum number of problems reported per group.
 const MAX_PROBLEMS: usize = 8;
@@ -46,7 +45,7 @@ pub(super) struct Missing {
     pub(super) warnings: Vec<String>,
 }
 
-/// One transaction that prepares a table.
+/// The changes that prepare a table and its partitions.
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) oid: u32,
@@ -158,6 +157,12 @@ impl Missing {
         }
         self.warnings
             .extend(upgrade_warning(server, leaf, &identity));
+        if let Some(consumer) = other_consumer(server, leaf).filter(|_| change.is_some()) {
+            self.warnings.push(format!(
+                "{} needs another replica identity, which also affects {consumer}",
+                leaf.table
+            ));
+        }
         change
     }
 
@@ -330,7 +335,9 @@ impl Step {
             statements.push("COMMIT;".to_owned());
         }
         let builds_index = (self.identities.iter()).any(|change| change.new_index.is_some());
-        if builds_index || statements.len() > MAX_QUOTED_STATEMENTS {
+        // One transaction for several partitions could deadlock with the application.
+        let has_partitions = self.identities.iter().any(|change| change.oid != self.oid);
+        if builds_index || has_partitions {
             return format!("{problem}; `gcache changes sql` prints the SQL");
         }
         with_remedy(&problem, &statements.join(" "))

@@ -2,12 +2,14 @@
 //!
 //! The record is a line of JSON at the end of the publication's comment, so it survives dumps and restores.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{IdentityKind, QualifiedName, Relation};
-use super::identity::{Identity, IdentityChange, IdentityPreference};
+use super::catalog::{QualifiedName, Relation};
+use super::identity::{Identity, IdentityChange, IdentityPreference, has_lost_index};
+use super::locate::Locator;
+use super::privileges::Granted;
 use super::publish::Missing;
 use super::quote::{identifier, literal};
 use super::server::Server;
@@ -26,6 +28,17 @@ pub(super) struct Record {
     /// The OIDs of those tables, which identify a renamed one until the database is dumped and restored.
     pub(super) published_oids: Vec<u32>,
     pub(super) identities: Vec<RecordedIdentity>,
+    pub(super) locators: Vec<Locator>,
+    /// The system identifier of the server whose OIDs the locators have.
+    pub(super) system: Option<String>,
+    /// The database for which each role was prepared. A copy of that database has the same record.
+    pub(super) role_databases: BTreeMap<String, String>,
+    pub(super) grants: BTreeMap<String, Granted>,
+    pub(super) applications: Vec<RecordedApplication>,
+    /// Whether a script gave the publication to the tables' owner. A later owner is the user's choice.
+    pub(super) assigned_owner: bool,
+    /// Whether the record of an earlier setup was lost, as in a restore without comments.
+    pub(super) is_incomplete: bool,
     /// The user's part of the comment.
     #[serde(skip)]
     user_comment: Option<String>,
@@ -47,12 +60,20 @@ pub(super) struct RecordedIdentity {
     prefers_index: bool,
 }
 
+/// The roles of the application that has a group's token.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct RecordedApplication {
+    pub(super) group: String,
+    /// gcache's role, because several clusters can share the publication.
+    pub(super) reader: String,
+    pub(super) roles: Vec<String>,
+}
+
 impl RecordedIdentity {
     /// Whether a script set the current identity of `table`.
     pub(super) fn is_applied(&self, table: &Relation) -> bool {
         let current = Identity::for_table(table);
-        if table.identity == IdentityKind::Index && current == Identity::Nothing {
-            // The identity's index has been dropped.
+        if has_lost_index(table) {
             return true;
         }
         if !self.applied.is_empty() {
@@ -79,6 +100,13 @@ impl Record {
         let publication = server.publication.as_ref();
         let comment = publication.and_then(|publication| publication.comment.as_deref());
         comment.map(Self::parse).unwrap_or_default()
+    }
+
+    pub(super) fn of_new_publication() -> Self {
+        Self {
+            created_publication: true,
+            ..Self::default()
+        }
     }
 
     fn parse(comment: &str) -> Self {
@@ -125,7 +153,11 @@ impl Record {
         } else {
             self.identities.push_mut(RecordedIdentity {
                 table: change.table.clone(),
-                original: generated.map_or_else(|| change.previous.clone(), |_| Identity::Default),
+                original: if generated.is_some() || change.has_lost_index {
+                    Identity::Default
+                } else {
+                    change.previous.clone()
+                },
                 indexes: Vec::new(),
                 applied: Vec::new(),
                 prefers_index: false,
@@ -140,6 +172,53 @@ impl Record {
         let new_index = change.new_index.as_ref().map(|index| &index.name);
         for name in generated.into_iter().chain(new_index) {
             add(&mut recorded.indexes, name);
+        }
+    }
+
+    pub(super) fn set_application(&mut self, group: &str, reader: &str, roles: &[String]) {
+        let entry = RecordedApplication {
+            group: group.to_owned(),
+            reader: reader.to_owned(),
+            roles: roles.to_vec(),
+        };
+        if !self.applications.contains(&entry) {
+            self.applications
+                .retain(|it| it.group != group || it.reader != reader);
+            self.applications.push(entry);
+        }
+    }
+
+    /// The roles through which gcache reads this database, or the one of which it is a copy.
+    pub(super) fn readers(&self) -> BTreeSet<&str> {
+        self.roles
+            .iter()
+            .chain(self.grants.keys())
+            .map(String::as_str)
+            .collect()
+    }
+
+    pub(super) fn remove_reader(&mut self, role: &str) {
+        self.roles.retain(|it| it != role);
+        self.applications.retain(|it| it.reader != role);
+        self.role_databases.remove(role);
+        self.grants.remove(role);
+    }
+
+    /// Replaces the names of the tables that were `found`, and removes a missing table whose name another has taken.
+    pub(super) fn rename(&mut self, found: &BTreeMap<QualifiedName, QualifiedName>) {
+        let taken: BTreeSet<_> = found.values().collect();
+        let rename = |table: &mut QualifiedName| match found.get(table) {
+            Some(name) => {
+                table.clone_from(name);
+                true
+            }
+            None => !taken.contains(&*table),
+        };
+        self.published.retain_mut(rename);
+        self.identities.retain_mut(|it| rename(&mut it.table));
+        self.locators.retain_mut(|it| rename(&mut it.table));
+        for granted in self.grants.values_mut() {
+            granted.tables.retain_mut(rename);
         }
     }
 
@@ -175,19 +254,25 @@ impl Record {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.created_publication && self.roles.is_empty() && !self.has_tables()
+        !self.created_publication
+            && self.readers().is_empty()
+            && self.applications.is_empty()
+            && !self.has_tables()
+    }
+
+    /// The publication's comment with this record.
+    pub(super) fn comment(&self) -> Option<String> {
+        let json = || serde_json::to_string(self).expect("a record has only strings and lists");
+        let mut lines: Vec<String> = self.user_comment.iter().cloned().collect();
+        lines.extend((!self.is_empty()).then(|| format!("{MARKER}{}", json())));
+        (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
     /// The statement that stores the record.
     pub(super) fn statement(&self, publication: &str) -> String {
-        let json = || serde_json::to_string(self).expect("a record has only strings and lists");
-        let mut lines: Vec<String> = self.user_comment.iter().cloned().collect();
-        lines.extend((!self.is_empty()).then(|| format!("{MARKER}{}", json())));
-        let comment = if lines.is_empty() {
-            "NULL".to_owned()
-        } else {
-            literal(&lines.join("\n"))
-        };
+        let comment = self
+            .comment()
+            .map_or_else(|| "NULL".to_owned(), |it| literal(&it));
         let publication = identifier(publication);
         format!("COMMENT ON PUBLICATION {publication} IS {comment};")
     }

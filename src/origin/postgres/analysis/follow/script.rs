@@ -3,20 +3,80 @@
 //! The script can be run twice. If a statement fails and psql continues, no table is left published without a replica
 //! identity.
 
+use std::collections::BTreeMap;
+
+use super::catalog::QualifiedName;
 use super::identity::{Identity, IdentityChange};
-use super::publish::Missing;
-use super::quote::identifier;
+use super::privileges::Grants;
+use super::publish::{Missing, Step};
+use super::quote::{identifier, literal};
 use super::record::Record;
+use super::repair::Repairs;
 use super::server::Server;
-use super::wal_cost;
+use super::unwritable::{create_guard, publish_generated, unpublish};
 use crate::escape;
+use crate::sql_names::TableName;
 
 /// The width at which comments are wrapped.
 const COMMENT_WIDTH: usize = 100;
 
-/// `ALTER TABLE` blocks the table's queries while it waits for its lock. This is below the default `deadlock_timeout`,
-/// so that the script fails in a deadlock, and not the application.
-const LOCK_TIMEOUT: &str = "900ms";
+/// Calls `lock.sql`. A setting holds that routine, because even a temporary function needs a privilege.
+pub(in crate::origin::postgres) const LOCK_CALL: &str =
+    "EXECUTE pg_catalog.format(pg_catalog.current_setting('gcache.lock_table')";
+
+/// A transaction that changes one table. It waits for a single lock while it holds none, and so causes no deadlock.
+pub(super) struct Transaction {
+    pub(super) oid: u32,
+    table: QualifiedName,
+    /// Whether its lock blocks the table's queries.
+    pub(super) is_exclusive: bool,
+    comment: Option<String>,
+    statements: Vec<String>,
+}
+
+impl Transaction {
+    pub(super) fn shared(oid: u32, table: &QualifiedName, statements: Vec<String>) -> Self {
+        Self {
+            oid,
+            table: table.clone(),
+            is_exclusive: false,
+            comment: None,
+            statements,
+        }
+    }
+
+    pub(super) fn exclusive(oid: u32, table: &QualifiedName, statements: Vec<String>) -> Self {
+        Self {
+            is_exclusive: true,
+            ..Self::shared(oid, table, statements)
+        }
+    }
+
+    fn for_identity(change: &IdentityChange, missing: &Missing) -> Self {
+        Self {
+            comment: missing
+                .costs
+                .get(&change.oid)
+                .map(|cost| format!("{cost}.")),
+            ..Self::exclusive(change.oid, &change.table, statements(change))
+        }
+    }
+}
+
+/// Joins each of `added` to the last transaction on its table, or else appends it.
+pub(super) fn merge(transactions: &mut Vec<Transaction>, added: Vec<Transaction>) {
+    let positions: BTreeMap<u32, usize> = transactions.iter().map(|it| it.oid).zip(0..).collect();
+    for transaction in added.into_iter().filter(|it| !it.statements.is_empty()) {
+        if let Some(&position) = positions.get(&transaction.oid) {
+            transactions[position].is_exclusive |= transaction.is_exclusive;
+            transactions[position]
+                .statements
+                .extend(transaction.statements);
+        } else {
+            transactions.push(transaction);
+        }
+    }
+}
 
 /// An SQL script under construction.
 #[derive(Default)]
@@ -61,9 +121,39 @@ impl Script {
         self.line("END $$;");
     }
 
-    pub(super) fn limit_lock_waits(&mut self) {
-        self.section("A busy table makes its statement fail instead of blocking queries. Then run the script again.");
-        self.line(&format!("SET lock_timeout = '{LOCK_TIMEOUT}';"));
+    pub(super) fn transactions(&mut self, transactions: &[Transaction]) {
+        if transactions.is_empty() {
+            return;
+        }
+        self.section(
+            "This routine locks one table. It delays queries by at most 0.75 s, and outlasts autovacuum. If the table \
+             stays busy, it fails and names the blocker. Then run the script again.",
+        );
+        self.line(concat!(
+            "SET gcache.lock_table = $lock$\n",
+            include_str!("lock.sql"),
+            "$lock$;\n"
+        ));
+        for (transaction, number) in transactions.iter().zip(1..) {
+            if let Some(comment) = &transaction.comment {
+                self.comment(comment);
+            }
+            let mode = if transaction.is_exclusive {
+                "ACCESS EXCLUSIVE"
+            } else {
+                "SHARE UPDATE EXCLUSIVE"
+            };
+            let (table, count) = (
+                literal(&TableName::from(&transaction.table).sql()),
+                transactions.len(),
+            );
+            let lock = format!(
+                "{LOCK_CALL},\n    {table}::regclass::oid, '{mode}', '{number} of {count}');"
+            );
+            // The original error's context would quote the whole routine.
+            let handler = "EXCEPTION WHEN lock_not_available THEN RAISE lock_not_available USING MESSAGE = SQLERRM;";
+            self.atomic(&[&[lock][..], &transaction.statements, &[handler.to_owned()]].concat());
+        }
     }
 
     pub(super) fn finish(self) -> String {
@@ -80,76 +170,167 @@ pub(super) fn ignoring(condition: &str, statement: &str) -> String {
     format!("BEGIN {statement} EXCEPTION WHEN {condition} THEN NULL; END;")
 }
 
-/// The script that makes the changes; empty if there are none.
-pub(super) fn setup(server: &Server, missing: &Missing) -> String {
-    let grant = server.grant();
-    let alters_tables = !(missing.steps.is_empty() && missing.conversions.is_empty());
-    let alters_publication =
-        missing.create_publication.is_some() || !missing.kept_indexes.is_empty();
-    if grant.is_none() && !alters_publication && !alters_tables {
-        return String::new();
+/// The transactions of a setup, in their order.
+pub(super) fn transactions(
+    server: &Server,
+    repairs: &Repairs,
+    missing: &Missing,
+    grants: &mut Grants,
+) -> Vec<Transaction> {
+    let mut all = Vec::new();
+    for (oid, table) in &repairs.unpublished {
+        let statement = ignoring(
+            "undefined_object",
+            &unpublish(&server.publication_name, table),
+        );
+        all.push(Transaction::shared(*oid, table, vec![statement]));
     }
-    let mut script = Script::default();
-    script.section(
-        "Publishes the changes that gcache follows. It is valid only for this database and its current schema. \
-         Run it with psql as the owner of the tables, outside a \
-         transaction. `gcache changes sql --undo` prints the reverse.",
+    for (oid, (table, identity)) in &repairs.restored {
+        all.push(Transaction::exclusive(
+            *oid,
+            table,
+            vec![identity.statement(table)],
+        ));
+    }
+    if let Some(first) = all.first_mut() {
+        first.comment = Some(
+            "First, revert what breaks or endangers writes, or is no longer needed.".to_owned(),
+        );
+    }
+    for step in &missing.steps {
+        let mut own = step
+            .identities
+            .iter()
+            .map(|it| Transaction::for_identity(it, missing))
+            .collect();
+        merge(
+            &mut own,
+            vec![Transaction::shared(step.oid, &step.table, publishing(step))],
+        );
+        all.extend(own);
+    }
+    all.extend(
+        missing
+            .conversions
+            .iter()
+            .map(|it| Transaction::for_identity(it, missing)),
     );
-    for note in migration_notes(server, missing) {
-        let period = if note.ends_with(';') { "" } else { "." };
-        script.section(&format!("Warning: {note}{period}"));
-    }
-    if let Some(grant) = grant {
+    merge(&mut all, std::mem::take(&mut grants.tables));
+    all
+}
+
+/// Publishes the step's table, unless a partition without an identity has failed to get one.
+fn publishing(step: &Step) -> Vec<String> {
+    let partitions = step
+        .identities
+        .iter()
+        .filter(|it| it.oid != step.oid && it.previous == Identity::Nothing);
+    let checks = partitions.map(|it| {
+        format!(
+            "IF relreplident NOT IN ('d', 'f') AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND \
+             indisreplident) FROM pg_class c WHERE oid = {}::regclass THEN \
+             RAISE 'a partition has no replica identity: run the script again'; END IF;",
+            literal(&TableName::from(&it.table).sql())
+        )
+    });
+    checks
+        .chain(
+            step.publish
+                .iter()
+                .map(|it| ignoring("duplicate_object", it)),
+        )
+        .collect()
+}
+
+/// The contents of a setup script.
+pub(super) struct Contents<'a> {
+    pub(super) server: &'a Server,
+    pub(super) missing: &'a Missing,
+    pub(super) repairs: &'a Repairs,
+    /// The record once the script has run.
+    pub(super) record: &'a Record,
+    /// The grants that lock no table. They follow the record, so that an interrupted setup can be undone.
+    pub(super) grants: &'a [String],
+    /// The statement that changes the publication's owner.
+    pub(super) transfer: Option<String>,
+    pub(super) transactions: &'a [Transaction],
+    pub(super) creates_guard: bool,
+}
+
+impl Contents<'_> {
+    /// The script; empty if it would change nothing.
+    pub(super) fn script(&self) -> String {
+        let (server, missing, name) = (self.server, self.missing, &self.server.publication_name);
+        // With a first record, in case the script is interrupted before the whole one.
+        let create = |it| {
+            ignoring(
+                "duplicate_object",
+                &format!("{it} {}", Record::of_new_publication().statement(name)),
+            )
+        };
+        let mut publication = Vec::from_iter(missing.create_publication.iter().map(create));
+        publication.extend(self.transfer.clone());
+        publication.extend(
+            self.repairs
+                .publishes_generated
+                .then(|| publish_generated(name)),
+        );
+        let is_recorded = missing.kept_indexes.is_empty()
+            && self.record.applications == Record::from_server(server).applications;
+        let is_granted = server.grant().is_none() && self.grants.is_empty();
+        if is_recorded
+            && is_granted
+            && publication.is_empty()
+            && self.transactions.is_empty()
+            && !self.creates_guard
+        {
+            return String::new();
+        }
+        let mut script = Script::default();
+        script.section(
+            "Publishes the changes that gcache follows. It is valid only for this database and its current schema. \
+             Run it with psql as the owner of the tables, without a pooler and outside a transaction. \
+             `gcache changes sql --undo` prints the reverse.",
+        );
+        for note in migration_notes(server, missing) {
+            let period = if note.ends_with(';') { "" } else { "." };
+            script.section(&format!("Warning: {note}{period}"));
+        }
         let admin = if server.is_rds {
             "rds_superuser"
         } else {
             "a superuser, or a managed service's administrator"
         };
-        script.section(&format!(
-            "This statement needs {admin}. If someone else runs it, delete it from the script. The role can then \
-             read the changes of every table in the database."
-        ));
-        script.line(&grant);
-    }
-    script.section("The publication's comment records the earlier state for --undo.");
-    if let Some(create) = &missing.create_publication {
-        script.atomic(&[ignoring("duplicate_object", create)]);
-    }
-    let record = Record::from_server(server).after(server, missing);
-    script.line(&record.statement(&server.publication_name));
-    let changes = missing.identity_changes();
-    let indexes: Vec<_> = changes.flat_map(IdentityChange::index_statements).collect();
-    if !indexes.is_empty() {
-        script.section("These indexes become replica identities, so that the WAL has the old key of a changed row.");
-        indexes.iter().for_each(|index| script.line(index));
-    }
-    if alters_tables {
-        script.limit_lock_waits();
-        for step in &missing.steps {
-            state_cost(&mut script, missing, &step.identities);
-            let changes = step.identities.iter().flat_map(statements);
-            let publish =
-                (step.publish.iter()).map(|publish| ignoring("duplicate_object", publish));
-            script.atomic(&changes.chain(publish).collect::<Vec<_>>());
+        if let Some(grant) = server.grant().filter(|it| !self.grants.contains(it)) {
+            script.section(&format!(
+                "This statement needs {admin}. If someone else runs it, delete it from the script. The role can then \
+                 read the changes of every table in the database."
+            ));
+            script.line(&grant);
         }
-        if !missing.conversions.is_empty() {
-            script.section(
-                "These tables are followed through an identity index, which can make the application's writes fail. \
-                 Converting them to FULL resets their groups once. --index-identity keeps the indexes.",
-            );
+        script.section("The publication's comment records the earlier state for --undo.");
+        if !publication.is_empty() {
+            script.atomic(&publication);
         }
-        for change in &missing.conversions {
-            state_cost(&mut script, missing, std::slice::from_ref(change));
-            script.atomic(&statements(change));
+        script.line(&self.record.statement(name));
+        self.grants.iter().for_each(|it| script.line(it));
+        let indexes: Vec<_> = missing
+            .identity_changes()
+            .flat_map(IdentityChange::index_statements)
+            .collect();
+        if !indexes.is_empty() {
+            script.section("These indexes become replica identities, so that the WAL has the old key of a changed row.");
+            indexes.iter().for_each(|index| script.line(index));
         }
-        script.line("RESET lock_timeout;");
-    }
-    script.finish()
-}
-
-fn state_cost(script: &mut Script, missing: &Missing, changes: &[IdentityChange]) {
-    if let Some(cost) = wal_cost::highest(&missing.costs, changes.iter().map(|it| it.oid)) {
-        script.comment(&format!("{cost}."));
+        script.transactions(self.transactions);
+        if self.creates_guard {
+            script.section(&format!(
+                "The guard unpublishes a table that a migration would leave unwritable. Creating it needs {admin}, \
+                 and so does restoring a dump that has it."
+            ));
+            script.atomic(&create_guard(name));
+        }
+        script.finish()
     }
 }
 
@@ -199,6 +380,13 @@ fn migration_notes(server: &Server, missing: &Missing) -> Vec<String> {
             "REPLICA IDENTITY FULL logs the whole old row, even its unchanged out-of-line values. UPDATE and DELETE \
              fail on such a table if a publication later lists its columns or, from PostgreSQL 18, if it gets a \
              generated column that is virtual or that a publication omits"
+                .to_owned(),
+        );
+    }
+    if !missing.conversions.is_empty() {
+        notes.push(
+            "some tables are followed through an identity index, which can make the application's writes fail. \
+             Converting them to FULL resets their groups once. --index-identity keeps the indexes"
                 .to_owned(),
         );
     }

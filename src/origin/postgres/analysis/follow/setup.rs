@@ -1,22 +1,25 @@
-//! Determines the database setup that followed groups need, without a cluster. Used by `changes sql` and `group init`.
+//! Determines the database setup that followed groups need, without a cluster. Used by `setup`, `changes sql` and
+//! `group init`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::analyze::{analyze, entries, function_warnings};
-use super::catalog::{QualifiedName, Relations};
-use super::error::{Rejection, is_invalid};
+use super::application::Roles;
+use super::catalog::Relations;
+use super::error::is_invalid;
 use super::identity::IdentityPreference;
-use super::learning::LearnedTables;
-use super::publish::{Missing, RequiredTable};
+use super::locate::Inventory;
+use super::privileges::{Grants, Privileges, RoleAccess};
 use super::record::Record;
+use super::repair::{Damage, Repairs};
+use super::script::{Contents, Transaction};
 use super::server::Server;
 use super::session::{OnLock, Session};
 use super::statements::Batch;
-use super::statements::filters::optional_needs;
+use super::survey::{Prerequisites, Readiness, followed_tables, survey};
 use super::undo::{Undo, UndoScript};
-use super::widening::{LoggedColumns, Planner, Stage};
-use super::{functions, owners, script, statements, wal_cost, wal_report};
+use super::widening::Stage;
+use super::{functions, owners, script, unwritable, wal_cost};
 use crate::origin::postgres::error::PgError;
 use crate::sql_names::TableName;
 use crate::statements::{Derivation, Statements};
@@ -24,7 +27,7 @@ use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 
 /// Options for the setup script.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SetupOptions {
     pub(crate) publication: String,
     /// The nodes' role; `None` for the session's role.
@@ -32,27 +35,46 @@ pub(crate) struct SetupOptions {
     /// Whether `role` will be created before the script runs.
     pub(crate) is_new_role: bool,
     pub(crate) identity: IdentityPreference,
+    /// `None` if the user grants the role its tables, and runs the script.
+    pub(crate) access: Option<RoleAccess>,
+    /// The applications' roles to record, by group.
+    pub(crate) applications: BTreeMap<String, Vec<String>>,
+    /// Whether the role has no other followed groups, so that what these do not need can be taken back.
+    pub(crate) has_all_groups: bool,
+    pub(crate) wants_guard: bool,
 }
 
 impl SetupOptions {
     pub(crate) fn new(publication: impl Into<String>) -> Self {
         Self {
             publication: publication.into(),
-            role: None,
-            is_new_role: false,
-            identity: IdentityPreference::Safe,
+            ..Self::default()
         }
     }
 }
 
-/// Whether a group's tables and the role are prepared.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Readiness {
-    Ready,
-    /// The group is ready once [`Setup::script`] has run.
-    NeedsScript,
-    /// The group cannot be followed, for this reason.
-    Unsupported(String),
+/// What a script does, for a summary.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// Why a table of `learn` cannot be followed, by OID.
+    pub(crate) unusable: BTreeMap<u32, String>,
+    /// What following a table of `learn` endangers.
+    pub(crate) risky: BTreeMap<u32, String>,
+    /// The tables that get `REPLICA IDENTITY FULL`.
+    pub(crate) full: Vec<String>,
+    /// The WAL that this adds.
+    pub(crate) added_wal: Option<String>,
+    /// The tables that do without it, by reason.
+    pub(crate) widened: BTreeMap<String, Vec<String>>,
+    pub(crate) exclusive_locks: usize,
+    /// The tables whose writes fail until the script has run.
+    pub(crate) repaired: Vec<String>,
+    /// The tables that get their original replica identity back.
+    pub(crate) restored: Vec<String>,
+    /// The name of the guard, if the database will have it.
+    pub(crate) guard: Option<String>,
+    /// The warnings that the other fields do not cover, the most important first.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The missing prerequisites of a database, and the script that adds them.
@@ -67,6 +89,7 @@ pub(crate) struct Setup {
     pub(crate) warnings: Vec<String>,
     /// The tables where `REPLICA IDENTITY FULL` has a high cost, whether the script pays or avoids it.
     pub(crate) wal_warnings: Vec<String>,
+    pub(crate) effects: Effects,
 }
 
 impl Setup {
@@ -76,35 +99,13 @@ impl Setup {
     }
 }
 
-/// The combined prerequisites of several groups.
-struct Prerequisites {
-    groups: Vec<Readiness>,
-    missing: Missing,
-    warnings: BTreeSet<String>,
-    wal_warnings: Vec<String>,
-}
-
-/// What several groups need of their tables.
-#[derive(Default)]
-struct Needs {
-    relations: Relations,
-    /// For each group, its needs or why it cannot be followed.
-    groups: Vec<Result<Vec<RequiredTable>, String>>,
-    /// Those of the table and query groups.
-    required: Vec<RequiredTable>,
-    /// By the index of a statement group, what the script adds although the group is ready without it.
-    optional: BTreeMap<usize, Vec<RequiredTable>>,
-    warnings: BTreeSet<String>,
-    widening_notes: Vec<String>,
-}
-
 /// Implements `Catalog::follow_setup`.
 pub(in crate::origin::postgres) async fn follow_setup(
     session: Session<'_>,
     specs: &[&GroupDefinition],
     options: &SetupOptions,
 ) -> Result<Setup, PgError> {
-    let server = match read_server(session, options).await {
+    let mut server = match read_server(session, options).await {
         Err(error) if is_invalid(&error) => {
             return Ok(Setup {
                 groups: vec![Readiness::Unsupported(error.message.clone()); specs.len()],
@@ -114,26 +115,225 @@ pub(in crate::origin::postgres) async fn follow_setup(
         }
         server => server?,
     };
-    let mut survey = survey(session, &server, specs, options).await?;
-    let mut server_errors = server.errors();
-    server_errors.extend(functions::errors(session, &server).await?);
-    let mut warnings = server.warnings();
-    let owner_warning = owners::warning(session, &server, &survey.missing).await?;
-    survey.missing.warnings.extend(owner_warning.clone());
-    survey.missing.warnings.extend(survey.wal_warnings.clone());
-    warnings.extend(owner_warning);
-    warnings.extend(std::mem::take(&mut survey.warnings));
-    if options.role.is_none() && server.role().is_superuser {
-        let advice = "connected as a superuser; if the nodes use another role, name it with --role";
-        warnings.push(advice.to_owned());
+    let inventory = boxed(Inventory::read(session, &mut server)).await?;
+    let repairs = boxed(find_repairs(session, &server, &inventory, specs, options)).await?;
+    if let Some(publication) = &mut server.publication {
+        publication.has_generated_columns |= repairs.publishes_generated;
     }
-    Ok(Setup {
-        server_errors,
-        script: script::setup(&server, &survey.missing),
-        groups: survey.groups,
-        wal_warnings: survey.wal_warnings,
-        warnings,
-    })
+    let survey = boxed(survey(session, &server, specs, options.identity, &repairs)).await?;
+    let draft = Box::new(Draft {
+        server,
+        inventory,
+        repairs,
+        survey,
+    });
+    boxed(draft.finish(session, options)).await
+}
+
+async fn find_repairs(
+    session: Session<'_>,
+    server: &Server,
+    inventory: &Inventory,
+    specs: &[&GroupDefinition],
+    options: &SetupOptions,
+) -> Result<Repairs, PgError> {
+    let is_alone = options.has_all_groups
+        && specs.iter().all(|it| it.statements().is_some())
+        && Record::from_server(server)
+            .readers()
+            .iter()
+            .all(|it| *it == server.role().name);
+    let learned: Vec<_> = specs.iter().filter_map(|it| it.learning()).collect();
+    let optional = inventory.relations.all().filter(|table| {
+        let is_learned = learned
+            .iter()
+            .any(|it| it.has_table(&table.table.schema, &table.table.name, true));
+        is_learned && is_alone && options.identity != IdentityPreference::Full
+    });
+    let optional: Vec<u32> = optional.map(|it| it.oid).collect();
+    let unwritable = unwritable::read(session, &options.publication).await?;
+    let damage = Damage {
+        server,
+        relations: &inventory.relations,
+        unwritable: &unwritable,
+        optional: &optional,
+        withdrawn: options
+            .access
+            .as_ref()
+            .filter(|_| is_alone)
+            .map_or(&[], |it| &it.withdrawn),
+    };
+    Ok(damage.repairs())
+}
+
+/// The state of the database, and what its tables need.
+struct Draft {
+    server: Server,
+    inventory: Inventory,
+    repairs: Repairs,
+    survey: Prerequisites,
+}
+
+impl Draft {
+    async fn finish(
+        mut self: Box<Self>,
+        session: Session<'_>,
+        options: &SetupOptions,
+    ) -> Result<Setup, PgError> {
+        let (mut record, mut grants) = boxed(self.record_and_grants(session, options)).await?;
+        let (server, missing) = (&self.server, &mut self.survey.missing);
+        let mut tables = Vec::from_iter(self.survey.tables.iter().copied());
+        tables.extend(
+            server
+                .publication
+                .iter()
+                .flat_map(|it| &it.tables)
+                .filter(|oid| !self.repairs.unpublished.contains_key(oid)),
+        );
+        let transfer = boxed(owners::transfer(
+            session,
+            server,
+            &tables,
+            &mut record,
+            &mut missing.warnings,
+        ))
+        .await?;
+        let transactions = script::transactions(server, &self.repairs, missing, &mut grants);
+        let mut server_errors = server.errors();
+        server_errors.extend(boxed(functions::errors(session, server)).await?);
+        let mut owner_warning = None;
+        if options.access.is_some() {
+            let altered: Vec<u32> = transactions.iter().map(|it| it.oid).collect();
+            server_errors.extend(
+                boxed(owners::session_error(
+                    session,
+                    &altered,
+                    &options.publication,
+                ))
+                .await?,
+            );
+        } else {
+            owner_warning = boxed(owners::warning(session, server, missing)).await?;
+        }
+        let (effects, mut warnings) = (self.effects(&transactions, options), self.warnings());
+        let survey = &mut self.survey;
+        warnings.extend(owner_warning.clone());
+        warnings.extend(survey.learned.iter().flat_map(|it| it.warnings.clone()));
+        if options.role.is_none() && self.server.role().is_superuser {
+            let advice =
+                "connected as a superuser; if the nodes use another role, name it with --role";
+            warnings.push(advice.to_owned());
+        }
+        let wal_warnings = [&survey.wal_warnings[..], &survey.widening.notes].concat();
+        survey
+            .missing
+            .warnings
+            .extend(owner_warning.into_iter().chain(wal_warnings.clone()));
+        let contents = Contents {
+            server: &self.server,
+            missing: &survey.missing,
+            repairs: &self.repairs,
+            record: &record,
+            grants: &grants.statements,
+            transfer,
+            transactions: &transactions,
+            creates_guard: options.wants_guard && !self.inventory.has_guard,
+        };
+        Ok(Setup {
+            server_errors,
+            script: contents.script(),
+            groups: survey.groups.clone(),
+            wal_warnings,
+            warnings,
+            effects,
+        })
+    }
+
+    /// The record once the script has run, and the privileges that it changes.
+    async fn record_and_grants(
+        &self,
+        session: Session<'_>,
+        options: &SetupOptions,
+    ) -> Result<(Record, Grants), PgError> {
+        let (role, database, survey) = (
+            &self.server.role().name,
+            &self.inventory.database,
+            &self.survey,
+        );
+        let mut record = Record::from_server(&self.server).after(&self.server, &survey.missing);
+        for (group, roles) in &options.applications {
+            record.set_application(group, role, roles);
+        }
+        if !self.server.role().can_replicate || options.access.is_some() {
+            record.role_databases.insert(role.clone(), database.clone());
+        }
+        let mut grants = Grants::default();
+        if let Some(access) = &options.access {
+            record.is_incomplete |= access.is_repeated && !record.readers().contains(&**role);
+            let privileges = Privileges::read(session, &record, &[role]).await?;
+            let tables: Vec<_> = survey
+                .tables
+                .iter()
+                .filter_map(|oid| survey.relations.get(*oid))
+                .collect();
+            if let Some(privileges) = privileges.first() {
+                grants = privileges.grant(access, database, &tables, &mut record);
+            }
+            grants.statements.extend(self.server.grant());
+        }
+        self.inventory.stamp(&mut record, &survey.relations);
+        Ok((record, grants))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let unrepaired = self.repairs.unrepaired.iter();
+        let unrepaired = unrepaired.filter(|(oid, _)| {
+            self.survey
+                .missing
+                .identity_changes()
+                .all(|it| it.oid != *oid)
+        });
+        let own = unrepaired
+            .map(|(_, message)| message)
+            .chain(&self.survey.warnings);
+        own.cloned().chain(self.server.warnings()).collect()
+    }
+
+    fn effects(&self, transactions: &[Transaction], options: &SetupOptions) -> Effects {
+        let (survey, missing) = (&self.survey, &self.survey.missing);
+        let full = missing.identity_changes().filter(|it| it.is_full());
+        Effects {
+            unusable: survey
+                .learned
+                .iter()
+                .flat_map(|it| it.unusable.clone())
+                .collect(),
+            risky: survey
+                .learned
+                .iter()
+                .flat_map(|it| it.risky.clone())
+                .collect(),
+            full: full.map(|it| it.table.to_string()).collect(),
+            added_wal: wal_cost::total(&missing.costs),
+            widened: survey.widening.tables.clone(),
+            exclusive_locks: transactions.iter().filter(|it| it.is_exclusive).count(),
+            repaired: self.repairs.writable.iter().cloned().collect(),
+            restored: self
+                .repairs
+                .restored
+                .values()
+                .map(|(table, _)| table.to_string())
+                .collect(),
+            guard: (options.wants_guard || self.inventory.has_guard)
+                .then(|| unwritable::guard_name(&options.publication)),
+            warnings: [
+                &survey.wal_warnings[..],
+                &missing.warnings,
+                &self.warnings(),
+            ]
+            .concat(),
+        }
+    }
 }
 
 /// Derives the dependencies that statements have at `stage`, without running them.
@@ -150,32 +350,70 @@ pub(in crate::origin::postgres) async fn derive(
     Ok(batch.derive(&widening.logged, None).derivation)
 }
 
+/// Implements `Catalog::roles`.
+pub(in crate::origin::postgres) async fn roles(
+    session: Session<'_>,
+    options: &SetupOptions,
+    named: &[String],
+) -> Result<Roles, PgError> {
+    Roles::read(session, &read_server(session, options).await?, named).await
+}
+
+/// Implements `Catalog::renamed_tables`.
+pub(in crate::origin::postgres) async fn renamed_tables(
+    session: Session<'_>,
+    options: &SetupOptions,
+) -> Result<Vec<(TableName, u32)>, PgError> {
+    let mut server = read_server(session, options).await?;
+    Ok(boxed(Inventory::read(session, &mut server)).await?.renamed)
+}
+
 /// Implements `Catalog::follow_undo`.
 pub(in crate::origin::postgres) async fn follow_undo(
     session: Session<'_>,
     specs: Option<&[&GroupDefinition]>,
     options: &SetupOptions,
 ) -> Result<UndoScript, PgError> {
-    let server = read_server(session, options).await?;
+    let mut server = read_server(session, options).await?;
+    let mut inventory = boxed(Inventory::read(session, &mut server)).await?;
+    inventory.has_guard |= options.wants_guard;
     let mut record = Record::from_server(&server);
     let mut selected_tables = None;
     if let Some(specs) = specs {
-        let survey = survey(session, &server, specs, options).await?;
+        let survey = boxed(survey(
+            session,
+            &server,
+            specs,
+            options.identity,
+            &Repairs::default(),
+        ))
+        .await?;
         record = record.after(&server, &survey.missing);
-        selected_tables = Some(followed_tables(session, specs).await?);
+        selected_tables = Some(boxed(followed_tables(session, specs)).await?);
     }
-    let names = record.tables().map(|table| TableName {
-        schema: Some(table.schema.clone()),
-        name: table.name.clone(),
-    });
-    let names: Vec<_> = names.collect();
+    let names: Vec<_> = record.tables().map(TableName::from).collect();
+    let mut readers = record.readers();
+    readers.insert(&server.role().name);
+    let roles = Privileges::read(session, &record, &Vec::from_iter(readers)).await?;
     let undo = Undo {
         relations: &Relations::read(session, &[], &names).await?,
         server: &server,
+        inventory: &inventory,
         record: &record,
+        roles: &roles,
+        access: options.access.as_ref(),
         selected_tables: selected_tables.as_ref(),
     };
-    Ok(undo.script())
+    let mut script = undo.script();
+    if options.access.is_some() && !script.sql.is_empty() {
+        script.error = boxed(owners::session_error(
+            session,
+            &script.tables,
+            &options.publication,
+        ))
+        .await?;
+    }
+    Ok(script)
 }
 
 async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Server, PgError> {
@@ -185,156 +423,4 @@ async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Ser
             .with_new_role(role)),
         (role, _) => Server::read(session, &options.publication, role).await,
     }
-}
-
-async fn read_needs(
-    session: Session<'_>,
-    server: &Server,
-    specs: &[&GroupDefinition],
-    preference: IdentityPreference,
-) -> Result<Needs, PgError> {
-    let (mut needs, mut batches, mut wanted) = (Needs::default(), Vec::new(), Vec::new());
-    for (index, definition) in specs.iter().enumerate() {
-        if let Some(listed) = definition.statements() {
-            let batch = boxed(Batch::read(session, listed, OnLock::Wait)).await?;
-            needs
-                .warnings
-                .extend(function_warnings(session, &batch).await?);
-            needs.relations.merge(&batch.relations);
-            needs.groups.push(Ok(Vec::new()));
-            wanted.extend(batch.derive(&LoggedColumns::new(), None).needs);
-            let learned = boxed(LearnedTables::read(
-                session,
-                server,
-                listed.learning().map(|it| &**it),
-            ))
-            .await?;
-            needs.warnings.extend(learned.warnings.clone());
-            needs.relations.merge(&learned.relations);
-            wanted.extend(learned.wanted.clone());
-            batches.push((index, batch, learned));
-            continue;
-        }
-        match boxed(analyze(session, definition, None)).await {
-            Ok(analysis) => {
-                needs.warnings.extend(analysis.objects.warnings);
-                needs.relations.merge(&analysis.relations);
-                needs.required.extend(analysis.rules.needs.clone());
-                needs.groups.push(Ok(analysis.rules.needs));
-            }
-            Err(Rejection::Failed(error)) => return Err(error),
-            Err(Rejection::Invalid(errors)) => needs.groups.push(Err(errors.join("\n"))),
-        }
-    }
-    let planner = Planner {
-        server,
-        relations: &needs.relations,
-        wanted: &wanted,
-        required: &needs.required,
-        preference,
-        stage: Stage::AfterScript,
-    };
-    let widening = boxed(planner.plan(session)).await?;
-    for (index, batch, learned) in batches {
-        let derived = batch.derive(&widening.logged, None);
-        needs.warnings.extend(derived.refusals());
-        let optional = optional_needs(
-            session,
-            server,
-            &needs.relations,
-            &derived.filters,
-            preference,
-        );
-        needs.optional.insert(index, boxed(optional).await?);
-        needs.groups[index] = Ok([derived.needs, learned.needs(&widening.logged)].concat());
-    }
-    needs.widening_notes = widening.notes;
-    Ok(needs)
-}
-
-async fn survey(
-    session: Session<'_>,
-    server: &Server,
-    specs: &[&GroupDefinition],
-    options: &SetupOptions,
-) -> Result<Prerequisites, PgError> {
-    let mut all = boxed(read_needs(session, server, specs, options.identity)).await?;
-    let (relations, mut groups, mut needs) = (all.relations, Vec::new(), Vec::new());
-    for (index, group) in all.groups.into_iter().enumerate() {
-        let own = match group {
-            Ok(own) => own,
-            Err(reason) => {
-                groups.push(Readiness::Unsupported(reason));
-                continue;
-            }
-        };
-        let missing = Missing::find(server, &relations, &own, options.identity);
-        let problems = missing.problems(server);
-        if !missing.errors.is_empty() {
-            groups.push(Readiness::Unsupported(problems.join("\n")));
-            continue;
-        }
-        let is_ready = problems.is_empty() && server.role().can_replicate;
-        groups.push(if is_ready {
-            Readiness::Ready
-        } else {
-            Readiness::NeedsScript
-        });
-        needs.extend(own);
-        needs.extend(all.optional.remove(&index).unwrap_or_default());
-    }
-    // Groups that share a table need one identity with the columns of all of them.
-    let mut missing = Missing::find(server, &relations, &needs, options.identity);
-    if !missing.errors.is_empty() {
-        let reason = missing.problems(server).join("\n");
-        for group in groups
-            .iter_mut()
-            .filter(|group| **group == Readiness::NeedsScript)
-        {
-            *group = Readiness::Unsupported(reason.clone());
-        }
-        missing = Missing::default();
-    }
-    missing.costs = wal_cost::read(session, missing.full_tables()).await?;
-    let paid = wal_report::warnings(
-        &missing.costs,
-        &relations,
-        &all.required,
-        &options.publication,
-    );
-    Ok(Prerequisites {
-        groups,
-        missing,
-        warnings: all.warnings,
-        wal_warnings: [paid, all.widening_notes].concat(),
-    })
-}
-
-/// The tables in the `follow` and `learn` lists, with their descendants.
-async fn followed_tables(
-    session: Session<'_>,
-    specs: &[&GroupDefinition],
-) -> Result<BTreeSet<QualifiedName>, PgError> {
-    let mut followed = Vec::new();
-    for definition in specs {
-        followed.extend(match definition.statements() {
-            Some(listed) => {
-                let batch = boxed(Batch::read(session, listed, OnLock::Wait)).await?;
-                statements::entries(&batch.derive(&LoggedColumns::new(), None).derivation)
-            }
-            None => entries(definition),
-        });
-    }
-    let learned = specs
-        .iter()
-        .filter_map(|it| it.learning())
-        .flat_map(|it| it.table_names());
-    let names = followed
-        .iter()
-        .map(|entry| TableName::parse_or_literal(&entry.table));
-    let names: Vec<_> = names.chain(learned).collect();
-    let relations = Relations::read(session, &[], &names).await?;
-    let roots = (0..names.len()).filter_map(|position| relations.named(position));
-    let tables = roots.flat_map(|root| relations.tree(root.oid));
-    Ok(tables.map(|relation| relation.table.clone()).collect())
 }

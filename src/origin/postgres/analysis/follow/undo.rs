@@ -2,17 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::{QualifiedName, Relation, Relations};
+use super::catalog::{IdentityKind, QualifiedName, Relation, Relations};
 use super::identity::Identity;
+use super::locate::Inventory;
+use super::privileges::{Grants, Privileges, RoleAccess};
 use super::quote::identifier;
 use super::record::{Record, RecordedIdentity};
-use super::script::{Script, ignoring};
+use super::script::{Script, Transaction, ignoring, merge};
 use super::server::Server;
+use super::statements::advice::name_list;
+use super::unwritable::{drop_guard, unpublish};
 
 /// The inputs of the undo script.
 pub(super) struct Undo<'a> {
     pub(super) server: &'a Server,
+    pub(super) inventory: &'a Inventory,
     pub(super) record: &'a Record,
+    /// The recorded roles and the server's.
+    pub(super) roles: &'a [Privileges],
+    /// Set if the script also revokes the grants of `gcache setup`.
+    pub(super) access: Option<&'a RoleAccess>,
     /// The recorded tables that still exist.
     pub(super) relations: &'a Relations,
     /// Restricts the script to these tables. The publication and the role's grant are removed with the last table.
@@ -28,13 +37,120 @@ pub(crate) struct UndoScript {
     pub(crate) warnings: Vec<String>,
     /// Whether a gcache cluster has a slot in the database.
     pub(crate) is_followed: bool,
-    /// The roles that setup scripts have prepared.
-    pub(crate) roles: Vec<String>,
+    /// The server's other databases that use the role.
+    pub(crate) other_databases: Vec<String>,
+    /// The OIDs of the tables that it changes.
+    pub(crate) tables: Vec<u32>,
+    pub(crate) exclusive_locks: usize,
+    /// Why the session cannot run the script of `gcache setup`.
+    pub(crate) error: Option<String>,
+}
+
+/// The changes to the publication and its tables.
+#[derive(Default)]
+struct Removal {
+    transactions: Vec<Transaction>,
+    /// The statement that drops the publication or updates its record.
+    ending: Option<String>,
+    /// Whether nothing of gcache remains.
+    is_last: bool,
+    warnings: Vec<String>,
 }
 
 impl Undo<'_> {
     /// Reverses only what is still as the setup scripts left it.
     pub(super) fn script(&self) -> UndoScript {
+        let role = self
+            .roles
+            .iter()
+            .find(|it| it.name == self.server.role().name);
+        let mut removal = self.shared_removal().unwrap_or_else(|| self.removal());
+        let mut grants = match (role, self.access) {
+            (Some(role), Some(access)) => {
+                role.revoke(access, &self.inventory.database, self.record)
+            }
+            _ => Grants::default(),
+        };
+        merge(&mut removal.transactions, grants.tables);
+        removal.warnings.append(&mut grants.warnings);
+        let mut replication = self.revoke_replication(&mut removal);
+        if self.access.is_some() {
+            // The record goes last, so that an interrupted undo can be repeated.
+            grants.statements.append(&mut replication);
+        }
+        removal
+            .warnings
+            .extend(self.unrecorded_publication_warning());
+        let drops_guard = removal.is_last && self.inventory.has_guard;
+        let mut script = Script::default();
+        if removal.ending.is_some()
+            || drops_guard
+            || !removal.transactions.is_empty()
+            || !grants.statements.is_empty()
+        {
+            script.section(
+                "Reverses `gcache changes sql`. It is valid only for the current state of this database. Remove \
+                 `follow` from the groups first, then run it with psql as the owner of the tables, without a pooler.",
+            );
+            for warning in &removal.warnings {
+                script.section(&format!("Warning: {warning}"));
+            }
+            if drops_guard {
+                script
+                    .section("Only the role that created the guard, or a superuser, can drop it.");
+                script.atomic(&drop_guard(&self.server.publication_name));
+            }
+            script.transactions(&removal.transactions);
+            script.line("");
+            let statements = grants
+                .statements
+                .iter()
+                .chain(&removal.ending)
+                .chain(&replication);
+            statements.for_each(|it| script.line(it));
+            if removal.is_last && self.access.is_none() {
+                self.mention_unrecorded_grant(&mut script);
+            }
+        }
+        UndoScript {
+            sql: script.finish(),
+            is_followed: self.server.own_slot.is_some(),
+            other_databases: role
+                .map(|it| it.other_databases.clone())
+                .unwrap_or_default(),
+            tables: removal.transactions.iter().map(|it| it.oid).collect(),
+            exclusive_locks: removal
+                .transactions
+                .iter()
+                .filter(|it| it.is_exclusive)
+                .count(),
+            warnings: removal.warnings,
+            error: None,
+        }
+    }
+
+    /// What `gcache setup --undo` removes if another of gcache's roles uses the publication.
+    fn shared_removal(&self) -> Option<Removal> {
+        let own = &self.server.role().name;
+        let mut others = self
+            .roles
+            .iter()
+            .filter(|it| self.access.is_some() && it.name != *own);
+        let other = others.find(|it| it.exists && !it.belongs_elsewhere)?;
+        let mut record = self.record.clone();
+        record.remove_reader(own);
+        Some(Removal {
+            ending: Some(record.statement(&self.server.publication_name)),
+            warnings: vec![format!(
+                "the tables stay published, because the role {} may follow them; `gcache changes sql --undo` prints \
+                 the rest",
+                other.name
+            )],
+            ..Removal::default()
+        })
+    }
+
+    fn removal(&self) -> Removal {
         let publication = &self.server.publication_name;
         let existing: BTreeMap<_, _> = self
             .relations
@@ -47,65 +163,82 @@ impl Undo<'_> {
                     .selected_tables
                     .is_some_and(|tables| !tables.contains(table))
         };
-        let mut remaining_record = self.record.clone();
-        remaining_record.published.retain(is_kept);
-        remaining_record
-            .identities
-            .retain(|identity| is_kept(&identity.table));
+        let mut remaining = self.record.clone();
+        remaining.published.retain(is_kept);
+        remaining.identities.retain(|it| is_kept(&it.table));
         let mut warnings = self.consumer_warnings();
         let unpublished = self.record.published.iter().filter(|table| !is_kept(table));
         let unpublished = unpublished.filter_map(|table| existing.get(table).copied());
         let unpublished = self.unrestricted(unpublished, &mut warnings);
-        (remaining_record.published_oids).retain(|oid| !unpublished.contains(oid));
+        (remaining.published_oids).retain(|oid| !unpublished.contains(oid));
         let has_other_tables = self.has_other_tables(&unpublished);
         let is_last =
-            !remaining_record.has_tables() && (self.selected_tables.is_none() || !has_other_tables);
+            !remaining.has_tables() && (self.selected_tables.is_none() || !has_other_tables);
         if is_last {
-            remaining_record = remaining_record.cleared();
+            remaining = remaining.cleared();
         }
-        if remaining_record == *self.record {
-            return UndoScript::default();
+        if remaining == *self.record {
+            return Removal {
+                is_last,
+                warnings: Vec::from_iter(self.lost_warning(&existing)),
+                ..Removal::default()
+            };
         }
+        warnings.extend(self.lost_warning(&existing));
         let drop = is_last.then(|| self.drop_statement(has_other_tables, &mut warnings));
         let ending = drop
             .flatten()
-            .unwrap_or_else(|| remaining_record.statement(publication));
+            .or_else(|| Some(remaining.statement(publication)));
         // Ancestors first: a partition stays published as long as an ancestor is.
-        let mut tables: Vec<_> = existing
-            .values()
-            .filter(|relation| !is_kept(&relation.table))
-            .collect();
+        let mut tables: Vec<_> = existing.values().filter(|it| !is_kept(&it.table)).collect();
         tables.sort_by_key(|table| table.ancestors.len());
-        let steps: Vec<_> = (tables.into_iter())
-            .map(|table| self.restore(table, &unpublished, &mut warnings))
+        let transactions = tables
+            .into_iter()
+            .flat_map(|it| self.transaction(it, &unpublished, &mut warnings))
             .collect();
-        let mut script = Script::default();
-        script.section(
-            "Reverses `gcache changes sql`. It is valid only for the current state of this database. Remove `follow` \
-             from the groups first, then run it with psql as the owner of the tables.",
-        );
-        for warning in &warnings {
-            script.section(&format!("Warning: {warning}"));
-        }
-        let recorded = self.record.tables();
-        for table in recorded.filter(|table| !existing.contains_key(table)) {
-            script.section(&skipped(table));
-        }
-        script.limit_lock_waits();
-        for statements in steps.iter().filter(|statements| !statements.is_empty()) {
-            script.atomic(statements);
-        }
-        script.line("RESET lock_timeout;");
-        script.line(&ending);
-        if is_last {
-            self.revoke_grants(&mut script);
-        }
-        UndoScript {
-            sql: script.finish(),
-            is_followed: self.server.own_slot.is_some(),
-            roles: self.record.roles.to_vec(),
+        Removal {
+            transactions,
+            ending,
+            is_last,
             warnings,
         }
+    }
+
+    fn unrecorded_publication_warning(&self) -> Option<String> {
+        let name = identifier(&self.server.publication_name);
+        (self.has_lost_record() && self.server.publication.is_some() && !self.record.created_publication).then(|| {
+            format!(
+                "the publication {name} is kept, because its record was lost; if nothing else uses it, first run: \
+                 DROP PUBLICATION {name};"
+            )
+        })
+    }
+
+    fn has_lost_record(&self) -> bool {
+        self.record.is_incomplete
+            || self.record.is_empty() && self.access.is_some_and(|it| it.is_repeated)
+    }
+
+    /// Names the tables whose identity a setup may have changed, although the record does not lead to them.
+    fn lost_warning(&self, existing: &BTreeMap<&QualifiedName, &Relation>) -> Option<String> {
+        let lost = self
+            .record
+            .identities
+            .iter()
+            .filter(|it| !existing.contains_key(&it.table));
+        let lost = name_list(lost.map(|it| it.table.to_string()).collect());
+        let cause = match &*lost {
+            _ if self.has_lost_record() => "the record of a setup was lost".to_owned(),
+            "" => return None,
+            _ => format!("the setup changed tables that were since dropped or renamed ({lost})"),
+        };
+        let kept = name_list(self.inventory.unrecorded_identities(self.record));
+        (!kept.is_empty()).then(|| {
+            format!(
+                "{cause}, so these tables keep a replica identity that it may have set: {kept}; to reset one, run: \
+                 ALTER TABLE name REPLICA IDENTITY DEFAULT;"
+            )
+        })
     }
 
     /// The statement that drops the publication, if a script created it and nobody has extended it.
@@ -115,7 +248,7 @@ impl Undo<'_> {
             .then(|| format!("DROP PUBLICATION IF EXISTS {name};"))?;
         if has_other_tables {
             warnings.push(format!(
-                "the publication {name} is kept, because it has tables that no script added; if nothing else uses \
+                "the publication {name} is kept, because it has tables that its record lacks; if nothing else uses \
                  it, run: {drop}"
             ));
             return None;
@@ -179,12 +312,35 @@ impl Undo<'_> {
         })
     }
 
-    /// Revokes the recorded replication grants, and mentions one that no script made.
-    fn revoke_grants(&self, script: &mut Script) {
-        for role in &self.record.roles {
-            script.section("Skip this if the role still follows another database on this server.");
-            script.atomic(&[ignoring("undefined_object", &self.revoke(role))]);
+    /// Revokes the recorded replication grants. They apply to the whole server, so another database may need one.
+    fn revoke_replication(&self, removal: &mut Removal) -> Vec<String> {
+        let mut statements = Vec::new();
+        for role in self
+            .roles
+            .iter()
+            .filter(|it| it.exists && self.record.roles.contains(&it.name))
+        {
+            let is_own = role.name == self.server.role().name;
+            // `gcache setup` drops the role that it has created.
+            let is_due = match self.access {
+                Some(access) if is_own => access.is_existing,
+                _ => removal.is_last,
+            };
+            if is_due && role.other_databases.is_empty() {
+                let block = ignoring("undefined_object", &self.revoke(&role.name));
+                statements.push(format!("DO $$ {} $$;", block.trim_end_matches(';')));
+            } else if is_due {
+                removal.warnings.push(format!(
+                    "the role {} keeps its privileges, including replication, because other databases use it: {}",
+                    identifier(&role.name),
+                    name_list(role.other_databases.clone())
+                ));
+            }
         }
+        statements
+    }
+
+    fn mention_unrecorded_grant(&self, script: &mut Script) {
         let role = self.server.role();
         if role.can_replicate && !role.is_superuser && !self.record.roles.contains(&role.name) {
             script.section(&format!(
@@ -194,7 +350,33 @@ impl Undo<'_> {
         }
     }
 
-    /// The statements that unpublish `table` and restore its identity, which must run in one transaction.
+    /// Whether the script is printed for a groups file, possibly before its setup script has run.
+    fn is_early(&self) -> bool {
+        self.selected_tables.is_some()
+    }
+
+    /// Unpublishes `table` and restores its identity, in one transaction or none.
+    fn transaction(
+        &self,
+        table: &Relation,
+        unpublished: &BTreeSet<u32>,
+        warnings: &mut Vec<String>,
+    ) -> Vec<Transaction> {
+        let (publication, name) = (&self.server.publication_name, &table.table);
+        let mut transactions = Vec::new();
+        if unpublished.contains(&table.oid) && (self.is_early() || table.is_in(publication)) {
+            let statement = ignoring("undefined_object", &unpublish(publication, name));
+            transactions.push(Transaction::shared(table.oid, name, vec![statement]));
+        }
+        let restoring = self.restore(table, unpublished, warnings);
+        merge(
+            &mut transactions,
+            vec![Transaction::exclusive(table.oid, name, restoring)],
+        );
+        transactions
+    }
+
+    /// The statements that restore the identity of `table`.
     fn restore(
         &self,
         table: &Relation,
@@ -203,15 +385,27 @@ impl Undo<'_> {
     ) -> Vec<String> {
         let publication = &self.server.publication_name;
         let mut statements = Vec::new();
-        if unpublished.contains(&table.oid) {
-            let (name, table) = (identifier(publication), table.table.sql());
-            let statement = format!("ALTER PUBLICATION {name} DROP TABLE ONLY {table};");
-            statements.push(ignoring("undefined_object", &statement));
-        }
         let Some(recorded) = self.record.identity(&table.table) else {
             return statements;
         };
         let (original, current) = (original(table, recorded), Identity::for_table(table));
+        let has_index = table
+            .indexes
+            .iter()
+            .any(|it| recorded.indexes.contains(&it.name));
+        if current == original
+            && table.identity != IdentityKind::Index
+            && !has_index
+            && !self.is_early()
+        {
+            return statements;
+        }
+        if original != recorded.original {
+            warnings.push(format!(
+                "the index that was the replica identity of {} was dropped or renamed",
+                table.table
+            ));
+        }
         let is_usable = original.columns(table).is_some();
         let dependent = table.memberships.iter().find(|membership| {
             let may_depend = if membership.publication == *publication {
@@ -265,12 +459,6 @@ impl Undo<'_> {
             format!("ALTER ROLE {role} NOREPLICATION;")
         }
     }
-}
-
-fn skipped(table: &QualifiedName) -> String {
-    format!(
-        "Skipped {table}, which no longer exists. If it was renamed, check its publications and replica identity."
-    )
 }
 
 /// The recorded identity, or the default if its index has been dropped since.

@@ -93,6 +93,22 @@ pub(super) fn highest(costs: &WalCosts, tables: impl Iterator<Item = u32>) -> Op
         .max_by_key(|cost| (cost.is_high(), cost.added_bytes() as u64))
 }
 
+/// Describes the WAL that all these tables add. `None` if there are none.
+pub(super) fn total(costs: &WalCosts) -> Option<String> {
+    let size = |bytes: f64| ByteSize(bytes as u64).display().iec();
+    let largest = size(costs.values().map(WalCost::added_bytes).reduce(f64::max)?);
+    let rate = |it: &WalCost| it.changes as f64 * it.added_bytes() / it.counted_seconds.max(1.0);
+    let daily = costs.values().map(rate).sum::<f64>() * 86_400.0;
+    let total = if daily > 0.0 {
+        format!(", about {} a day at the counted rate", size(daily))
+    } else {
+        String::new()
+    };
+    Some(format!(
+        "an estimated {largest} or less to each UPDATE and DELETE{total}"
+    ))
+}
+
 impl WalCost {
     /// Without counters, as on a replica or after a crash, a table counts as updated.
     pub(super) fn is_high(&self) -> bool {
