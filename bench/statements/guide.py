@@ -43,7 +43,11 @@ def list_statements(supervisor: Supervisor, executable: Path, database: Postgres
 
 def set_up(supervisor: Supervisor, executable: Path, database: Postgres) -> None:
     """The statements are counted by role, so gcache then runs as the dataset's `cache`, and not as the new one."""
-    done = supervisor.run(executable, "setup", f"--origin={database.url}", "--include-secrets", "--yes")
+    flags = ["--include-secrets", "--yes"]
+    # `cache` can read the tables too. A release that is measured for comparison may lack the flag.
+    if "--app-role" in supervisor.run(executable, "setup", "--help").stdout:
+        flags.append("--app-role=app")
+    done = supervisor.run(executable, "setup", f"--origin={database.url}", *flags)
     supervisor.log("setup").write_text(done.stdout + done.stderr)
     database.sql("ALTER ROLE cache REPLICATION")
 

@@ -10,7 +10,8 @@ import uuid
 import psycopg
 from testkit import Gcache, Postgres, until
 
-from .application import Application
+from .application import LANGUAGES, Application
+from .site import prefix
 
 SCHEMA = """CREATE ROLE app LOGIN PASSWORD 'gcache'; GRANT CREATE ON SCHEMA public TO app; SET ROLE app;
     CREATE TABLE items (id int PRIMARY KEY, shelf int, name text, note text); CREATE INDEX ON items (shelf);
@@ -23,6 +24,17 @@ RELEASES = [
     ("DROP remark", "name, price", True),
 ]
 UNDEFINED_COLUMN = "42703"
+# The printed lines of each language, and a program around them that prints the hook's options.
+PRINTED = {
+    "django": (
+        r"(?s)^import os$.*?^GCACHE = .*?$",
+        "import json; INSTALLED_APPS = MIDDLEWARE = []\n%s\nprint(json.dumps(GCACHE))",
+    ),
+    "node": (
+        r"^gcache\.install.*",
+        "const pg = {}, gcache = { install: (_, options) => console.log(JSON.stringify(options)) };\n%s",
+    ),
+}
 
 
 class Release:
@@ -52,6 +64,14 @@ def seconds_until_hit(release, previous=None, previous_works=True):
     return round(time.monotonic() - started_at, 1)
 
 
+def printed_options(site, language, stack, lines):
+    """Runs the printed lines unedited, in a shell that has run the printed `export`."""
+    pattern, program = PRINTED[language]
+    [export], [code] = (re.findall(it, lines, re.MULTILINE) for it in (r"^ *export GCACHE_TOKEN=.*", pattern))
+    runtime = prefix(stack) / "bin" / LANGUAGES[language][0]
+    return json.loads(site.run("sh", "-ec", f'{export}\nexec "$0" -', runtime, input=program % code).stdout)
+
+
 def check(site, language, stack):
     (directory := site.directory / f"deployment-{language}").mkdir()
     with contextlib.ExitStack() as cleanup:
@@ -59,7 +79,8 @@ def check(site, language, stack):
         database = cleanup.enter_context(psycopg.connect(postgres.url, autocommit=True))
         database.execute(SCHEMA)
         lines = site.run(site.executable, "setup", f"--origin={postgres.url}", f"--dir={directory}", input="y\n").stdout
-        options = json.loads(re.search(r"^GCACHE = (.*)", lines, re.MULTILINE)[1])
+        options = printed_options(site, language, stack, lines)
+        assert (directory / "app.token").read_text().strip() not in lines
         flags = [f"--config={directory}/gcache.toml", f"--groups={directory}/groups.toml", f"--data-dir={directory}/d"]
         gcache = Gcache(site, site.executable, "serve", *flags, name=f"learning-{language}").wait_ready()
         cleanup.callback(site.kill, gcache.name)
