@@ -253,6 +253,15 @@ groups:
           summary: "Read replica {{ $labels.server }} has been lagging or unavailable for 5 minutes"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachereplicaout'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-database?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheTablesUnwritable
+        expr: |
+          max by (cluster) (gcache_changes_unwritable_tables) > 0
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheTablesUnwritable"}
+        labels: { severity: page }
+        annotations:
+          summary: "UPDATE and DELETE fail on tables that are published for {{ $labels.cluster }}: gcache doctor prints the repair"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachetablesunwritable'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheChangesBehind
         expr: |
           max by (cluster, group) (gcache_changes_lag_seconds > gcache_changes_max_staleness_seconds)

@@ -2,6 +2,22 @@
 rule_files: [../recording.yml, ../alerts.yml]
 evaluation_interval: 15s
 tests:
+  - name: GcacheTablesUnwritable
+    interval: 30s
+    input_series:
+      - { series: 'gcache_changes_unwritable_tables{cluster="c",node="n1"}', values: 0x9 2x9 0x10 }
+      - { series: 'gcache_changes_unwritable_tables{cluster="c",node="n2"}', values: 0x30 }
+    alert_rule_test:
+      - { eval_time: 4m45s, alertname: GcacheTablesUnwritable }
+      - eval_time: 5m
+        alertname: GcacheTablesUnwritable
+        exp_alerts:
+          - exp_labels: { severity: page, cluster: c }
+            exp_annotations:
+              summary: "UPDATE and DELETE fail on tables that are published for c: gcache doctor prints the repair"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcachetablesunwritable
+              dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
+      - { eval_time: 10m, alertname: GcacheTablesUnwritable }
   - name: GcacheChangesBehind
     interval: 30s
     input_series:

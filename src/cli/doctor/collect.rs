@@ -12,7 +12,7 @@ use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Sample, admin_url, scrape_within};
 use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
 use crate::rpc::changes::statements::derive;
-use crate::rpc::changes::wire::{DeriveRequest, DeriveResponse};
+use crate::rpc::changes::wire::{Audit, DeriveRequest, DeriveResponse};
 use crate::rpc::control::bootstrap::status_and_admin_port;
 use crate::rpc::control::probe::logs_in;
 use crate::rpc::control::process;
@@ -23,6 +23,12 @@ use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::state::State;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The audit reads the privileges of every learned table, and can queue behind a `group plan`.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Exported by each node that supports the audit, once a group has been followed.
+pub(super) const UNWRITABLE_GAUGE: &str = "gcache_changes_unwritable_tables";
 
 /// How many processes are queried at the same time.
 const MAX_CONCURRENT: usize = 32;
@@ -38,6 +44,8 @@ pub(super) struct Findings {
     pub(super) lost: Vec<Process>,
     /// Collected only together with the logins.
     pub(super) database: DeriveResponse,
+    /// Collected only together with the logins. `None` if no group is followed, or no node supports it.
+    pub(super) audit: Option<Result<Audit, String>>,
 }
 
 /// The responses of one admin port.
@@ -48,6 +56,13 @@ pub(super) struct AdminResponses {
     pub(super) samples: Vec<Sample>,
     /// Whether the node has just failed to log in to the database.
     pub(super) has_failed_login: bool,
+}
+
+impl AdminResponses {
+    pub(super) fn gauge(&self, name: &str) -> Option<f64> {
+        let sample = self.samples.iter().find(|sample| sample.name == name);
+        sample.map(|sample| sample.value)
+    }
 }
 
 /// A process, and its gRPC address if it is a node.
@@ -85,9 +100,14 @@ pub(super) async fn collect(cluster: &Cluster, tests_logins: bool) -> Findings {
         let observation = observation.as_ref().ok().filter(|_| tests_logins)?;
         boxed_local(database_warnings(cluster, &observation.state)).await
     };
-    let (processes, database) =
+    let (processes, database): (Vec<_>, _) =
         tokio::join!(responses.buffered(MAX_CONCURRENT).collect(), database);
+    let audit = match &observation {
+        Ok(it) if tests_logins => boxed_local(audit(cluster, &it.state, &processes)).await,
+        _ => None,
+    };
     Findings {
+        audit,
         database: database.unwrap_or_default(),
         observation: observation.map_err(|failure| failure.text()),
         changes,
@@ -118,6 +138,7 @@ async fn database_warnings(cluster: &Cluster, state: &State) -> Option<DeriveRes
     let node = state.members().find(|member| state.is_up(member.id))?;
     let request = DeriveRequest {
         command: command.encode(),
+        is_audit: false,
     };
     let response = derive(
         &cluster.target(&node.host, node.grpc_port),
@@ -126,6 +147,38 @@ async fn database_warnings(cluster: &Cluster, state: &State) -> Option<DeriveRes
     )
     .await;
     response.ok()
+}
+
+/// Requests the audit from one node, preferably one that is known to support it and to reach the database.
+async fn audit(
+    cluster: &Cluster,
+    state: &State,
+    processes: &[AdminResponses],
+) -> Option<Result<Audit, String>> {
+    state
+        .cache_groups()
+        .find(|it| it.definition.is_followed())?;
+    let members = state.members().filter(|member| state.is_up(member.id));
+    let candidates = members.filter_map(|member| {
+        let own = process(member);
+        let mut scraped = processes.iter().filter(|it| !it.samples.is_empty());
+        let is_doubtful = match scraped.find(|it| is_same_address(&it.process, &own)) {
+            Some(it) if it.gauge(UNWRITABLE_GAUGE).is_none() => return None,
+            Some(it) => it.has_failed_login,
+            None => true,
+        };
+        Some((is_doubtful, member))
+    });
+    let (_, node) = candidates.min_by_key(|(is_doubtful, _)| *is_doubtful)?;
+    let request = DeriveRequest {
+        is_audit: true,
+        ..DeriveRequest::default()
+    };
+    let target = cluster.target(&node.host, node.grpc_port);
+    match derive(&target, request, AUDIT_TIMEOUT).await {
+        Ok(response) => response.audit.map(Ok),
+        Err(failure) => Some(Err(failure.to_string())),
+    }
 }
 
 fn is_same_address(left: &Process, right: &Process) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytesize::ByteSize;
 use serde_json::Value;
 
-use super::collect::{AdminResponses, Findings};
+use super::collect::{AdminResponses, Findings, UNWRITABLE_GAUGE};
 use super::problem::Problem;
 use crate::admin::PEER_AUTHENTICATION_CHECK;
 use crate::cli::changes::status::items;
@@ -43,6 +43,7 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
         }) => vec![Problem::of_cluster("quorum", no_leader(state))],
         Ok(_) => Vec::new(),
     };
+    problems.extend(audit(findings));
     let follow = follow(&findings.changes);
     let roles = findings.processes.iter().flat_map(AdminResponses::roles);
     let frontends = roles
@@ -86,6 +87,37 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
     problems
 }
 
+/// The audit's findings. Without them, the reader's last count still reveals unwritable tables.
+fn audit(findings: &Findings) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    match &findings.audit {
+        Some(Ok(audit)) => {
+            for (check, causes) in [
+                ("unwritable", &audit.unwritable_tables),
+                ("access", &audit.access_errors),
+                ("audit", &audit.warnings),
+            ] {
+                problems.extend(causes.iter().map(|cause| Problem::of_cluster(check, cause)));
+            }
+            return problems;
+        }
+        Some(Err(error)) => problems.push(Problem::of_cluster(
+            "audit",
+            format!("cannot check the published tables and the application's privileges: {error}"),
+        )),
+        None => {}
+    }
+    for responses in &findings.processes {
+        if let Some(count) = responses.gauge(UNWRITABLE_GAUGE).filter(|it| *it > 0.0) {
+            let cause = format!(
+                "UPDATE and DELETE fail on {count} of the published tables; this node's log has the repair"
+            );
+            problems.push(Problem::new(&responses.process.name, "unwritable", cause));
+        }
+    }
+    problems
+}
+
 fn no_leader(state: &State) -> String {
     let voters = state
         .members()
@@ -119,11 +151,6 @@ impl AdminResponses {
         self.samples
             .iter()
             .filter(|sample| sample.name == "gcache_process_info")
-    }
-
-    fn gauge(&self, name: &str) -> Option<f64> {
-        let sample = self.samples.iter().find(|sample| sample.name == name);
-        sample.map(|sample| sample.value)
     }
 }
 

@@ -9,12 +9,20 @@ use crate::escape;
 /// The remedies by check. Most checks are those of `/readyz?verbose`.
 pub(super) const REMEDIES: &[(&str, &str)] = &[
     (
+        "access",
+        "run `gcache setup` again, or remove the tables from the group's learn; then reload or apply the groups file",
+    ),
+    (
         "address",
         "set process.advertise_host and the advertised ports to an address at which the other hosts reach this node",
     ),
     (
         "admin",
         "start the process, or let this machine reach its admin port (process.admin_host, firewall)",
+    ),
+    (
+        "audit",
+        "this is only a warning: apply the fix that the cause names, or accept it with `--ignore audit`",
     ),
     (
         "bootstrap",
@@ -132,6 +140,10 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
         "this is only a warning: the application's SQL has changed; `gcache group report NAME` lists the statements, each with its remedy",
     ),
     (
+        "unwritable",
+        "run the repair as the table's owner, or run `gcache setup` or the script of `gcache changes sql` again; stopping gcache does not help",
+    ),
+    (
         "versions",
         "upgrade the remaining processes, and then run `gcache cluster finalize`",
     ),
@@ -172,7 +184,7 @@ impl Problem {
     pub(super) fn is_warning(&self) -> bool {
         matches!(
             self.check.as_str(),
-            "open-ports" | "postgresql" | "unmatched" | "wal"
+            "audit" | "open-ports" | "postgresql" | "unmatched" | "wal"
         )
     }
 

@@ -41,7 +41,11 @@ const MAX_GROUP_NAMES: usize = 3;
 
 impl Findings {
     async fn add_dependencies(&mut self, target: &Target, command: impl Into<bytes::Bytes>) {
-        match derive(target, DeriveRequest { command: command.into() }, CHECK_TIMEOUT).await {
+        let request = DeriveRequest {
+            command: command.into(),
+            is_audit: false,
+        };
+        match derive(target, request, CHECK_TIMEOUT).await {
             Ok(response) => self.statements.extend(response.statements.iter().map(|it| {
                 json!({ "group": it.group, "statement": it.name, "dependencies": it.dependencies })
             })),

@@ -47,6 +47,11 @@ pub(super) const PART: Part = Part {
             &[],
             "1 while the node is the reader and its spare has a copy of the replication slot, otherwise 0",
         ),
+        gauge(
+            "gcache_changes_unwritable_tables",
+            &[],
+            "Tables of gcache's publication on which PostgreSQL rejects UPDATE and DELETE. Only the reader counts them",
+        ),
         counter(
             "gcache_changes_keys_total",
             &[GROUP],

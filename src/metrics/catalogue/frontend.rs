@@ -110,7 +110,7 @@ pub(super) const PART: Part = Part {
                 ),
             ],
             "The `uncached` reads of statement groups. `starting`: the statement is new or being reset; `arguments`: \
-             one is invalid or a relative date; `bypass`: the client asked for that; `unverified`: no result could be \
+             one is invalid or a relative date; `bypass`: requested by the client; `unverified`: no result could be \
              proved current, as while the change stream lags; `declined`: a load would cost more than it saves",
         ),
         counter(

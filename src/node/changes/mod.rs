@@ -13,6 +13,7 @@ mod service;
 mod spare;
 mod status;
 mod subscriber;
+mod unwritable;
 mod usage;
 mod versions;
 

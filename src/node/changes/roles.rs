@@ -5,12 +5,14 @@ use std::future::pending;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::hub::Hub;
 use super::metrics::ReaderMetrics;
 use super::spare::HeldCopy;
-use super::{reader, spare};
+use super::{reader, spare, unwritable};
+use crate::changes::Snapshot;
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
@@ -53,6 +55,8 @@ pub(super) struct Context {
     pub(super) max_retained_bytes: u64,
     pub(super) max_pending_bytes: usize,
     pub(super) leave_timeout: Duration,
+    /// The snapshot of the reader's latest probe, until the check for unwritable tables takes it.
+    pub(super) probed_snapshot: Mutex<Option<Snapshot>>,
 }
 
 /// One role in one term.
@@ -90,11 +94,13 @@ pub(in crate::node) fn start(
         max_retained_bytes,
         max_pending_bytes: usize::try_from(settings.max_pending.0).unwrap_or(usize::MAX),
         leave_timeout: config.node.leave_timeout,
+        probed_snapshot: Mutex::default(),
     });
-    let stop = shutdown.clone();
+    let (origin, stop) = (roles.origin, shutdown.clone());
     shutdown.spawn_critical("change reader", async move {
         tokio::select! {
             never = boxed(run(&context)) => match never {},
+            never = boxed(unwritable::run(&context, &*origin)) => match never {},
             () = stop.begun() => {}
         }
     });
@@ -158,6 +164,10 @@ impl Context {
         let result = views.wait_for(|view| condition(view)).await;
         let result = result.map(|view| Arc::clone(&view));
         result.expect("the proposer keeps the sender of the views alive")
+    }
+
+    pub(super) fn is_reader(&self, view: &View) -> bool {
+        self.assignment(view).is_some_and(|it| it.is_reader)
     }
 
     fn assignment(&self, view: &View) -> Option<Assignment> {

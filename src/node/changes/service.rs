@@ -147,6 +147,10 @@ impl Changes for Service {
         request: Request<wire::DeriveRequest>,
     ) -> Result<Response<wire::DeriveResponse>, Status> {
         self.gate.admit(&request, AllowedRoles::Operators)?;
+        if request.get_ref().is_audit {
+            let view = Arc::clone(&self.views.borrow());
+            return self.inspector.audit(view).await.map(Response::new);
+        }
         self.inspector
             .derive(&request.get_ref().command)
             .await

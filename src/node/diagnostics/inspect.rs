@@ -12,17 +12,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+use super::audit::audit;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::config::RuntimeConfig;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::node::settings::transport_limit;
-use crate::origin::{Backend, Finding};
+use crate::origin::{Backend, BoxFuture, Finding};
 use crate::rpc::changes::wire::{DeriveResponse, derive_response};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
 use crate::statements::ADMISSION_VERSION;
 use crate::topology::commands::LogCommand;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
+use crate::topology::view::View;
 
 /// Maximum queued requests; further ones are rejected.
 const MAX_QUEUED: usize = 8;
@@ -112,7 +114,6 @@ impl Inspector {
     /// As for [`check`](Self::check), or the origin has failed.
     pub(in crate::node) async fn derive(&self, command: &[u8]) -> Result<DeriveResponse, Status> {
         let (groups, origin) = (decode_groups(command)?, Arc::clone(&self.origin));
-        let _permit = self.queue.try_acquire().map_err(|_| busy())?;
         let derive = async move {
             let mut statements = Vec::new();
             for group in &groups {
@@ -143,10 +144,36 @@ impl Inspector {
                 statements,
                 wal_warnings,
                 server_warnings,
+                audit: None,
             })
         };
+        self.respond(Box::pin(derive)).await
+    }
+
+    /// Audits the publication and the view's learning groups. Cancel-safe.
+    ///
+    /// # Errors
+    /// There are too many concurrent requests, or the origin has failed.
+    pub(in crate::node) async fn audit(&self, view: Arc<View>) -> Result<DeriveResponse, Status> {
+        let origin = Arc::clone(&self.origin);
+        let response = async move {
+            let result = audit(&*origin, &view).await;
+            Ok(DeriveResponse {
+                audit: Some(result.map_err(|error| Status::unavailable(error.message))?),
+                ..DeriveResponse::default()
+            })
+        };
+        self.respond(Box::pin(response)).await
+    }
+
+    /// Computes a response on the load runtime, within the request's timeout.
+    async fn respond(
+        &self,
+        response: BoxFuture<'static, Result<DeriveResponse, Status>>,
+    ) -> Result<DeriveResponse, Status> {
+        let _permit = self.queue.try_acquire().map_err(|_| busy())?;
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(derive, &self.runtime);
+        tasks.spawn_on(response, &self.runtime);
         match timeout_at(Instant::now() + self.deadline, tasks.join_next()).await {
             Ok(Some(Ok(result))) => result,
             _ => Err(Status::unavailable("the origin did not respond in time")),

@@ -1,5 +1,6 @@
 //! Node diagnostics: metrics, readiness and the handlers of diagnostic commands.
 
+pub(super) mod audit;
 pub(super) mod demand;
 pub(super) mod explain;
 pub(super) mod inspect;

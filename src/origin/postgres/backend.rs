@@ -27,6 +27,7 @@ use crate::origin::request::FallbackRequest;
 use crate::origin::timelines::Timelines;
 use crate::origin::{Backend, BoxFuture};
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::statements::learning::Learning;
 use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
@@ -295,6 +296,17 @@ impl Backend for Postgres {
 
     fn server_warnings(&self) -> BoxFuture<'_, Result<Vec<String>, LoadError>> {
         Box::pin(self.shared.server_warnings().err_into())
+    }
+
+    fn unwritable_tables(&self) -> BoxFuture<'_, Result<Vec<String>, LoadError>> {
+        Box::pin(self.shared.unwritable_tables().err_into())
+    }
+
+    fn audit_access<'a>(
+        &'a self,
+        groups: &'a [(&'a str, &'a Learning)],
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+        Box::pin(self.shared.audit_access(groups).err_into())
     }
 
     fn derive<'a>(

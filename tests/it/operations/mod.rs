@@ -1,5 +1,6 @@
 //! Running gcache in production: `serve`, `doctor`, rollouts, reloads, and states that must heal without a restart.
 
+mod audit;
 mod diagnosis;
 mod healing;
 mod reload;

@@ -7,13 +7,15 @@ use crate::origin::finding::Finding;
 use crate::origin::postgres::analysis::follow::inspect::{findings, server_warnings};
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::follow::widening::Stage;
-use crate::origin::postgres::analysis::follow::{setup, wal_report};
+use crate::origin::postgres::analysis::follow::{application, setup, unwritable, wal_report};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::load::OriginState;
 use crate::origin::postgres::load::inspect::INSPECTIONS;
+use crate::origin::postgres::load::plan_cache::SCHEMA_WATCH;
 use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::origin::postgres::pool::server::Lane;
 use crate::origin::postgres::replication::error::{ChangeError, ChangeErrorKind};
+use crate::statements::learning::Learning;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
@@ -94,6 +96,33 @@ impl OriginState {
             .await?;
         let warnings = server_warnings(Session::Load(&slot), &self.changes.publication);
         discard_on_cancel(&slot, warnings).await
+    }
+
+    /// Implements `Backend::unwritable_tables`. It does not wait for inspections, which can outlast `max_staleness`.
+    pub(in crate::origin::postgres) async fn unwritable_tables(
+        &self,
+    ) -> Result<Vec<String>, PgError> {
+        let slot = self.primary.acquire(SCHEMA_WATCH).await;
+        let slot = slot.map_err(|failure| failure.error)?;
+        self.primary.timelines().count_probe();
+        let problems = unwritable::problems(Session::Load(&slot), &self.changes.publication);
+        discard_on_cancel(&slot, problems).await
+    }
+
+    /// Implements `Backend::audit_access`.
+    pub(in crate::origin::postgres) async fn audit_access(
+        &self,
+        groups: &[(&str, &Learning)],
+    ) -> Result<Vec<Finding>, PgError> {
+        if groups.is_empty() {
+            return Ok(Vec::new());
+        }
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let audit = application::audit(Session::Load(&slot), &self.changes.publication, groups);
+        discard_on_cancel(&slot, boxed(audit)).await
     }
 
     /// Connects as the reader does, which also checks `changes.url`.

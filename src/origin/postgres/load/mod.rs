@@ -10,7 +10,7 @@ mod key_check;
 mod listed;
 mod outage;
 mod plan_bound;
-mod plan_cache;
+pub(super) mod plan_cache;
 mod prepare;
 mod profiles;
 mod results;

@@ -20,7 +20,7 @@ use crate::topology::model::group::{CacheGroup, GroupSource};
 const LOG_TARGET: &str = "gcache::origin::postgres::query::plan_cache";
 
 /// The reserved group ID that gives schema change detection its own lane, so that it is not pipelined behind loads.
-const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
+pub(in crate::origin::postgres) const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
 
 /// A plan, with the inputs that determine whether it is still valid.
 pub(in crate::origin::postgres) struct CachedPlan {

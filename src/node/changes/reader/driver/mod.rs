@@ -371,6 +371,7 @@ impl Driver {
             Outcome::Probe(probe) => {
                 let probe = probe?;
                 self.check_database()?;
+                *self.context.probed_snapshot.lock() = Some(probe.snapshot.clone());
                 let result = ProbeResult {
                     snapshot: probe.snapshot,
                     insert: probe.position.lsn,
