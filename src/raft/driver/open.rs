@@ -77,7 +77,9 @@ impl<D: Disk> Driver<D> {
         let meta = log.snapshot_meta();
         let (applied, applied_term) = (meta.index, meta.term);
         let state = decode_state(&log)?;
-        let needs_purge = purge::is_in_state(&state) || purge::is_in_retained_entries(&log);
+        // Later entries are examined when they are applied, or replaced by a snapshot.
+        let needs_purge =
+            purge::is_in_state(&state) || purge::is_in_entries(log.retained_entries());
         let config = settings.raft_config(ident.node, applied);
         let logger = settings.logger();
         let raw = RawNode::new(&config, log, &logger)

@@ -2,9 +2,10 @@
 //!
 //! Only an older release, whose rule was weaker, commits such a statement. Ordinary compaction could keep it for months.
 
+use raft::eraftpb::Entry;
+
 use super::{Driver, Fatal};
 use crate::raft::disk::Disk;
-use crate::raft::log::Log;
 use crate::raft::snapshot;
 use crate::statements::learning::literals::is_private;
 use crate::topology::commands::LogCommand;
@@ -19,9 +20,8 @@ pub(super) fn is_in_state(state: &State) -> bool {
     groups.any(|it| it.learned().any(|(_, sql)| is_private(sql)))
 }
 
-/// Examines the entries that precede the snapshot. The others are examined when they are applied.
-pub(super) fn is_in_retained_entries<D: Disk>(log: &Log<D>) -> bool {
-    let mut entries = log.retained_entries().iter();
+pub(super) fn is_in_entries(entries: &[Entry]) -> bool {
+    let mut entries = entries.iter();
     entries.any(|it| LogCommand::decode(&it.data).is_ok_and(|it| is_in_command(&it)))
 }
 

@@ -43,6 +43,10 @@ impl<D: Disk> Driver<D> {
 
         let received = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         let received = received.cloned();
+        if received.is_some() && purge::is_in_entries(self.raw.store().entries_after(self.applied))
+        {
+            self.purge_after = Some(self.applied);
+        }
         let is_synced = ready.must_sync() && !self.has_bug(InjectedBug::SkippedSync);
         let hard = ready.hs().map(|hard| self.hard_state_to_persist(hard));
         self.raw.mut_store().persist(

@@ -108,7 +108,7 @@ impl<D: Disk> Log<D> {
         Ok(log)
     }
 
-    /// Increments the incarnation and syncs it to disk.
+    /// Increments the incarnation and syncs it to disk. Repeats a purge that a crash may have interrupted.
     ///
     /// # Errors
     /// The disk failed, or the counter overflowed.
@@ -119,6 +119,7 @@ impl<D: Disk> Log<D> {
         self.ident.incarnation = Incarnation(incarnation);
         let mut batch = Batch::new();
         rows::put_ident(&mut batch, &self.ident);
+        batch.purges = self.may_need_purge();
         self.write(&batch, true)?;
         Ok(())
     }

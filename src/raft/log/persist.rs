@@ -129,6 +129,17 @@ impl<D: Disk> Log<D> {
         &self.entries[..self.entries.partition_point(|it| it.index <= snapshot)]
     }
 
+    /// The entries after `index`.
+    pub(crate) fn entries_after(&self, index: u64) -> &[Entry] {
+        &self.entries[self.entries.partition_point(|it| it.index <= index)..]
+    }
+
+    /// Whether a snapshot has replaced all earlier entries, as it does before a purge. No row can record that the purge
+    /// is pending, because older releases reject unknown rows. The bootstrap snapshot at index 1 replaces nothing.
+    pub(super) fn may_need_purge(&self) -> bool {
+        self.truncated.index > 1 && self.retained_entries().is_empty()
+    }
+
     /// Removes dropped entries and replaced snapshots from the disk's files.
     pub(crate) fn purge(&mut self) -> Result<(), DiskError> {
         let mut batch = Batch::new();

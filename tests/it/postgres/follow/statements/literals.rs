@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+use gcache::raft::directory::Directory;
+use gcache::raft::log::Log;
+use gcache::raft::rocks::RocksDisk;
+use raft::eraftpb::{Entry, Snapshot, SnapshotMetadata};
 use serde_json::json;
 
 use super::{SHOP, start};
@@ -9,7 +13,7 @@ use crate::harness::followed::{Followed, Options};
 use crate::harness::learning::{Application, TOKEN, learning_group};
 use crate::testkit::process::{GCACHE, LEARNING_RELEASE, Start, release_executable};
 use crate::testkit::resp::{self, Reply};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 const NUMBER: &str = "7001230001";
 const PRIVATE: &str = "SELECT name FROM users WHERE 7001230001 = id";
@@ -53,10 +57,10 @@ async fn a_report_keeps_the_numbers_of_listed_statements_only() {
     );
 }
 
-#[tokio::test]
-async fn an_upgrade_between_the_learning_release_and_this_one_erases_private_numbers() {
+/// Starts a cluster of the release that learns [`PRIVATE`]. Its nodes restart with this version.
+async fn learn_private_number(nodes: usize) -> (Followed, Application) {
     let mut f = Followed::start(Options {
-        nodes: 1,
+        nodes,
         sql: SHOP,
         groups: &learning_group("['users']"),
         set: &[resp::ENABLE, "process.log=info,gcache=debug"],
@@ -67,20 +71,68 @@ async fn an_upgrade_between_the_learning_release_and_this_one_erases_private_num
     let mut app = Application::connect(f.cluster.resp(0), TOKEN).await;
     app.until_hit(PUBLIC, &[], ANN).await;
     app.until_hit(PRIVATE, &[], "[]").await;
-    f.cluster.stop(0).await;
-    assert!(has_number(&f.cluster.data[0]));
-
+    until_stored_by(&f, nodes).await;
     f.cluster.executable = (*GCACHE).into();
-    f.cluster.run(0);
-    until("the number is erased", async || {
-        let data = &f.cluster.data[0];
-        if has_number(data) {
-            Err(data.clone())
-        } else {
-            Ok(())
-        }
+    (f, app)
+}
+
+async fn until_stored_by(f: &Followed, nodes: usize) {
+    until_eq("the data directories with the number", nodes, async || {
+        f.cluster.data.iter().filter(|it| has_number(it)).count()
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_cluster_of_the_learning_release_and_this_one_erases_private_numbers_on_every_node() {
+    let (mut f, mut app) = learn_private_number(3).await;
+    for node in 0..3 {
+        f.cluster.stop(node).await;
+        f.cluster.run(node);
+        f.cluster.complete(3).await;
+    }
+    until_stored_by(&f, 0).await;
+    app.until_hit(PUBLIC, &[], ANN).await;
+}
+
+#[tokio::test]
+async fn a_restart_completes_an_interrupted_purge() {
+    let mut f = start(1, "", &learning_group("['users']")).await;
+    f.cluster.stop(0).await;
+    let path = Directory::new(&f.cluster.data[0], "n1").unwrap().log();
+    let open = || Log::read(RocksDisk::open_now(&path).unwrap()).unwrap();
+    let mut log = open();
+    let entry = Entry {
+        index: log.end().index + 1,
+        term: log.end().term,
+        data: PRIVATE.as_bytes().to_vec().into(),
+        ..Entry::default()
+    };
+    let mut snapshot = Snapshot {
+        data: log.snapshot_data().to_vec().into(),
+        ..Snapshot::default()
+    };
+    snapshot.set_metadata(SnapshotMetadata {
+        index: entry.index,
+        term: entry.term,
+        ..log.snapshot_meta().clone()
+    });
+    log.persist(None, &[entry], None, true).unwrap();
+    drop(log);
+    // Opening moves the entry to a table file. The crash follows the compaction.
+    open().compact(snapshot, 0).unwrap();
+    assert!(has_number(&path));
+    f.cluster.run(0);
+    until_stored_by(&f, 0).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_between_the_learning_release_and_this_one_erases_private_numbers() {
+    let (mut f, mut app) = learn_private_number(1).await;
+    f.cluster.stop(0).await;
+    assert!(has_number(&f.cluster.data[0]));
+    f.cluster.run(0);
+    until_stored_by(&f, 0).await;
     assert!(!f.cluster.stop(0).await.stderr.contains(NUMBER));
     f.cluster.run(0);
     f.cluster.complete(1).await;
