@@ -64,6 +64,7 @@ fn assert_confined(sql: &str, schema: &Schema) {
             .iter()
             .map(|(name, _)| (name.clone(), ValueType::Other))
             .collect(),
+        masked_types: BTreeMap::new(),
         types: it
             .columns
             .iter()

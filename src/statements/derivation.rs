@@ -1,11 +1,15 @@
 //! The replicated result of analyzing a statement group against the catalog. Pure.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use super::admission::{Admission, Admissions};
 use super::comparison::Comparison;
 use crate::sql_names::spelling;
+
+/// The first cluster version with [`Derived::text_lists`].
+pub(crate) const TEXT_LISTS_VERSION: u32 = 22;
 
 /// The maximum length of the reason why a statement is refused.
 pub(crate) const MAX_REASON_BYTES: usize = 256;
@@ -41,7 +45,7 @@ pub(crate) struct Dependency {
 }
 
 /// A statement that can be cached.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Derived {
     pub(crate) parameters: Vec<ParameterType>,
     pub(crate) bindings: Vec<Binding>,
@@ -49,6 +53,23 @@ pub(crate) struct Derived {
     pub(crate) parses_dates: bool,
     /// The zero-based array parameters that are compared with an integer column, where they equal an `IN` list.
     pub(crate) integer_lists: Vec<usize>,
+    /// The same for a `text` or `varchar` column. Not replicated before [`TEXT_LISTS_VERSION`].
+    pub(crate) text_lists: Vec<usize>,
+}
+
+#[expect(
+    clippy::missing_fields_in_debug,
+    reason = "the derivation's hash covers this text, and another hash would discard results during an upgrade"
+)]
+impl fmt::Debug for Derived {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Derived")
+            .field("parameters", &self.parameters)
+            .field("bindings", &self.bindings)
+            .field("parses_dates", &self.parses_dates)
+            .field("integer_lists", &self.integer_lists)
+            .finish()
+    }
 }
 
 /// A statement's use of a dependency.
@@ -190,6 +211,21 @@ impl Derivation {
         Self::new(dependencies, statements, self.settings.clone())
     }
 
+    pub(crate) fn has_text_lists(&self) -> bool {
+        let mut accepted = self.statements.values().flatten();
+        accepted.any(|it| !it.text_lists.is_empty())
+    }
+
+    /// Omits the text lists, unless a cluster of this version can store them.
+    pub(crate) fn for_version(mut self: Arc<Self>, version: u32) -> Arc<Self> {
+        if version < TEXT_LISTS_VERSION && self.has_text_lists() {
+            for derived in Arc::make_mut(&mut self).statements.values_mut().flatten() {
+                derived.text_lists.clear();
+            }
+        }
+        self
+    }
+
     pub(crate) fn admission(&self, name: &str) -> Option<&Admission> {
         self.admissions.as_ref()?.get(name)
     }
@@ -254,11 +290,12 @@ impl Derivation {
             .chain(&self.settings)
             .chain(self.statements.keys())
             .chain(self.refusals().map(|(_, reason)| reason));
-        let items = self
-            .statements
-            .values()
-            .flatten()
-            .map(|it| it.parameters.len() + it.integer_lists.len() + 2 * it.bindings.len());
+        let items = self.statements.values().flatten().map(|it| {
+            it.parameters.len()
+                + it.integer_lists.len()
+                + it.text_lists.len()
+                + 2 * it.bindings.len()
+        });
         let admissions = self
             .statements
             .keys()

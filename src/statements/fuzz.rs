@@ -84,6 +84,7 @@ fn group() -> (Statements, Derivation) {
         }],
         parses_dates: false,
         integer_lists: Vec::new(),
+        text_lists: Vec::new(),
     };
     let dependency = Dependency {
         table: "public.t".into(),

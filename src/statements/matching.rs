@@ -203,7 +203,9 @@ impl<'a> Unifier<'a> {
     /// such as `real` or `char(n)`, but chooses an operator for the array's own type.
     fn check_list(&self, index: usize, is_cast: bool, elements: &[Option<&str>]) -> Option<()> {
         let ParameterType { element, is_array } = *self.derived.parameters.get(index)?;
+        // A binding also proves the type, which matters in a cluster that cannot store text lists yet.
         let has_same_type = self.derived.integer_lists.contains(&index)
+            || self.derived.text_lists.contains(&index)
             || (self.derived.bindings.iter()).any(|it| it.parameters.contains(&index));
         let is_same = match element {
             // Only built-in arrays are recognized, so this admits enums.
@@ -305,6 +307,7 @@ mod tests {
                 bindings: Vec::new(),
                 parses_dates: false,
                 integer_lists: Vec::new(),
+                text_lists: Vec::new(),
             })
         };
         let statements = names.clone().into_iter().zip(listed.iter().map(derived));

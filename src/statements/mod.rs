@@ -36,7 +36,7 @@ use crate::ids::Generation;
 
 pub(crate) use self::derivation::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, SESSION_SETTINGS,
-    ValueType,
+    TEXT_LISTS_VERSION, ValueType,
 };
 pub(crate) use self::list::{
     ADMISSION_VERSION, ARGUMENTS_VERSION, MAX_PARAMETERS, MAX_STATEMENTS, STATEMENTS_VERSION,

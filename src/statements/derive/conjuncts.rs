@@ -169,6 +169,7 @@ mod tests {
             name: name.into(),
             is_visible: true,
             columns: columns.map(|it| (it.into(), ValueType::Integer)).into(),
+            masked_types: [].into(),
             types: columns.map(|it| (it.into(), 23)).into(),
             unique_keys: Vec::new(),
             definition: None,

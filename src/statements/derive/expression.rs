@@ -113,12 +113,34 @@ impl Walker<'_> {
         }
     }
 
-    fn operation<'t>(&mut self, it: &'t AExpr, scope: &Scope<'t>) -> Result<Categories, Refusal> {
-        let left = self.operand(child(&it.lexpr), scope);
-        if left.is_some_and(|left| self.type_of(left).is_integer()) {
-            self.integer_lists
-                .extend(self.parameter(child(&it.rexpr), true));
+    /// Records an array parameter that has the type of the other operand, whether or not it narrows a dependency.
+    fn record_list(&mut self, it: &AExpr, scope: &Scope<'_>) {
+        let (Some(left), Some(list)) = (
+            self.operand(child(&it.lexpr), scope),
+            self.parameter(child(&it.rexpr), true),
+        ) else {
+            return;
+        };
+        let mut compared = self.type_of(left);
+        if let Operand::Column {
+            occurrence, column, ..
+        } = left
+        {
+            let relation = &self.relations[self.occurrences[occurrence]];
+            let masked = relation.masked_types.get(&relation.columns[column].0);
+            compared = masked.copied().unwrap_or(compared);
         }
+        if compared.is_integer() {
+            self.integer_lists.insert(list);
+        } else if [compared, self.parameters[list].element] == [ValueType::Text; 2]
+            && names(&it.name) == ["="]
+        {
+            self.text_lists.insert(list);
+        }
+    }
+
+    fn operation<'t>(&mut self, it: &'t AExpr, scope: &Scope<'t>) -> Result<Categories, Refusal> {
+        self.record_list(it, scope);
         let left = self.visit(child(&it.lexpr), scope)?;
         let operands = [left, self.visit(child(&it.rexpr), scope)?];
         let operators: &[&str] = match it.kind() {

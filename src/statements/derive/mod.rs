@@ -58,6 +58,8 @@ pub(crate) struct Relation {
     pub(crate) is_visible: bool,
     /// In their order. A column that must not narrow a dependency has the type `Other`.
     pub(crate) columns: Vec<(String, ValueType)>,
+    /// The real type of each column that has `Other` only because the stream can lose its old value, by name.
+    pub(crate) masked_types: BTreeMap<String, ValueType>,
     /// The name and type OID of each column, in the relation's own order.
     pub(crate) types: Vec<(String, u32)>,
     /// The column names of each unique key, the primary key first.
@@ -82,6 +84,8 @@ pub(crate) struct Analysis {
     pub(crate) parses_dates: bool,
     /// The array parameters that are compared with an integer column.
     pub(crate) integer_lists: BTreeSet<usize>,
+    /// The text array parameters that are compared for equality with a text column.
+    pub(crate) text_lists: BTreeSet<usize>,
 }
 
 /// Analyzes a statement that PostgreSQL has accepted with these parameter types. `relations` must have all user
@@ -122,6 +126,7 @@ pub(crate) fn derive(
         functions: walker.functions,
         parses_dates: walker.parses_dates,
         integer_lists: walker.integer_lists,
+        text_lists: walker.text_lists,
     })
 }
 
@@ -157,6 +162,7 @@ struct Walker<'c> {
     functions: BTreeMap<u32, bool>,
     parses_dates: bool,
     integer_lists: BTreeSet<usize>,
+    text_lists: BTreeSet<usize>,
     /// The number of window functions and grouping sets so far.
     barriers: usize,
     parsed_bytes: usize,

@@ -327,6 +327,7 @@ fn a_new_definition_keeps_only_the_learned_statements_that_it_allows() {
         }],
         parses_dates: false,
         integer_lists: Vec::new(),
+        text_lists: Vec::new(),
     };
     let analyzed = [("a".into(), Ok(derived(0))), ("b".into(), Ok(derived(1)))];
     let derivation = Derivation::new(dependencies.into(), analyzed.into(), Vec::new());

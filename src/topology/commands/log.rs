@@ -8,7 +8,7 @@ use super::group_version::required_version;
 use super::identity::IdentityCommand;
 use crate::statements::comparison::COMPARISON_VERSION;
 use crate::statements::learning::LEARNING_VERSION;
-use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION};
+use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION, TEXT_LISTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::model::group::GroupDefinition;
@@ -82,6 +82,12 @@ impl LogCommand {
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
             Self::LearnStatements(_) => LEARNING_VERSION,
+            Self::StartStatements(StartStatements { derivation, .. })
+            | Self::ReviseStatements(ReviseStatements { derivation, .. })
+                if derivation.has_text_lists() =>
+            {
+                TEXT_LISTS_VERSION
+            }
             Self::ReviseStatements(_) => ADMISSION_VERSION,
             Self::StartStatements(start) if start.derivation.admissions.is_some() => {
                 ADMISSION_VERSION

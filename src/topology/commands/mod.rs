@@ -59,10 +59,11 @@ pub use self::shared_settings::SharedSettings as Agreed;
 /// - 19: statements that are admitted one by one.
 /// - 20: group tokens; statements with long or NULL arguments, time zones and widened dependencies.
 /// - 21: groups that learn statements.
+/// - 22: the text lists of a statement.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 21;
+pub const COMMAND_VERSION: u32 = 22;
 
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the oldest compatible release.

@@ -147,10 +147,14 @@ async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
     cluster.nodes[0] = Some(process);
     // Before any read, so that no statement can have been learned again.
     workload.until_refused_are_removed(&cluster).await;
-    cluster.must(&["doctor", "--wait", "60s"]).await;
+    cluster
+        .must(&["doctor", "--wait", "60s", "--ignore", "versions"])
+        .await;
     let token = std::fs::read_to_string(cluster.folder().join("app.token")).unwrap();
     let mut app = Application::connect((host, RESP).into(), token.trim()).await;
     workload.assert_upgraded(&postgres, &mut app).await;
+    cluster.must(&["cluster", "finalize"]).await;
+    cluster.must(&["doctor", "--wait", "60s"]).await;
 }
 
 #[tokio::test]

@@ -142,6 +142,11 @@ pub(super) fn derivation_to_wire(derivation: &Derivation) -> pb::Derivation {
                 .flat_map(|it| &it.integer_lists)
                 .map(|index| *index as u32)
                 .collect(),
+            text_lists: derived
+                .iter()
+                .flat_map(|it| &it.text_lists)
+                .map(|index| *index as u32)
+                .collect(),
         });
     pb::Derivation {
         hash: derivation.hash,
@@ -183,13 +188,10 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
             is_array: it.is_array,
         })
     };
+    let indexes = |it: Vec<u32>| it.into_iter().map(|index| index as usize).collect();
     let binding = |it: pb::Binding| Binding {
         dependency: it.dependency as usize,
-        parameters: it
-            .parameters
-            .into_iter()
-            .map(|index| index as usize)
-            .collect(),
+        parameters: indexes(it.parameters),
     };
     let admissions = wire.statements.iter().filter_map(|it| {
         let pb::Admission {
@@ -216,11 +218,8 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
                 .collect::<Result<_, _>>()?,
             bindings: it.bindings.into_iter().map(binding).collect(),
             parses_dates: it.parses_dates,
-            integer_lists: it
-                .integer_lists
-                .into_iter()
-                .map(|index| index as usize)
-                .collect(),
+            integer_lists: indexes(it.integer_lists),
+            text_lists: indexes(it.text_lists),
         };
         Ok((it.name, it.refusal.map_or(Ok(derived), Err)))
     });
@@ -319,6 +318,7 @@ fn example_start(definition: Epoch) -> StartStatements {
         }],
         parses_dates: true,
         integer_lists: vec![1],
+        text_lists: Vec::new(),
     };
     StartStatements {
         start: FollowCommand::StartFollowing {
@@ -524,6 +524,30 @@ mod tests {
             state,
             &LogCommand::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
         )
+    }
+
+    #[test]
+    fn text_lists_wait_for_version_22_and_leave_the_hash_unchanged() {
+        let (mut start, mut revision) = (example_start(Epoch(7)), example_revision(Epoch(7)));
+        let plain = Arc::clone(&revision.derivation);
+        for derived in Arc::make_mut(&mut revision.derivation)
+            .statements
+            .values_mut()
+            .flatten()
+        {
+            derived.text_lists = vec![4];
+        }
+        start.derivation = Arc::clone(&revision.derivation);
+        let hash = |it: &Derivation| it.widened(&[Vec::new()]).hash;
+        assert_eq!(hash(&start.derivation), hash(&plain));
+        assert_eq!(Arc::clone(&start.derivation).for_version(21), plain);
+        for command in [
+            LogCommand::StartStatements(start),
+            LogCommand::ReviseStatements(revision),
+        ] {
+            assert_eq!(command.version(), 22);
+            assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
+        }
     }
 
     #[test]

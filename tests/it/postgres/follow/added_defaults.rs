@@ -1,6 +1,8 @@
 //! Rows that predate an `ADD COLUMN … DEFAULT`. CI also runs this on a release that streams NULL for their old value.
 
 use crate::harness::followed::{Followed, Options, is_hit};
+use crate::harness::learning::{Application, TOKEN, learning_group};
+use crate::testkit::resp;
 
 const TABLES: &str = "create table jobs (id int primary key, team int) partition by range (id); \
     create table first_jobs partition of jobs default; alter table first_jobs replica identity full; \
@@ -65,4 +67,33 @@ async fn a_change_of_an_older_row_invalidates_the_results_for_the_default() {
         f.sql(query) == "t",
         "{report}"
     );
+}
+
+#[tokio::test]
+async fn a_list_with_casts_matches_on_a_column_with_an_added_default() {
+    let f = Followed::start(Options {
+        nodes: 1,
+        sql: TABLES,
+        groups: &learning_group("['jobs']"),
+        set: &[
+            resp::ENABLE,
+            "resp.deadline=1m",
+            "pipeline.ping_timeout=1m",
+            "changes.wait=1m",
+        ],
+        ..Options::default()
+    })
+    .await;
+    let mut app = Application::connect(f.cluster.resp(0), TOKEN).await;
+    for (list, arguments) in [
+        ("status IN ($1::text, $2::text)", ["open", "new"]),
+        ("retries IN ($1::int4, $2::int4)", ["3", "123456789"]),
+    ] {
+        let sql = format!("SELECT count(*) FROM jobs WHERE {list}");
+        app.until_hit(&sql, &arguments, r#"[["3"]]"#).await;
+        // Otherwise each length would be learned as a statement of its own.
+        let shorter = sql.replace(", $2::text", "").replace(", $2::int4", "");
+        let read = app.read(&shorter, &arguments[1..]).await;
+        assert_eq!(read, Ok((r#"[["0"]]"#.into(), false)), "{shorter}");
+    }
 }

@@ -114,3 +114,33 @@ async fn a_burst_of_small_commits_leaves_other_tables_cached() {
     assert!(app.read(NAME, &[]).await.unwrap().1);
     assert_eq!(f.generation("app").await, generation);
 }
+
+#[tokio::test]
+async fn a_list_with_casts_matches_although_no_dependency_has_its_column() {
+    let tags = "create table tags (id int primary key, a int, b int, c int, kind varchar(9), code char(3)); \
+        alter table tags replica identity full; \
+        insert into tags select n, n, n, n, 'x', 'x' from generate_series(1, 100) n; analyze tags;";
+    let f = start(1, tags, &learning_group("['tags']")).await;
+    let mut app = Application::connect(f.cluster.resp(0), TOKEN).await;
+    let sql = |key, column| {
+        format!("SELECT id FROM tags WHERE {key} = 1 AND {column} IN ($1::text, $2::text)")
+    };
+    // An array would not ignore the trailing space of a `char(n)`.
+    let padded = sql("a", "code");
+    // The third combination exceeds the limit, and a unique key needs no other column.
+    for key in ["a", "b", "c", "id"] {
+        for _ in 0..2 {
+            if let Ok((rows, _)) = app.read(&padded, &["x ", "y"]).await {
+                assert_eq!(rows, r#"[["1"]]"#);
+            }
+        }
+        app.until_hit(&sql(key, "kind"), &["x", "y"], r#"[["1"]]"#)
+            .await;
+        // Otherwise each length would be learned as a statement of its own.
+        let longer = sql(key, "kind").replace(')', ", $3::text)");
+        let read = app.read(&longer, &["x", "y", "x"]).await;
+        assert_eq!(read, Ok((r#"[["1"]]"#.into(), true)), "{longer}");
+    }
+    f.sql("update tags set kind = 'z' where id = 1");
+    app.until_hit(&sql("c", "kind"), &["x", "y"], "[]").await;
+}

@@ -1,4 +1,4 @@
-//! A statement group shared between this version and the first release that has such groups.
+//! A statement group shared between this version and earlier releases.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{SHOP, STATEMENTS, group};
 use crate::harness::followed::{Followed, Options};
 use crate::harness::learning::{Application, TOKEN, learning_group};
-use crate::testkit::process::{GCACHE, STATEMENTS_RELEASE, release_executable};
+use crate::testkit::process::{GCACHE, LEARNING_RELEASE, STATEMENTS_RELEASE, release_executable};
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
 
@@ -147,4 +147,33 @@ async fn a_cluster_of_the_statements_release_and_this_one_learns_only_after_fina
     app.until_hit("SELECT count(*) FROM reviews", &[], r#"[["2"]]"#)
         .await;
     commit_reaches(&f, &[1]).await;
+}
+
+#[tokio::test]
+async fn a_group_of_the_learning_release_and_this_one_gets_its_text_lists_by_finalizing() {
+    let listed = "SELECT id FROM users WHERE name = ANY($1::text[]) AND id = $2";
+    let mut f = Followed::start(Options {
+        nodes: 1,
+        sql: SHOP,
+        groups: &learning_group("[]")
+            .replace("learn = []", &format!("statements.named = '{listed}'")),
+        set: &[resp::ENABLE],
+        executable: &release_executable(LEARNING_RELEASE),
+        ..Options::default()
+    })
+    .await;
+    f.cluster.stop(0).await;
+    (f.cluster.executable, f.cluster.cli) = ((*GCACHE).into(), (*GCACHE).into());
+    f.cluster.run(0);
+    f.cluster.complete(1).await;
+    f.cluster.front();
+    f.cluster.ready(1).await;
+    let mut app = Application::connect(f.cluster.resp(1), TOKEN).await;
+    app.until_hit(listed, &["{Ann}", "1"], r#"[["1"]]"#).await;
+    let generation = f.generation("app").await;
+
+    f.cluster.json(&["cluster", "finalize"]).await;
+    let sent = "SELECT id FROM users WHERE name IN ($1::text, $2::text) AND id = 1";
+    app.until_hit(sent, &["Ann", "Bo"], r#"[["1"]]"#).await;
+    assert_eq!(f.generation("app").await, generation);
 }

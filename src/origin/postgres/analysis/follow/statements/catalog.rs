@@ -75,6 +75,8 @@ impl Catalog {
                     },
                 )
             };
+            let masked =
+                (relation.columns.iter()).filter(|it| may_narrow && lost.contains(&*it.name));
             Some((
                 relation.oid,
                 derive::Relation {
@@ -82,6 +84,7 @@ impl Catalog {
                     name: relation.table.name.clone(),
                     is_visible: row.get::<_, Option<bool>>(1)?,
                     columns: relation.columns.iter().map(column).collect(),
+                    masked_types: masked.map(|it| (it.name.clone(), value_type(it))).collect(),
                     types: std::iter::zip(row.get::<_, Vec<String>>(3), row.get::<_, Vec<u32>>(4))
                         .collect(),
                     unique_keys: unique_keys(relation),

@@ -221,6 +221,7 @@ impl Batch {
                 bindings: bindings.collect(),
                 parses_dates: analysis.parses_dates,
                 integer_lists: analysis.integer_lists.iter().copied().collect(),
+                text_lists: analysis.text_lists.iter().copied().collect(),
             })
         });
         let statements = names.iter().copied().cloned().zip(statements).collect();
