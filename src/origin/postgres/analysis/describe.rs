@@ -11,6 +11,9 @@ use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::parameter_count;
 use crate::statements::rows::Column;
 
+/// The array of the column names of the row `r`.
+const NAMES: &str = "ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*)))";
+
 /// An argument in text format, whose type PostgreSQL infers.
 #[derive(Debug)]
 pub(in crate::origin::postgres) struct Untyped(pub(in crate::origin::postgres) Option<String>);
@@ -50,9 +53,17 @@ pub(in crate::origin::postgres) fn without_rows(sql: &str) -> String {
 /// A query for the array of the names of a statement's result columns.
 pub(in crate::origin::postgres) fn column_names_query(sql: &str) -> String {
     format!(
-        "SELECT ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*))) FROM (SELECT q.* FROM {}) AS r",
+        "SELECT {NAMES} FROM (SELECT q.* FROM {}) AS r",
         without_rows(sql)
     )
+}
+
+/// The column types in the binary form of a record of NULLs, if all are built in. Any other type may be a domain.
+fn built_in_types(record: &[u8]) -> Option<Vec<u32>> {
+    // The number of columns precedes the OID and the length of each.
+    let oids = record.as_chunks::<4>().0.iter().skip(1).step_by(2);
+    oids.map(|it| Some(Type::from_oid(u32::from_be_bytes(*it))?.oid()))
+        .collect()
 }
 
 /// Describes a statement's result. The driver would do so with named statements, which a pooler may not support.
@@ -66,11 +77,18 @@ pub(in crate::origin::postgres) async fn describe_columns(
             .pop()
             .ok_or_else(|| unavailable("the server described no columns"))
     };
-    let text = column_names_query(sql);
+    let text =
+        format!("SELECT {NAMES}, pg_catalog.record_send(r.*) FROM (SELECT q.* FROM {source}) AS r");
     let row: tokio_postgres::Row = only_row(connection.rows(&text, &nulls).await)?;
     let names: Vec<String> = row.get(0);
-    if names.is_empty() {
-        return Ok(Vec::new());
+    let with_types = |types: Vec<u32>| {
+        let columns = names.iter().cloned().zip(types);
+        columns
+            .map(|(name, type_oid)| Column { name, type_oid })
+            .collect()
+    };
+    if let Some(types) = built_in_types(row.get(1)) {
+        return Ok(with_types(types));
     }
     // COALESCE resolves a domain to its base type, as the protocol does.
     let columns = (0..names.len()).map(|it| {
@@ -86,9 +104,5 @@ pub(in crate::origin::postgres) async fn describe_columns(
         aliases.join(", ")
     );
     let types: Vec<u32> = only_row(connection.rows(&text, &nulls).await)?.get(0);
-    Ok(names
-        .into_iter()
-        .zip(types)
-        .map(|(name, type_oid)| Column { name, type_oid })
-        .collect())
+    Ok(with_types(types))
 }

@@ -71,14 +71,14 @@ impl SettingsVersion {
     /// Uses no transaction, so `client` may be shared.
     pub(crate) async fn read(client: &Client) -> Result<Self, PgError> {
         let catalogs = texts(client, READABLE_CATALOGS).await?;
-        let mut query = "SELECT pg_catalog.pg_conf_load_time()".to_owned();
+        let mut query = "SELECT pg_catalog.pg_conf_load_time()::text".to_owned();
         for name in &catalogs {
             query += &format!(
-                "; SELECT pg_catalog.hash_array_extended(ARRAY(SELECT xmin FROM pg_catalog.{name}), 0)"
+                " || ' ' || pg_catalog.hash_array_extended(ARRAY(SELECT xmin FROM pg_catalog.{name}), 0)::text"
             );
         }
         Ok(Self {
-            text: texts(client, &query).await?.join(" "),
+            text: texts(client, &query).await?.concat(),
             sees_roles: catalogs.iter().any(|name| name == "pg_db_role_setting"),
         })
     }

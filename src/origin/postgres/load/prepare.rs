@@ -1,26 +1,22 @@
 //! Decides whether one load of a statement group uses a prepared statement.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::generic_plans::{self, Choice};
 use super::listed::{Listed, MAX_PREPARED_PER_GROUP};
 use super::profiles::Profile;
-use super::unique_keys::is_unique_lookup;
+use super::unique_keys::{UNIQUE_KEY_LIFETIME, UniqueKeys, is_unique_lookup};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::statements::request::Request;
 use crate::task::boxed;
-
-/// The finding about unique keys expires, because indexes come and go without a new analysis.
-const UNIQUE_KEY_LIFETIME: Duration = Duration::from_mins(1);
 
 /// Sets the SQL and the ID under which `listed` is prepared, or leaves it unchanged.
 pub(super) async fn choose(
     connection: &Connection,
     read: &Request<'_>,
     profile: &Mutex<Profile>,
+    keys: &UniqueKeys,
     listed: &mut Listed<'_>,
 ) {
     let group = listed.group;
@@ -40,7 +36,7 @@ pub(super) async fn choose(
     let (is_unique, expires_at) = match known.filter(|(_, expires_at)| now < *expires_at) {
         Some(known) => known,
         None => (
-            boxed(is_unique_lookup(connection, derivation, derived)).await,
+            boxed(is_unique_lookup(connection, keys, derivation, derived)).await,
             now + UNIQUE_KEY_LIFETIME,
         ),
     };

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::generic_plans::PlanVerdict;
 use super::listed::Columns;
 use super::settings::SettingsCheck;
+use super::unique_keys::UniqueKeys;
 use crate::ids::Generation;
 use crate::overload::slots::{FAST, Speed};
 use crate::statements::MAX_STATEMENTS;
@@ -92,6 +93,7 @@ pub(super) struct StatementCache {
     oversize: HashMap<u128, (u64, Instant)>,
     zones: HashSet<String>,
     pub(super) settings: Option<Arc<SettingsCheck>>,
+    pub(super) unique_keys: Arc<UniqueKeys>,
 }
 
 impl StatementCache {

@@ -326,7 +326,8 @@ impl<'a> ResultLoad<'a> {
         let may_prepare = connection.begin.is_none() && self.read.zone.is_none();
         let mut listed = self.unprepared(columns);
         if may_prepare {
-            prepare::choose(connection, &self.read, &self.profile, &mut listed).await;
+            let keys = self.with_cache(|it| Arc::clone(&it.unique_keys));
+            prepare::choose(connection, &self.read, &self.profile, &keys, &mut listed).await;
         }
         Ok(listed)
     }

@@ -33,6 +33,8 @@ pub(super) struct Schedule {
     /// The time of the next tick, if it is an active one.
     active_at: Instant,
     active_ticks: u8,
+    /// Whether the last health check found a group waiting, or more retained WAL than usual.
+    was_delayed: bool,
 }
 
 impl Schedule {
@@ -40,11 +42,17 @@ impl Schedule {
         Self {
             active_at: now,
             active_ticks: ACTIVE_TICKS,
+            was_delayed: false,
         }
     }
 
     pub(super) fn record_activity(&mut self) {
         self.active_ticks = ACTIVE_TICKS;
+    }
+
+    /// For an event in gcache itself, which has no commit whose visibility could lag.
+    pub(super) fn request_tick(&mut self) {
+        self.active_ticks = self.active_ticks.max(1);
     }
 
     pub(super) fn next_tick(&self) -> Instant {
@@ -151,8 +159,14 @@ impl Driver {
             self.machine.is_covered(*id)
                 && self.statements(*id).is_none_or(|it| !it.awaits_writers())
         });
-        if is_covered && retained <= threshold {
+        let is_delayed = !is_covered || retained > threshold;
+        let was_delayed = std::mem::replace(&mut self.schedule.was_delayed, is_delayed);
+        if !is_delayed {
             return publish_blocking(&self.context.hub, Vec::new());
+        }
+        // Every new statement waits briefly, until its tables' writers have been listed.
+        if !was_delayed {
+            return self.schedule.request_tick();
         }
         self.schedule.record_activity();
         if self

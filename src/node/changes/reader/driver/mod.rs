@@ -215,7 +215,7 @@ impl Driver {
                 event = self.nodes.recv() => self.handle_node_event(event),
                 Some(outcome) = self.jobs.next() => self.handle_outcome(outcome).await?,
                 Some(request) = self.requests.recv() => {
-                    self.schedule.record_activity();
+                    self.schedule.request_tick();
                     self.handle_request(request)?;
                 }
                 Some((request, response)) = self.row_requests.recv() => drop(response.send(self.changed_rows(&request))),
@@ -223,7 +223,7 @@ impl Driver {
                 Ok(()) = views.changed() => {
                     let view = Arc::clone(&views.borrow_and_update());
                     self.apply_view(&view);
-                    self.schedule.record_activity();
+                    self.schedule.request_tick();
                 }
                 () = &mut tick => self.tick()?,
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}

@@ -66,7 +66,8 @@ impl Session<'_> {
             .await
     }
 
-    /// Like [`rows`](Self::rows). `None` if the statement is skipped because of a lock.
+    /// Like [`rows`](Self::rows). `None` if the statement is skipped because of a lock. It must be a query that locks
+    /// user tables only through the functions that it calls.
     pub(super) async fn rows_unless_locked(
         self,
         text: &str,
@@ -76,10 +77,19 @@ impl Session<'_> {
         if on_lock == OnLock::Wait {
             return self.rows(text, parameters).await.map(Some);
         }
-        match self
-            .rows_within(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT, text, parameters)
-            .await
-        {
+        let rows = if let Self::Dedicated(_) = self {
+            // The condition is evaluated first, which saves the three statements of a transaction block.
+            let text = format!(
+                "SELECT * FROM (\n{text}\nOFFSET 0) AS q \
+                 WHERE (SELECT pg_catalog.set_config('lock_timeout', '{}', true)) IS NOT NULL",
+                PIPELINED_LOCK_TIMEOUT.as_millis()
+            );
+            self.rows(&text, parameters).await
+        } else {
+            self.rows_within(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT, text, parameters)
+                .await
+        };
+        match rows {
             Err(error) if is_lock_timeout(&error) => Ok(None),
             rows => rows.map(Some),
         }
@@ -193,12 +203,6 @@ impl Session<'_> {
     fn begin(self, limit: Duration, lock_timeout: Duration) -> String {
         let start = match self {
             Self::Load(connection) | Self::Command(connection) => connection.begin.as_deref(),
-            Self::Dedicated(_) if limit == CHECK_TIMEOUT => {
-                return format!(
-                    "BEGIN READ ONLY; SET LOCAL lock_timeout = {}",
-                    lock_timeout.as_millis()
-                );
-            }
             Self::Dedicated(_) => None,
         };
         // The planner overestimates recursion, and JIT compilation would take longer than the statement.

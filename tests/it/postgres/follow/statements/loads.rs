@@ -272,6 +272,7 @@ async fn only_lookups_by_unique_keys_are_prepared_at_once() {
         ("primary", "t WHERE id = $1", true),
         ("composite", "t WHERE a = $1 AND b = $1", true),
         ("prefix", "t WHERE a = $1", false),
+        ("expression", "t WHERE b = $1", false),
         ("partial", "t WHERE c = $1", false),
         ("both", "t JOIN users u USING (id) WHERE t.id = $1", true),
         (
@@ -284,7 +285,7 @@ async fn only_lookups_by_unique_keys_are_prepared_at_once() {
         cases.map(|(name, from, _)| (name, format!("SELECT prepared(t.d) FROM {from} LIMIT 1")));
     let table = "create table t (id int primary key, a int, b int, c int, d int, unique (a, b) include (d)); \
         create unique index on t (c) where a > 1; alter table t replica identity full; \
-        insert into t values (1, 1, 1, 1, 1)";
+        create unique index on t (b, abs(c)); insert into t values (1, 1, 1, 1, 1)";
     let listed = texts.each_ref().map(|(name, sql)| (*name, &**sql));
     let f = super::start(1, &[FUNCTIONS, table].concat(), &group("shop", "", &listed)).await;
     for (name, _, expected) in cases {

@@ -144,3 +144,16 @@ async fn a_list_with_casts_matches_although_no_dependency_has_its_column() {
     f.sql("update tags set kind = 'z' where id = 1");
     app.until_hit(&sql("c", "kind"), &["x", "y"], "[]").await;
 }
+
+#[tokio::test]
+async fn a_first_load_describes_its_columns_once_and_shares_the_unique_keys() {
+    let (f, _app) = learn(1).await;
+    let count = statements().len() as u64;
+    let descriptions = f
+        .postgres
+        .statements("%FROM (SELECT q.* FROM (SELECT) AS one%");
+    assert!((count..2 * count).contains(&descriptions), "{descriptions}");
+    // The statement with 20 alternatives confirms its key for each.
+    let keys = f.postgres.statements("%to_regclass($1) AND i.indisunique%");
+    assert!((1..count).contains(&keys), "{keys}");
+}

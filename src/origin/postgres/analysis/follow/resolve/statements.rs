@@ -50,7 +50,7 @@ pub(crate) async fn resolve_statements(
         .find_map(|it| Some(it.derivation.as_ref()?.settings.clone()));
     let settings = match known {
         Some(settings) => settings,
-        None => statements::read_settings(session).await?,
+        None => statements::Environment::read(session).await?.settings,
     };
     let needs = analyses.values().flatten().flat_map(|it| &it.rules.needs);
     let tables = needs

@@ -38,22 +38,19 @@ struct Request {
 
 /// Whether a domain's constraint calls user-defined code. PostgreSQL runs that as soon as it reads a parameter of the
 /// domain, or a literal array, range or row that contains it.
-async fn has_domain_code(session: Session<'_>) -> Result<bool, PgError> {
-    const QUERY: &str = "SELECT FROM pg_catalog.pg_constraint c JOIN pg_catalog.pg_depend d \
-        ON d.classid = 'pg_catalog.pg_constraint'::regclass AND d.objid = c.oid WHERE c.contypid >= 16384 \
-        AND d.refclassid IN ('pg_catalog.pg_proc'::regclass, 'pg_catalog.pg_operator'::regclass) \
-        AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend e \
-          WHERE e.classid = d.refclassid AND e.objid = d.refobjid AND e.deptype = 'e') LIMIT 1";
-    Ok(!session.rows(QUERY, &[]).await?.is_empty())
-}
+pub(super) const HAS_DOMAIN_CODE: &str = "EXISTS (SELECT FROM pg_catalog.pg_constraint c JOIN pg_catalog.pg_depend d \
+    ON d.classid = 'pg_catalog.pg_constraint'::regclass AND d.objid = c.oid WHERE c.contypid >= 16384 \
+    AND d.refclassid IN ('pg_catalog.pg_proc'::regclass, 'pg_catalog.pg_operator'::regclass) \
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend e \
+      WHERE e.classid = d.refclassid AND e.objid = d.refobjid AND e.deptype = 'e'))";
 
 /// Describes statements without planning them, because the planner evaluates functions.
 pub(super) async fn unchecked(
     session: Session<'_>,
     texts: &BTreeMap<String, String>,
+    has_domain_code: bool,
     on_lock: OnLock,
 ) -> Result<ByName<Described>, PgError> {
-    let has_domain_code = has_domain_code(session).await?;
     let inputs = texts
         .iter()
         .map(|(name, sql)| (name.clone(), Ok(sql.clone())))

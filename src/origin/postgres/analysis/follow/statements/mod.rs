@@ -13,7 +13,7 @@ use postgres_types::Type;
 
 pub(super) use self::catalog::value_type;
 use self::catalog::{Catalog, with_large_stack};
-use self::describe::Described;
+use self::describe::{Described, HAS_DOMAIN_CODE};
 use self::filters::TableFilter;
 use super::catalog::{Kind, Relation, Relations};
 use super::identity::IdentityPreference;
@@ -21,7 +21,7 @@ use super::publish::{Missing, RequiredTable};
 use super::server::Server;
 use super::session::{OnLock, Session};
 use super::widening::{LoggedColumns, Planner, Stage, Widening};
-use crate::origin::postgres::error::PgError;
+use crate::origin::postgres::error::{PgError, unavailable};
 use crate::statements::derive::{self, Analysis, Refusal, Symbols};
 use crate::statements::syntax::references::References;
 use crate::statements::{
@@ -75,14 +75,30 @@ impl Batch {
     ) -> Result<Self, PgError> {
         let violations = boxed(learned::violations(session, source)).await?;
         let allowed = source.only(|name| !violations.contains_key(name));
-        let mut descriptions =
-            boxed(describe::unchecked(session, allowed.texts(), on_lock)).await?;
+        let Environment {
+            settings,
+            has_domain_code,
+        } = Environment::read(session).await?;
+        let mut descriptions = boxed(describe::unchecked(
+            session,
+            allowed.texts(),
+            has_domain_code,
+            on_lock,
+        ))
+        .await?;
         descriptions.extend(
             violations
                 .into_iter()
                 .map(|(name, it)| (name, Err(it.reason))),
         );
-        let batch = boxed(Self::check(session, source, descriptions, on_lock)).await?;
+        let batch = boxed(Self::check(
+            session,
+            source,
+            descriptions,
+            settings,
+            on_lock,
+        ))
+        .await?;
         if !batch.statements.values().flatten().any(needs_plan) {
             return Ok(batch);
         }
@@ -95,13 +111,21 @@ impl Batch {
             }
         }
         descriptions.extend(boxed(describe::planned(session, incomplete, on_lock)).await?);
-        boxed(Self::check(session, source, descriptions, on_lock)).await
+        boxed(Self::check(
+            session,
+            source,
+            descriptions,
+            batch.settings,
+            on_lock,
+        ))
+        .await
     }
 
     async fn check(
         session: Session<'_>,
         source: &Statements,
         mut descriptions: ByName<Described>,
+        settings: Vec<String>,
         on_lock: OnLock,
     ) -> Result<Self, PgError> {
         let oids: BTreeSet<u32> = descriptions
@@ -143,7 +167,7 @@ impl Batch {
             relations,
             catalog,
             statements,
-            settings: read_settings(session).await?,
+            settings,
         })
     }
 
@@ -309,13 +333,28 @@ fn index_of(dependency: (u32, Dependency), known: &mut Vec<(u32, Dependency)>) -
         })
 }
 
-pub(super) async fn read_settings(session: Session<'_>) -> Result<Vec<String>, PgError> {
-    let (text, names) = (
-        "SELECT pg_catalog.current_setting(pg_catalog.unnest($1))",
-        &SESSION_SETTINGS[..],
-    );
-    let rows = session.rows(text, &[(&names, Type::TEXT_ARRAY)]).await?;
-    Ok(rows.iter().map(|row| row.get(0)).collect())
+/// What the analysis of any statement depends on.
+pub(super) struct Environment {
+    /// The values of [`SESSION_SETTINGS`].
+    pub(super) settings: Vec<String>,
+    has_domain_code: bool,
+}
+
+impl Environment {
+    pub(super) async fn read(session: Session<'_>) -> Result<Self, PgError> {
+        let text = format!(
+            "SELECT ARRAY(SELECT pg_catalog.current_setting(pg_catalog.unnest($1))), {HAS_DOMAIN_CODE}"
+        );
+        let names = &SESSION_SETTINGS[..];
+        let mut rows = session.rows(&text, &[(&names, Type::TEXT_ARRAY)]).await?;
+        let row = rows
+            .pop()
+            .ok_or_else(|| unavailable("the server reported no settings"))?;
+        Ok(Self {
+            settings: row.get(0),
+            has_domain_code: row.get(1),
+        })
+    }
 }
 
 /// The `follow` list that has one entry for each dependency, in the same order.
