@@ -1,5 +1,15 @@
 //! `gcache setup`, from an empty directory to a hit and back.
 
+mod access;
+mod checks;
+mod lifecycle;
+mod locks;
+mod neighbors;
+mod site;
+mod summary;
+mod undo;
+mod writes;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -68,20 +78,17 @@ async fn it_leads_to_hits_and_can_be_repeated_and_undone() {
     assert_eq!(ended.code, Some(0), "{ended:?}");
     let (config, token) = (read("gcache.toml"), read("app.token").trim().to_owned());
     for words in [
-        "CREATE ROLE \"gcache\"",
-        "REPLICA IDENTITY FULL",
+        "row-level security",
+        "unlogged",
         "\"roles\": [\"owner\"]",
-        &token,
+        "export GCACHE_TOKEN=\"$(cat app.token)\"",
+        "os.environ['GCACHE_TOKEN']",
+        "process.env.GCACHE_TOKEN",
         "--include-secrets",
     ] {
         assert!(ended.stdout.contains(words), "{words}: {ended:?}");
     }
-    assert!(
-        ["row-level security", "unlogged"]
-            .iter()
-            .all(|it| ended.stderr.contains(it)),
-        "{ended:?}"
-    );
+    assert!(!format!("{ended:?}").contains(&token));
     assert!(!format!("{ended:?}{config}{}", read("groups.toml")).contains("Zq7xWk3v"));
     for name in ["gcache.toml", "app.token"] {
         assert_eq!(
@@ -121,7 +128,7 @@ async fn it_leads_to_hits_and_can_be_repeated_and_undone() {
         .chain(command.split(' ').skip(4));
     let ended = setup(folder, &url, &Vec::from_iter(args)).await;
     assert!(
-        ended.code == Some(0) && ended.stdout.contains(&token),
+        ended.code == Some(0) && read("app.token").trim() == token,
         "{ended:?}"
     );
     assert!(read("gcache.toml") == config && read("groups.toml").contains("# mine"));

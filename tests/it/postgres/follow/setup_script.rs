@@ -304,7 +304,7 @@ async fn flags_choose_the_role_and_publication_and_bad_input_prints_no_sql() {
     let undo = database
         .script(&[], &["--undo", "--publication", "other"])
         .await;
-    assert!(undo.contains("Skipped public.plain"), "{undo}");
+    assert!(undo.contains(r#""public"."renamed""#), "{undo}");
     database.run(database.postgres.url(), &undo);
     assert_eq!(database.postgres.sql(granted), "f|");
 

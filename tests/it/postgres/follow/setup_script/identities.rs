@@ -115,6 +115,7 @@ async fn a_table_whose_writes_would_fail_with_full_identity_does_not_get_it() {
     let database = Database::start();
     let postgres = &database.postgres;
     postgres.sql(RELEASED_SETUP);
+    postgres.sql("alter publication gcache owner to owner");
     postgres.sql("create publication other for table users (id, team, v), nullable (id, v)");
     let kept = database.script(&BY_TEAM, &["groups.toml"]).await;
     assert!(kept.starts_with("-- Nothing to do"), "{kept}");
@@ -157,6 +158,7 @@ async fn before_version_18_a_generated_column_prevents_the_conversion_and_gets_a
     let database = Database::start();
     let postgres = &database.postgres;
     postgres.sql(RELEASED_SETUP);
+    postgres.sql("alter publication gcache owner to owner");
     postgres.sql("alter table users add twice int generated always as (id * 2) stored");
     let kept = database.script(&BY_TEAM, &["groups.toml"]).await;
     assert!(kept.starts_with("-- Nothing to do"), "{kept}");

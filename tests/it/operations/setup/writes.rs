@@ -1,0 +1,105 @@
+//! Migrations that leave a published table unwritable: the repair, and the guard that prevents them.
+
+use super::site::{EVENTS, MAIN, Site, assert_ended};
+
+/// Each table with a migration after which PostgreSQL refuses to update it while it is published.
+fn migrations(site: &Site) -> Vec<(&'static str, &'static str)> {
+    let mut all = vec![
+        ("tags", "drop column id"),
+        ("users", "replica identity nothing"),
+    ];
+    if site.version() >= 18 {
+        all.push((
+            "orders",
+            "add twice int generated always as (v * 2) virtual",
+        ));
+    }
+    all
+}
+
+const WRITE_ALL: &str = "update orders set v = 1; update tags set v = 1; update users set v = 1";
+
+async fn broken_site() -> Site {
+    let site = Site::start("");
+    site.setup(&[]).await;
+    // No group has this table.
+    site.sql(
+        "create table extra (v int); alter table extra owner to owner; alter publication gcache add table extra",
+    );
+    for (table, change) in migrations(&site) {
+        site.sql(&format!("alter table {table} {change}"));
+        assert!(site.as_owner(&format!("delete from {table}")).is_err());
+    }
+    site
+}
+
+#[tokio::test]
+async fn a_repeated_setup_repairs_unwritable_tables() {
+    let site = broken_site().await;
+    let ended = site.setup(&[]).await;
+    site.sql(&format!("{WRITE_ALL}; delete from extra"));
+    assert_ended(&ended, 0, &["Repairs", "extra"]);
+    assert!(site.published().ends_with("orders tags users"));
+}
+
+#[tokio::test]
+async fn the_script_repairs_unwritable_tables() {
+    let site = broken_site().await;
+    let ended = site.changes_sql(&[]).await;
+    assert_ended(&ended, 0, &[]);
+    site.psql(site.postgres.url(), &ended.stdout).unwrap();
+    site.sql(&format!("{WRITE_ALL}; delete from extra"));
+    assert!(site.published().ends_with("orders tags users"));
+}
+
+#[tokio::test]
+async fn the_guard_unpublishes_a_table_within_the_migration() {
+    let site = Site::start("");
+    site.setup(&["--guard"]).await;
+    site.as_owner("alter table tags add note text").unwrap();
+    assert_eq!(site.published(), "orders tags users");
+    for (table, change) in migrations(&site) {
+        let migration = format!("begin; alter table {table} {change}; {WRITE_ALL}; commit");
+        site.as_owner(&migration).unwrap();
+        assert!(!site.published().contains(table), "{table}");
+        let log = site.postgres.log();
+        assert!(
+            log.lines()
+                .any(|it| it.contains("WARNING") && it.contains(table))
+        );
+    }
+    site.setup(&[]).await;
+    assert_eq!(site.published(), "orders tags users");
+    site.sql(WRITE_ALL);
+
+    site.dump();
+    site.add_database("restored", "template0");
+    let refusal = site.restore("restored", &[]).unwrap_err();
+    assert!(refusal.contains("gcache_guard"), "{refusal}");
+    let list = site.client("pg_restore", &["-l", "backup"]).unwrap();
+    let list = Vec::from_iter(list.lines().filter(|it| !it.contains("gcache_guard")));
+    site.write("list", &list.join("\n"));
+    site.restore("restored", &["-L", "list"]).unwrap();
+
+    site.setup(&["--undo"]).await;
+    let schema = site.schema(MAIN);
+    assert!(!schema.contains("gcache"), "{schema}");
+}
+
+#[tokio::test]
+async fn a_full_identity_that_conflicts_with_a_later_publication_is_reverted() {
+    let site = Site::start(EVENTS);
+    site.setup(&["--guard"]).await;
+    site.sql("create publication warehouse for table orders, events (id, v) with (publish_via_partition_root)");
+    site.as_owner("delete from events").unwrap_err();
+    if site.version() >= 18 {
+        site.sql("alter table orders add twice int generated always as (v * 2) virtual");
+        site.as_owner("delete from orders").unwrap_err();
+        assert!(
+            site.published().contains("orders"),
+            "unpublishing would only hide the failure"
+        );
+    }
+    site.setup(&[]).await;
+    site.sql("delete from events; delete from orders");
+}
