@@ -63,7 +63,7 @@ def parse(default_parts: list[str]) -> Options:
     all_parts = [*default_parts, "hits"]
     description = "Measures statement groups under unmodified applications, and with a cache full of obsolete results."
     parser = argparse.ArgumentParser("bench/statements/run", description=description)
-    parser.epilog = "Two more parts run only when named, and have their own options: GCACHE learning|unfavorable --help"
+    parser.epilog = "More parts run only when named, with their own options: GCACHE learning|setup|unfavorable --help"
     add = parser.add_argument
     add("gcache", type=Path, help="gcache executable")
     add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all but hits)")
