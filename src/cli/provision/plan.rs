@@ -125,11 +125,9 @@ impl Plan<'_> {
             .definition
             .statements()
             .is_some_and(|it| !it.texts().is_empty());
-        let withdrawn = self
-            .selection
-            .withdrawn
-            .iter()
-            .filter(|_| has_all_groups && !has_listed);
+        let may_revoke = has_all_groups && !has_listed;
+        let withdrawn = self.selection.withdrawn.iter().filter(|_| may_revoke);
+        let denied = self.selection.unreadable.iter().filter(|_| may_revoke);
         // A statement can name a column's type in a cast.
         let types = tables
             .iter()
@@ -141,6 +139,7 @@ impl Plan<'_> {
                 is_existing: self.login.is_existing,
                 is_repeated: context.files.learning().is_some(),
                 schemas: types.chain(&self.application.schemas).cloned().collect(),
+                denied: denied.copied().collect(),
                 withdrawn: withdrawn.map(|it| it.oid).collect(),
             }),
             applications: [(context.args.group.clone(), self.application.logins.clone())].into(),

@@ -8,7 +8,7 @@ use super::{Context, ask, summary};
 use crate::cli::failure::Failure;
 use crate::cli::group::init::token::random_hex;
 use crate::escape;
-use crate::origin::catalog::Table;
+use crate::origin::catalog::{Kind, Table};
 use crate::origin::follow::{ApplicationRole, Roles};
 use crate::origin::{Administrator, Reader, search_path_in, with_search_path};
 
@@ -163,7 +163,7 @@ fn determine<'r>(
     let mut candidates = roles.candidates();
     let mut relevant: BTreeSet<u32> = tables
         .iter()
-        .filter(|it| it.root.is_none() && !it.is_from_extension)
+        .filter(|it| it.kind == Kind::Table && it.root.is_none() && !it.is_from_extension)
         .map(|it| it.oid)
         .collect();
     if !context.names.is_empty() && context.files.learning().is_none() {

@@ -17,6 +17,8 @@ pub(super) struct Selection<'t> {
     pub(super) tables: Vec<&'t Table>,
     /// The OIDs of those that the user has not chosen.
     defaults: BTreeSet<u32>,
+    /// The OIDs of the tables and views that the application cannot read.
+    pub(super) unreadable: BTreeSet<u32>,
     /// The group's former tables that the application cannot read.
     pub(super) withdrawn: Vec<&'t Table>,
     /// Names by reason.
@@ -88,7 +90,11 @@ impl<'t> Selection<'t> {
         names: &[String],
         application: &Application,
     ) -> Result<Self, Failure> {
-        let mut selection = Self::default();
+        let oids: BTreeSet<u32> = all.iter().map(|it| it.oid).collect();
+        let mut selection = Self {
+            unreadable: &oids - &application.readable,
+            ..Self::default()
+        };
         let mut known = BTreeSet::new();
         for name in learning.iter().flat_map(|it| it.table_names()) {
             match find_known(all, renamed, &name) {

@@ -155,26 +155,85 @@ async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
     workload.assert_upgraded(&postgres, &mut app).await;
     cluster.must(&["cluster", "finalize"]).await;
     cluster.must(&["doctor", "--wait", "60s"]).await;
+
+    postgres.sql(
+        "create role owner; alter table customers owner to owner; alter table items owner to owner; \
+         alter table orders owner to owner; create role web login; grant select on items, orders to web",
+    );
+    let ended = cluster.operate(&["doctor"]).await;
+    let is_reported = ended.stdout.contains("[access]") && ended.stdout.contains("customers");
+    assert!(ended.code == Some(1) && is_reported, "{ended:?}");
+}
+
+/// Runs a setup that must succeed, and returns its files and [`SETUP_STATE`].
+async fn set_up(folder: &Path, postgres: &Postgres, flags: &[&str]) -> (Vec<String>, String) {
+    let args = [&["setup", "--yes", "--origin", postgres.url()], flags].concat();
+    let ended = Start::new("setup", folder).gcache(&args).ended().await;
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    (setup_files(folder), postgres.sql(SETUP_STATE))
+}
+
+fn setup_files(folder: &Path) -> Vec<String> {
+    let files = SETUP_FILES.map(|name| std::fs::read_to_string(folder.join(name)));
+    files.into_iter().flatten().collect()
 }
 
 #[tokio::test]
 async fn a_stored_setup_can_be_repeated_and_undone() {
     let folder = tempfile::tempdir().unwrap();
+    let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
+    // Only the default privileges go.
+    let repeated = (setup_files(folder), "1|1|0|1".to_owned());
+    assert_eq!(set_up(folder, &postgres, &[]).await, repeated);
+    let undone = set_up(folder, &postgres, &["--undo"]).await;
+    assert_eq!(undone, (Vec::new(), "0|0|0|0".to_owned()));
+}
+
+#[tokio::test]
+async fn a_stored_setup_is_narrowed_to_the_application_and_given_to_the_owner() {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
+    postgres.sql(
+        "create role owner login; alter database postgres owner to owner; alter table orders owner to owner; \
+         create role hr; alter table customers owner to hr; alter table items owner to hr; \
+         create view phones as table customers",
+    );
+    let (files, _) = set_up(folder, &postgres, &[]).await;
+    assert!(files[1].contains(r#"learn = ["orders"]"#), "{}", files[1]);
+    let state = "select pubowner::regrole, has_table_privilege('gcache', 'customers', 'select'), \
+        has_table_privilege('gcache', 'phones', 'select'), (select count(*) from pg_publication_tables) \
+        from pg_publication";
+    assert_eq!(postgres.sql(state), "owner|f|f|1");
+}
+
+#[tokio::test]
+async fn a_stored_setup_is_undone_after_a_rename() {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
+    // The fixture is a dump, so its record needs the tables' new OIDs.
+    postgres.sql(
+        "update pg_description set description = replace(description, '16384,16391,16399', \
+         concat_ws(',', 'customers'::regclass::oid, 'orders'::regclass::oid, 'items'::regclass::oid)) \
+         where classoid = 'pg_publication'::regclass; alter table orders rename to purchases",
+    );
+    let undone = set_up(folder, &postgres, &["--undo"]).await;
+    assert_eq!(undone, (Vec::new(), "0|0|0|0".to_owned()));
+}
+
+#[tokio::test]
+async fn the_undo_of_a_stored_setup_names_a_table_that_was_restored_and_renamed() {
+    let folder = tempfile::tempdir().unwrap();
     let (_files, postgres) = restore(folder.path());
-    let state = || {
-        let files = SETUP_FILES.map(|name| std::fs::read_to_string(folder.path().join(name)).ok());
-        (files, postgres.sql(SETUP_STATE))
-    };
-    let undone = ([None, None, None], "0|0|0|0".to_owned());
-    for (flag, expected) in [(None, state()), (Some("--undo"), undone)] {
-        let mut args = vec!["setup", "--yes", "--origin", postgres.url()];
-        args.extend(flag);
-        let ended = Start::new("setup", folder.path())
-            .gcache(&args)
-            .ended()
-            .await;
-        assert_eq!((ended.code, state()), (Some(0), expected), "{ended:?}");
-    }
+    postgres.sql("alter table orders rename to purchases");
+    let args = ["setup", "--undo", "--yes", "--origin", postgres.url()];
+    let ended = Start::new("setup", folder.path())
+        .gcache(&args)
+        .ended()
+        .await;
+    assert!(
+        ended.code == Some(0) && ended.stderr.contains("purchases"),
+        "{ended:?}"
+    );
 }
 
 /// Restarts every node. The reader goes last, so that it first streams to nodes of the other version.

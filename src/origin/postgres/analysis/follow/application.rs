@@ -30,7 +30,7 @@ pub(crate) struct ApplicationRole {
     is_administrator: bool,
     search_path: String,
     pub(crate) usable_schemas: BTreeSet<String>,
-    /// The OIDs of the tables on which it has SELECT for all present and future columns.
+    /// The OIDs of the relations on which it has SELECT for all present and future columns.
     pub(crate) readable: BTreeSet<u32>,
     pub(crate) writable: BTreeSet<u32>,
 }

@@ -1,9 +1,9 @@
 -- Describes, as one JSON document, the roles that may be an application's, and those named in $1. $2 is gcache's role,
 -- or NULL for the session's.
 WITH tables AS MATERIALIZED (
-  SELECT c.oid, c.relnamespace, c.relowner, NOT EXISTS (SELECT FROM pg_catalog.pg_depend
+  SELECT c.oid, c.relnamespace, c.relowner, c.relkind IN ('r', 'p') AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
     WHERE classid = 'pg_catalog.pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS is_ordinary
-  FROM pg_catalog.pg_class c WHERE c.relkind IN ('r', 'p') AND c.oid >= 16384 AND c.relpersistence <> 't'
+  FROM pg_catalog.pg_class c WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND c.oid >= 16384 AND c.relpersistence <> 't'
 ), settings AS MATERIALIZED (
   -- The highest rank applies.
   SELECT setrole AS role, 2 * (setrole <> 0)::int + (setdatabase <> 0)::int AS rank, option_name AS name, option_value AS value

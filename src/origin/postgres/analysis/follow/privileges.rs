@@ -22,7 +22,9 @@ pub(crate) struct RoleAccess {
     pub(crate) is_repeated: bool,
     /// The schemas that it must be able to use.
     pub(crate) schemas: BTreeSet<String>,
-    /// The OIDs of the tables that it may no longer read.
+    /// The OIDs of the relations that it must not read. Older releases granted whole schemas.
+    pub(crate) denied: BTreeSet<u32>,
+    /// Those of them that leave the group.
     pub(crate) withdrawn: Vec<u32>,
 }
 
@@ -99,8 +101,7 @@ impl Privileges {
     ) -> Grants {
         let role = identifier(&self.name);
         let mut granted = record.grants.get(&self.name).cloned().unwrap_or_default();
-        let mut grants =
-            self.revoke_tables(access, &granted, |oid| access.withdrawn.contains(&oid));
+        let mut grants = self.revoke_tables(access, &granted, |oid| access.denied.contains(&oid));
         // The direct grant on the database tells it from its copies.
         if self.connect == Held::Missing || !self.exists {
             granted.connect = true;
