@@ -1,6 +1,8 @@
 //! What a server reports after `gcache setup`: unwritable tables, and tokens that read more than the application.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use nix::sys::signal::Signal::SIGHUP;
 use tempfile::TempDir;

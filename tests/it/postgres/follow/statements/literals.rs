@@ -105,11 +105,11 @@ async fn a_restart_completes_an_interrupted_purge() {
     let entry = Entry {
         index: log.end().index + 1,
         term: log.end().term,
-        data: PRIVATE.as_bytes().to_vec().into(),
+        data: PRIVATE.as_bytes().to_vec(),
         ..Entry::default()
     };
     let mut snapshot = Snapshot {
-        data: log.snapshot_data().to_vec().into(),
+        data: log.snapshot_data().to_vec(),
         ..Snapshot::default()
     };
     snapshot.set_metadata(SnapshotMetadata {
