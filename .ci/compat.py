@@ -60,12 +60,17 @@ statements.captains = "SELECT id, score FROM teams JOIN dev ON name = captain WH
 """
 
 
+def released_items(listing: str) -> dict[str, str]:
+    """Maps each item to the release that added it. A release's file named `listing` has only its additions."""
+    releases = sorted(RELEASES.iterdir())
+    return {item: release.name for release in releases for item in (release / listing).read_text().splitlines()}
+
+
 def missing(current: set[str], listing: str) -> Iterator[str]:
-    """Yields each item in the releases' files named `listing` that `current` lacks."""
-    for release in sorted(RELEASES.iterdir()):
-        for item in (release / listing).read_text().splitlines():
-            if item not in current:
-                yield f"missing, but offered by {release.name}: {item}"
+    """Yields a message for each released item of `listing` that `current` lacks."""
+    for item, release in released_items(listing).items():
+        if item not in current:
+            yield f"missing, but offered by {release}: {item}"
 
 
 def differences(released: set[str], current: set[str]) -> list[str]:
@@ -102,13 +107,14 @@ def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
 
 def record(name: str, executable: Path, tree: Path, scratch: Path) -> None:
     """Writes the fixtures of a new release. Fails if they exist."""
+    earlier = {listing: set(released_items(listing)) for listing in ("surface.txt", "rust.txt")}
     out = RELEASES / name
     out.mkdir(parents=True)
     record_data(executable, tree, scratch, out)
     record_setup(executable, out)
     listings = {"surface.txt": surface(executable, tree, scratch), "rust.txt": rust_api(tree, scratch).paths()}
     for listing, items in listings.items():
-        (out / listing).write_text("".join(f"{item}\n" for item in sorted(items)))
+        (out / listing).write_text("".join(f"{item}\n" for item in sorted(items - earlier[listing])))
 
 
 def main() -> None:
