@@ -358,7 +358,7 @@ def main():
         print(json.dumps(result), flush=True)
         kept[result["name"]] = result
         results = [kept[name] for name in PARTS if name in kept]
-        file.write_text(json.dumps(results, indent=2) + "\n")
+        file.write_text(json.dumps(results) + "\n")
         (RESULTS / "week.md").write_text(f"# An ordinary week on the local ECS\n\n`just ecs-week`; [check/week.py](../../../ecs/check/week.py) says what each line does.\n\n{table(results)}")
 
     try:
