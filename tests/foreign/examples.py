@@ -16,6 +16,9 @@ TYPED_KEYS = ["01890a5d-ac96-774b-bcce-b302099a8057", "9007199254740993"]
 # More than `frontend.multi_get_max_keys`.
 MANY = 1100
 CONCURRENCY = 8
+# These occur once per request, and once per result with status 503 in a multi-key response.
+REQUEST = b" HTTP/1.1\r\n"
+UNAVAILABLE_KEY = b'"status":503,"problem"'
 
 assert_equal = TestCase().assertEqual
 
@@ -38,7 +41,7 @@ class Example(Driver):
     """A running example with its own relay and rows."""
 
     def __init__(self, cluster, language, command):
-        self.language, self.command, self.relay = language, command, Relay()
+        self.language, self.command, self.relay = language, command, Relay(FRONTEND)
         self.keys = [f"{language}-{number}" for number in range(MANY)]
         super().__init__(cluster, command, self.relay.url, env=NO_HEDGING)
 
@@ -58,9 +61,9 @@ def any_key_is_read_and_invalidated(cluster, example):
 
 def permanent_errors_are_not_retried(cluster, example):
     def assert_rejected(driver, op, keys, group, problem):
-        before = example.relay.requests()
+        before = example.relay.count_sent(REQUEST)
         assert_error(driver.call(op, keys, group), problem, keys if op == "invalidate" else None)
-        assert_equal(example.relay.requests() - before, 1, problem)
+        assert_equal(example.relay.count_sent(REQUEST) - before, 1, problem)
 
     unknown = Driver(cluster, example.command, example.relay.url, "unknown-0123456789abcdef", NO_HEDGING)
     read_only = Driver(cluster, example.command, example.relay.url, READ_ONLY_TOKEN, NO_HEDGING)
@@ -131,7 +134,7 @@ def invalidations_survive_a_failover(cluster, examples):
     assert_equal(stale(keys, 1), [])
     until("the standbys have copies", lambda: cluster.copies() >= copies + len(keys))
     write(cluster, keys, 2)
-    before = [example.relay.unavailable_keys() for example in examples]
+    before = [example.relay.count_received(UNAVAILABLE_KEY) for example in examples]
 
     # Every node owns a third of the keys. Failover is quicker if the Raft leader survives.
     leader = cluster.status()["leader"]
@@ -146,7 +149,7 @@ def invalidations_survive_a_failover(cluster, examples):
 
     for example, own_keys, earlier in zip(examples, lists, before, strict=True):
         assert_equal(example.receive(), {}, example.language)
-        assert example.relay.unavailable_keys() > earlier, f"{example.language}: no key had status 503"
+        assert example.relay.count_received(UNAVAILABLE_KEY) > earlier, f"{example.language}: no key had status 503"
         assert_equal(stale(own_keys, 2), [], example.language)
     assert stale(control, 2), "a lost invalidation left no stale value, so this test cannot detect one"
 

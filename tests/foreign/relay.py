@@ -1,63 +1,82 @@
-"""A TCP relay between an example and the frontend, which records the traffic and can drop connections."""
+"""A TCP relay that records the traffic, counts round trips, and can delay a reply or drop connections."""
 
 import contextlib
 import select
 import socket
 import socketserver
 import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
-from cluster import FRONTEND
+
+@dataclass
+class Connection:
+    sent: bytearray = field(default_factory=bytearray)
+    received: bytearray = field(default_factory=bytearray)
+    is_expired: bool = False
+    is_refused: bool = False
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """Opens one frontend connection per client connection, and closes each when the other closes."""
+    """Opens one connection to `target` per client connection, and closes each when the other closes."""
 
     daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self):
-        super().__init__((FRONTEND[0], 0), Connection)
-        self.url = "http://{}:{}".format(*self.server_address)
-        self.connections = []
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+    def __init__(self, target: tuple[str, int], scheme: str = "http") -> None:
+        super().__init__((target[0], 0), socketserver.BaseRequestHandler)
+        self.target, self.round_trips = target, 0
+        self.url = f"{scheme}://{target[0]}:{self.server_address[1]}"
+        self.connections: list[Connection] = []
+        # Called once, before the next reply is forwarded.
+        self.before_reply: Callable[[], object] | None = None
+        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
-    def requests(self):
-        return sum(connection.sent.count(b" HTTP/1.1\r\n") for connection in self.connections)
+    def __exit__(self, *_: object) -> None:
+        self.shutdown()
+        self.server_close()
 
-    def unavailable_keys(self):
-        """Returns how many results of multi-key requests had status 503."""
-        return sum(connection.received.count(b'"status":503,"problem"') for connection in self.connections)
+    def count_sent(self, text: bytes) -> int:
+        return sum(connection.sent.count(text) for connection in self.connections)
 
-    def refusals(self):
+    def count_received(self, text: bytes) -> int:
+        return sum(connection.received.count(text) for connection in self.connections)
+
+    def refusals(self) -> int:
         return sum(connection.is_refused for connection in self.connections)
 
-    def expire_connections(self):
+    def expire_connections(self) -> None:
         """Closes each open connection when its next request arrives, as if the idle timeout had just passed."""
         for connection in self.connections:
             connection.is_expired = True
 
-
-class Connection(socketserver.BaseRequestHandler):
-    def setup(self):
-        self.sent, self.received = bytearray(), bytearray()
-        self.is_expired = self.is_refused = False
-        self.server.connections.append(self)
-
-    def handle(self):
+    def finish_request(self, client: socket.socket, _address: object) -> None:
+        self.connections.append(connection := Connection())
         try:
-            frontend = socket.create_connection(FRONTEND)
+            server = socket.create_connection(self.target)
         except ConnectionError:
-            self.is_refused = True
+            connection.is_refused = True
             return
-        routes = {self.request: (frontend, self.sent), frontend: (self.request, self.received)}
-        with frontend, contextlib.suppress(ConnectionError):
-            for end in routes:
-                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while True:
-                for source in select.select(list(routes), [], [])[0]:
-                    data = source.recv(65536)
-                    if not data or self.is_expired:
-                        return
-                    target, record = routes[source]
-                    record += data
-                    target.sendall(data)
+        with server, contextlib.suppress(ConnectionError):
+            self.forward(client, server, connection)
+
+    def forward(self, client: socket.socket, server: socket.socket, connection: Connection) -> None:
+        """Copies bytes in both directions. A subclass overrides it to parse a protocol."""
+        for end in client, server:
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        last = None
+        while True:
+            source = select.select([client, server], [], [])[0][0]
+            if not (data := source.recv(65536)) or connection.is_expired:
+                return
+            if source is client:
+                self.round_trips += last is not client
+                connection.sent += data
+                server.sendall(data)
+            else:
+                if action := self.before_reply:
+                    self.before_reply = None
+                    action()
+                connection.received += data
+                client.sendall(data)
+            last = source

@@ -4,14 +4,12 @@ import contextlib
 import json
 import os
 import select
-import socket
-import socketserver
 import subprocess
 import sys
-import threading
 
 import hiredis
 import psycopg
+from relay import Relay
 from testkit import HOST
 
 from .site import prefix
@@ -26,8 +24,7 @@ class Application(contextlib.ExitStack):
     def __init__(self, site, language, stack, startup="", **options):
         super().__init__()
         self.site, self.language, self.stack, self.is_in_context = site, language, stack, False
-        self.relay = self.enter_context(Relay(site.resp_port))
-        self.callback(self.relay.shutdown)
+        self.relay = self.enter_context(RespRelay(site.resp_port))
         roles = ["app", "limited", "tuned"]
         defaults = {"mode": "serve", "group": "shop", "roles": roles, "url": self.relay.url, "timeout": 60}
         self.log = site.directory / f"application-{id(self)}.log"
@@ -97,36 +94,28 @@ class Application(contextlib.ExitStack):
         return self.log.read_text()
 
 
-class Relay(socketserver.ThreadingTCPServer):
+class RespRelay(Relay):
     """Records AFTERs and reports. `tamper(command, reply)` returns the bytes to send, or None to disconnect."""
 
-    daemon_threads = True
-    request_queue_size = 128
-
     def __init__(self, port):
-        super().__init__((HOST, 0), Connection)
-        self.port, self.afters, self.reports, self.tamper = port, [], [], None
+        super().__init__((HOST, port), "redis")
+        self.afters, self.reports, self.tamper = [], [], None
         self.before_query = lambda: None
-        self.url = "redis://{}:{}".format(*self.server_address)
-        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
 
-
-class Connection(socketserver.BaseRequestHandler):
-    def handle(self):
-        with contextlib.suppress(ConnectionError), socket.create_connection((HOST, self.server.port)) as gcache:
-            commands, replies = hiredis.Reader(), hiredis.Reader()
-            while True:
-                command, _ = receive(self.request, commands)
-                if command[0] == b"GCACHE.QUERY" and command[3] == b"AFTER":
-                    self.server.afters.append(command[4].decode())
-                    self.server.before_query()
-                elif command[0] == b"GCACHE.REPORT":
-                    self.server.reports.append(command[2])
-                gcache.sendall(hiredis.pack_command(tuple(command)))
-                _, reply = receive(gcache, replies)
-                if (tamper := self.server.tamper) and (reply := tamper(command, reply)) is None:
-                    return
-                self.request.sendall(reply)
+    def forward(self, client, server, _connection):
+        commands, replies = hiredis.Reader(), hiredis.Reader()
+        while True:
+            command, _ = receive(client, commands)
+            if command[0] == b"GCACHE.QUERY" and command[3] == b"AFTER":
+                self.afters.append(command[4].decode())
+                self.before_query()
+            elif command[0] == b"GCACHE.REPORT":
+                self.reports.append(command[2])
+            server.sendall(hiredis.pack_command(tuple(command)))
+            _, reply = receive(server, replies)
+            if (tamper := self.tamper) and (reply := tamper(command, reply)) is None:
+                return
+            client.sendall(reply)
 
 
 def receive(source, reader):

@@ -1,12 +1,10 @@
 """Token queries that share the round trip of an uncached read."""
 
 import contextlib
-import select
 import socket
-import socketserver
-import threading
 import time
 
+from relay import Relay
 from testkit import HOST, until
 
 from .scenarios import NAME, UNLISTED, database_statements, name, reflects, rename_elsewhere, scenario, served
@@ -16,17 +14,13 @@ QUOTIENT = "SELECT 6 / %s::int AS quotient FROM items"
 WRITING = "SELECT * FROM writing_view"
 
 
-class Proxy(socketserver.ThreadingTCPServer):
-    """Counts the round trips of the application's main connection, and calls `before_reply` once."""
-
-    daemon_threads = True
+class Proxy(Relay):
+    """Relays the application's main connection to PostgreSQL."""
 
     def __init__(self, app):
-        super().__init__((HOST, 0), Forwarder)
-        self.app, self.round_trips, self.before_reply = app, 0, None
-        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+        super().__init__((HOST, app.site.database.info.port), "postgres")
+        self.app = app
         app.enter_context(self)
-        app.callback(self.shutdown)
         app.connect(port=self.server_address[1])
 
     def train(self, *statement):
@@ -40,22 +34,6 @@ class Proxy(socketserver.ThreadingTCPServer):
             return (self.round_trips, self.app.count("hits")) == (before[0] + 1, before[1] + 1)
 
         until("the token shares the statement's round trip", is_one_round_trip)
-
-
-class Forwarder(socketserver.BaseRequestHandler):
-    def handle(self):
-        proxy, client, last = self.server, self.request, None
-        address = HOST, proxy.app.site.database.info.port
-        with contextlib.suppress(ConnectionError), socket.create_connection(address) as database:
-            for it in client, database:
-                it.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
-            while data := (source := select.select([client, database], [], [])[0][0]).recv(65536):
-                proxy.round_trips += source is client and last is not client
-                if source is database and (action := proxy.before_reply):
-                    proxy.before_reply = None
-                    action()
-                (database if source is client else client).sendall(data)
-                last = source
 
 
 @contextlib.contextmanager
