@@ -31,7 +31,7 @@ impl World {
             5..9 => Scenario::AmbiguousSeed,
             _ => Scenario::Misconfigured,
         };
-        // A single seed must be unambiguous, and has nobody to disagree with.
+        // A single seed must be unambiguous, and has no peer to disagree with.
         let is_plain = self.scenario == Scenario::DiskLoss;
         let sizes = &[1, 2, 3, 3, 3, 5][usize::from(!is_plain)..];
         self.expect = self.dice.pick(sizes).expect("there are sizes");

@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    /// Begins a transaction, and plans the next one.
+    /// Begins a transaction, and schedules the next one.
     pub(super) fn write(&mut self) {
         if self.now() < LOAD_ENDS {
             let delay = self.dice.within(1..2 * self.workload.write_interval);

@@ -43,7 +43,7 @@ enum Fault {
     StallRevisions(u64),
 }
 
-/// A former reader and its former spare run on. A group is redefined, and then that spare takes over.
+/// A former reader and its former spare keep running. A group is redefined, and then that spare takes over.
 const OLD_COPY: [(u64, Fault); 8] = [
     (1000, Fault::StallLog(0, 3500)),
     (1000, Fault::StallLog(1, 2800)),
@@ -69,7 +69,7 @@ const SKIPPED_GROUP: [(u64, Fault); 4] = [
     (2900, Fault::SetRoles(2, 3)),
 ];
 
-/// A reader that has not applied a group's new definition goes on issuing barriers.
+/// A reader that has not applied a group's new definition keeps issuing barriers.
 const OLD_DEFINITION: [(u64, Fault); 2] =
     [(1500, Fault::StallLog(0, 2000)), (1600, Fault::Redefine)];
 

@@ -34,7 +34,7 @@ const RENEWAL_INTERVAL: Micros = LOAN_MAX_MS / 4 * MILLISECOND;
 /// Longer than a history.
 const TTL_MS: u64 = 60_000;
 
-/// The frontend and both ends of its streams. It only observes the rest of the history, and has its own dice.
+/// The frontend and both ends of its streams. It only observes the rest of the history, and has its own RNG.
 pub(super) struct NearCache {
     dice: Dice,
     /// The rate of the frontend's clock, in thousandths.

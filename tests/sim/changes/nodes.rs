@@ -18,7 +18,7 @@ use crate::queue::{MILLISECOND, Micros};
 /// The interval of periodic barrier requests, and here also of slot copies.
 const PERIOD: Micros = 250 * MILLISECOND;
 
-/// What [`Bug::IgnoredStart`] takes every start for.
+/// The start that [`Bug::IgnoredStart`] substitutes for every real one.
 const ANY_START: Started = Started {
     id: 1,
     stream: 0,

@@ -128,7 +128,7 @@ impl Cache {
 }
 
 impl World {
-    /// Begins a read, and plans the next one.
+    /// Begins a read, and schedules the next one.
     pub(super) fn read(&mut self) {
         let now = self.now();
         if now < LOAD_ENDS {

@@ -1,4 +1,4 @@
-//! What somebody asks of a member, and what the member does with it first.
+//! A client's call to a member, and the member's initial checks on it.
 
 use gcache::cache::{Receipt, Role};
 use gcache::ids::Epoch;
@@ -14,38 +14,38 @@ use crate::queue::{MILLISECOND, Micros};
 /// How long a call with a newer epoch waits for it.
 const EPOCH_WAIT: Micros = 200 * MILLISECOND;
 
-/// Between two looks at what a call waits for.
+/// The polling interval of a waiting call.
 pub(super) const LOOK_EVERY: Micros = 5 * MILLISECOND;
 
-/// What somebody asks of a member.
+/// A read or a delete sent to a member.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) number: u64,
     pub(super) key: usize,
-    /// What is true from before a delete was sent; none for a read.
+    /// The row version committed before a delete was sent; `None` for a read.
     pub(super) version: Option<u64>,
     pub(super) began: Micros,
     pub(super) to: u64,
     pub(super) role: Role,
     pub(super) epoch: Epoch,
     tries: u32,
-    /// What a loan that it may bring counts from, if one is wanted.
+    /// The start of the per-key loan that it requests, if any.
     pub(super) wish: Option<Question>,
     /// Set if it asks for a fill under a stream lease.
     pub(super) fill: Option<FillRequest>,
     /// What a delete waits for, once it does.
     pub(super) waits_for: Option<WaitsFor>,
-    /// Until when it waits, from its first wait on.
+    /// Its deadline, set at its first wait.
     pub(super) until: Option<Micros>,
 }
 
 /// What a delete waits for.
 #[derive(Debug)]
 pub(super) enum WaitsFor {
-    /// That the member acts by this route.
+    /// For the member to act as the owner on this route.
     Arrival(Route),
-    /// That those that were sent the delete have applied it, and that frontends have returned what they had borrowed.
-    /// The epoch is the partition's `since` when the value was dropped.
+    /// For the delete's recipients to apply it, and for frontends to confirm their recalls. The epoch is the
+    /// partition's `since` when the value was dropped.
     Receipts(Vec<Receipt>, Recalled, Epoch),
 }
 
@@ -80,7 +80,7 @@ impl Call {
 }
 
 impl World {
-    /// A call is there; or once more, if what it needs was not.
+    /// Handles the arrival of a call, or its retry after a wait.
     pub(super) fn arrive(&mut self, mut call: Call) {
         let now = self.now();
         let member = &self.members[&call.to];

@@ -1,4 +1,4 @@
-//! What members say to each other, and how a stream carries it: deliveries, in order, with their acknowledgements.
+//! Messages between members, and their transport on a stream: ordered deliveries with acknowledgments.
 
 use std::sync::Arc;
 
@@ -16,30 +16,30 @@ use super::wire::Sent;
 use super::world::{Happening, World, node};
 use crate::queue::{MILLISECOND, Micros};
 
-/// Between two looks at a feed.
+/// The polling interval of a feed.
 const CARRY_EVERY: Micros = 2 * MILLISECOND;
 
-/// How long a stream may not carry before it breaks.
+/// The timeout after which a stalled stream breaks.
 const STREAM_PATIENCE: Micros = 300 * MILLISECOND;
 
-/// Items that go at once.
+/// The limit on items per batch.
 const ITEMS_MAX: u64 = 4;
 
-/// What members say to each other.
+/// A message between members.
 pub(super) enum Carried {
     Renewal(Renewal),
-    /// This start of a member says that it is there.
+    /// This start of a member announces itself.
     Started(u64, u64),
     Grant(Grant),
-    /// A stream looks whether there is something to send.
+    /// A stream polls its feed for items to send.
     Carry(u64),
-    /// The next part of a stream is there.
+    /// The next delivery of a stream arrives.
     Deliver(u64),
-    /// What was delivered waits for others who must hear of it.
+    /// A delivery waits for the receipts of the members that it was forwarded to.
     Applied(u64, u64, Vec<Receipt>),
-    /// The receiver has done everything up to this mark.
+    /// The receiver has applied everything up to this mark.
     Acknowledged(u64, u64),
-    /// The receiver lacks what is in use.
+    /// The receiver lacks these entries, which are in use.
     Missing(u64, Vec<KeyHash>),
     Peek(Peek),
     Peeked(u64, Option<Sent>),
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Whether both ends of a stream are the processes that began it.
+    /// Whether a stream is still open between the two processes that began it.
     pub(super) fn is_alive(&self, stream: &Stream) -> bool {
         let starts = (
             self.members[&stream.from].start,
@@ -72,7 +72,7 @@ impl World {
         starts == stream.starts && stream.feed.end().is_none()
     }
 
-    /// A stream gives up: its owner acknowledges nothing more of these partitions until the move ends.
+    /// Breaks a stream. Its owner acknowledges no more deletes in these partitions until the move ends.
     fn breaks(&mut self, number: u64) {
         let stream = &self.streams[&number];
         if stream.feed.end().is_some() {
@@ -88,7 +88,7 @@ impl World {
         } else if is_same {
             let feed = self.streams[&number].feed.clone();
             let slip = self.slip;
-            let member = self.members.get_mut(&from).expect("it sends");
+            let member = self.members.get_mut(&from).expect("a known member");
             member.report.broken = member.report.broken.max(tenure);
             if slip == Some(Slip::BrokenIsOver) {
                 member.cache.untap(&feed);
@@ -114,7 +114,7 @@ impl World {
             entry.worth(&stamps, Some(Role::Owner)) == Worth::Valid
         };
         let cache = member.cache.clone();
-        let stream = self.streams.get_mut(&number).expect("it is there");
+        let stream = self.streams.get_mut(&number).expect("a known stream");
         if let Some(walk) = stream.walk.as_mut().filter(|walk| !walk.is_over()) {
             for _ in 0..64 {
                 cache.walk(walk, &stream.feed, clock, is_meant);
@@ -145,7 +145,7 @@ impl World {
             self.delay()
         };
         let at = (now + lag).max(self.streams[&number].arrives + 1);
-        let stream = self.streams.get_mut(&number).expect("it is there");
+        let stream = self.streams.get_mut(&number).expect("a known stream");
         stream.arrives = at;
         stream.on_its_way.push_back(delivery);
         let is_there = Carried::Deliver(number);
@@ -155,15 +155,15 @@ impl World {
     fn deliver(&mut self, number: u64) {
         let now = self.now();
         let stream = &self.streams[&number];
-        // Over, broken or not: what is on its way is there all the same.
+        // Deliveries in flight still arrive, even if the stream has ended or broken.
         if self.members[&stream.to].start != stream.starts.1 {
             return;
         }
         let carries = self.carries(stream.from, stream.to);
         let is_broken = stream.feed.end() == Some(End::Broken);
-        // A copy may come long after its sender has given up.
+        // A copy may arrive long after its sender has given up.
         let outlives = stream.copied.is_some();
-        let stream = self.streams.get_mut(&number).expect("it is there");
+        let stream = self.streams.get_mut(&number).expect("a known stream");
         let Some(next) = stream.on_its_way.front_mut() else {
             return;
         };
@@ -185,11 +185,11 @@ impl World {
             return self.queue.push(MILLISECOND, Happening::Carried(again));
         }
         if stream.is_applying {
-            // One after the other, or the mark of a later one would speak for this one, too.
+            // Apply deliveries one at a time, or a later one's mark would acknowledge this one too.
             let again = Carried::Deliver(number);
             return self.queue.push(MILLISECOND, Happening::Carried(again));
         }
-        let delivery = stream.on_its_way.pop_front().expect("it was just there");
+        let delivery = stream.on_its_way.pop_front().expect("a delivery is queued");
         stream.is_applying = true;
         let receipts = match self.streams[&number].copied {
             None => self.take_in(number, &delivery),
@@ -198,14 +198,14 @@ impl World {
         let stream = &self.streams[&number];
         if delivery.is_warm {
             let tenure = stream.tenure;
-            let to = self.members.get_mut(&stream.to).expect("it receives");
+            let to = self.members.get_mut(&stream.to).expect("a known member");
             to.report.warmed = to.report.warmed.max(tenure);
         }
         let applied = Carried::Applied(number, delivery.batch.mark, receipts);
         self.queue.push(0, Happening::Carried(applied));
     }
 
-    /// The receiver keeps what it is sent, and takes back what it is told to.
+    /// The receiver imports the entries and applies the invalidations of a delivery.
     fn take_in(&mut self, number: u64, delivery: &Delivery) -> Vec<Receipt> {
         let now = self.now();
         let stream = &self.streams[&number];
@@ -214,7 +214,7 @@ impl World {
             Some(Slip::NoTenure) => Tenure(1),
             _ => stream.tenure,
         };
-        let member = self.members.get_mut(&to).expect("it receives");
+        let member = self.members.get_mut(&to).expect("a known member");
         let clock = member.clock(now);
         let view = Arc::clone(&member.view);
         let future = stream.tenure;
@@ -237,7 +237,7 @@ impl World {
                     member.fences.key(void.hash);
                     receipts.extend(cache.apply_void(void, node(from), clock));
                 }
-                Item::Keep(..) => unreachable!("nothing is copied that moves"),
+                Item::Keep(..) => unreachable!("a move stream carries no copies"),
                 Item::Entry(_, usage) => {
                     let sent = sent.as_ref().expect("an entry has a wire form");
                     let parts = sent.receive(clock, tenure, slip, &mut self.oracle);
@@ -262,12 +262,13 @@ impl World {
             .iter()
             .any(|receipt| receipt.heard() != Heard::Applied)
         {
-            // Not done here as long as it is not done there; if it never is, the owner is never told.
+            // Acknowledge only after the forwarded invalidations are applied. If they never are, the owner gets no
+            // acknowledgment.
             let again = Carried::Applied(number, mark, receipts);
             return self.queue.push(CARRY_EVERY, Happening::Carried(again));
         }
         let at = (now + self.delay()).max(self.streams[&number].answers + 1);
-        let stream = self.streams.get_mut(&number).expect("it is there");
+        let stream = self.streams.get_mut(&number).expect("a known stream");
         stream.answers = at;
         stream.is_applying = false;
         let acknowledged = Carried::Acknowledged(number, mark);

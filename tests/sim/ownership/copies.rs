@@ -1,4 +1,4 @@
-//! What a standby has copies of: the streams that owners keep up, and what comes of them.
+//! Standby copies: the replication streams from owners, and how standbys apply them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,24 +16,24 @@ use super::slips::Slip;
 use super::stream::{Delivery, SLOW, Stream};
 use super::world::{Happening, KEYS, World, node};
 
-/// The stamp of copies that count for ever, if a member makes that mistake.
+/// The stamp of copies that never expire, for that injected bug.
 pub(super) const FOR_EVER: Tenure = Tenure(1);
 
-/// What a stream has of its own that keeps copies.
+/// The state that is specific to a copy stream.
 #[derive(Default)]
 pub(super) struct Copied {
-    /// By the owner.
+    /// The stamps known to the owner.
     stamps: BTreeMap<Partition, Tenure>,
-    /// By the standby.
+    /// The stamps known to the standby.
     told: BTreeMap<Partition, Tenure>,
-    /// Up to which stamp nothing is heard, once that is so.
+    /// Once the stream is broken: the stamp up to which the standby is reported unreachable.
     broken: Option<Tenure>,
-    /// Nothing is copied on it any more.
+    /// The stream no longer replicates.
     is_over: bool,
 }
 
 impl World {
-    /// What a member copies, and to whom, by its view. Nobody asks about other partitions than the keys'.
+    /// What a member replicates, and to which standby, in its view. Only the keys' partitions are ever read.
     fn wanted(&self, id: u64, view: &View) -> BTreeMap<u64, CopyStamps> {
         let keys = (0..KEYS).map(|key| self.partition(key));
         let (_, wanted) = streams::copies_out(view, node(id), keys);
@@ -52,7 +52,7 @@ impl World {
         its.map(|(number, _)| *number).collect()
     }
 
-    /// A member copies by this view from now on, and keeps copies by it.
+    /// Updates a member's outgoing copy streams and expected copies for this view.
     pub(super) fn follow_copies(&mut self, id: u64, view: &View) {
         let member = &self.members[&id];
         if self.slip != Some(Slip::LateCopy) {
@@ -64,7 +64,7 @@ impl World {
         let mut wanted = self.wanted(id, view);
         for number in self.copying(id) {
             let stream = &self.streams[&number];
-            let copied = stream.copied.as_ref().expect("it copies");
+            let copied = stream.copied.as_ref().expect("it is a copy stream");
             let is_new = |broken: Tenure| {
                 let stamps = wanted.get(&stream.to);
                 stamps.is_some_and(|stamps| streams::may_begin_anew(broken, stamps))
@@ -75,8 +75,8 @@ impl World {
                 None => {
                     stream.feed.finish(End::Over);
                     self.members[&id].cache.untap(&stream.feed);
-                    let stream = self.streams.get_mut(&number).expect("it is there");
-                    let copied = stream.copied.as_mut().expect("it copies");
+                    let stream = self.streams.get_mut(&number).expect("a known stream");
+                    let copied = stream.copied.as_mut().expect("it is a copy stream");
                     copied.is_over = true;
                 }
             }
@@ -102,8 +102,8 @@ impl World {
 
     fn keep(&mut self, number: u64, stamps: BTreeMap<Partition, Tenure>) {
         let group = self.group();
-        let stream = self.streams.get_mut(&number).expect("it is there");
-        let copied = stream.copied.as_mut().expect("it copies");
+        let stream = self.streams.get_mut(&number).expect("a known stream");
+        let copied = stream.copied.as_mut().expect("it is a copy stream");
         let mut added: BTreeMap<Tenure, Vec<Partition>> = BTreeMap::new();
         for (partition, stamp) in &stamps {
             if copied.stamps.get(partition) != Some(stamp) {
@@ -117,7 +117,7 @@ impl World {
         let set: PartitionSet = stamps.keys().copied().collect();
         copied.stamps = stamps;
         if !walked.is_empty() {
-            // What was not walked over yet is, once more, with the rest.
+            // Restart the walk, so that it covers the unvisited partitions together with the new ones.
             stream.partitions.extend(walked);
             let walked = stream.partitions.iter().copied();
             stream.walk = Some(Walk::spare(walked.collect()));
@@ -127,12 +127,12 @@ impl World {
         cache.tap_groups(node(to), set, [group].into(), feed);
     }
 
-    /// The leader is to know of a standby that does not hear.
+    /// Reports unreachable standbys to the leader.
     pub(super) fn report_unheard(&mut self, id: u64) {
         let mut unheard = Vec::new();
         for number in self.copying(id) {
-            let stream = self.streams.get_mut(&number).expect("it is there");
-            let copied = stream.copied.as_mut().expect("it copies");
+            let stream = self.streams.get_mut(&number).expect("a known stream");
+            let copied = stream.copied.as_mut().expect("it is a copy stream");
             if stream.feed.end() == Some(End::Broken) {
                 let broken = copied.broken.unwrap_or_default();
                 let report = streams::unheard(node(stream.to), broken, &copied.stamps);
@@ -140,17 +140,17 @@ impl World {
                 unheard.push(report);
             }
         }
-        let member = self.members.get_mut(&id).expect("it copies");
+        let member = self.members.get_mut(&id).expect("a known member");
         member.report.unheard = std::array::from_fn(|place| unheard.get(place).copied());
     }
 
-    /// A standby does as the owner has done.
+    /// Applies the owner's delivery on a standby.
     pub(super) fn copy_in(&mut self, number: u64, delivery: &Delivery) -> Vec<Receipt> {
         let now = self.now();
         let slip = self.slip;
-        let stream = self.streams.get_mut(&number).expect("it is there");
+        let stream = self.streams.get_mut(&number).expect("a known stream");
         let (from, to, line) = (stream.from, stream.to, stream.line);
-        let copied = stream.copied.as_mut().expect("it copies");
+        let copied = stream.copied.as_mut().expect("it is a copy stream");
         let member = &self.members[&to];
         let (clock, cache, view) = (member.clock(now), &member.cache, &member.view);
         let mut receipts = Vec::new();
@@ -187,7 +187,7 @@ impl World {
                     let parts = sent.receive(clock, *stamp, slip, &mut self.oracle);
                     let is_kept = match slip {
                         Some(Slip::OldLine) => {
-                            // As if nobody asked on which it comes.
+                            // Skips the check of the stream that it arrived on.
                             cache.put(&Entry::new(&parts))
                         }
                         _ => cache.import_copy(&parts, (line, *usage), clock),
@@ -205,7 +205,7 @@ impl World {
         receipts
     }
 
-    /// The owner gives again what is in use and missing there.
+    /// The owner resends entries that are in use but missing on the standby.
     pub(super) fn give_again(&mut self, number: u64, hashes: &[KeyHash]) {
         let now = self.now();
         let stream = &self.streams[&number];
@@ -213,7 +213,7 @@ impl World {
             return;
         }
         let member = &self.members[&stream.from];
-        let copied = stream.copied.as_ref().expect("it copies");
+        let copied = stream.copied.as_ref().expect("it is a copy stream");
         let is_meant = |entry: &Entry| {
             let stamps = member.stamps(entry.partition(), self.slip);
             let is_copied = copied.stamps.contains_key(&entry.partition());
@@ -226,9 +226,9 @@ impl World {
         self.seen.missing += 1;
     }
 
-    /// The group gets another number of copies.
+    /// The command that toggles the group between one and two copies.
     pub(super) fn other_copies(state: &State) -> Command {
-        let group = state.groups().next().expect("it stays");
+        let group = state.groups().next().expect("the group exists");
         let mut spec = group.spec.clone();
         spec.copies = 3 - spec.copies;
         Command::SetGroups(SetGroups {

@@ -1,4 +1,4 @@
-//! The deletes of a node: what is dropped at once, and acknowledged when all have heard of it.
+//! A node's deletes: the entry is dropped at once, and the delete is acknowledged when every holder has applied it.
 
 use gcache::cache::{Heard, Receipt, Role};
 use gcache::ids::Epoch;
@@ -14,11 +14,11 @@ use super::slips::Slip;
 use super::world::{Happening, Protocols, World, key_of};
 use crate::queue::{MILLISECOND, Micros};
 
-/// Before a delete is tried again.
+/// The delay before a delete is retried.
 const AGAIN_AFTER: Micros = 20 * MILLISECOND;
 
 impl World {
-    /// A delete: dropped at once, and acknowledged when it may be.
+    /// Handles a delete: drops the entry at once, and acknowledges when that is safe.
     pub(super) fn take_back(&mut self, mut call: Call) {
         let now = self.now();
         let member = &self.members[&call.to];
@@ -37,8 +37,8 @@ impl World {
         let has_receipts = self.slip != Some(Slip::AcknowledgedAlone)
             && (!voided.receipts.is_empty() || !recalled.is_empty());
         self.seen.forwarded += voided.receipts.len() as u64;
-        self.tell(|| format!("{}: key {} goes, {duty:?} {voided:?}", call.to, call.key));
-        // Nothing else happens at the same time, so that the view is the latest.
+        self.tell(|| format!("{}: drop key {}, {duty:?} {voided:?}", call.to, call.key));
+        // Nothing runs concurrently, so the view is the latest.
         let (waits_for, patience) = match settle::after_drop(duty, has_receipts, true) {
             AfterDrop::Acknowledge => return self.acknowledge(&call),
             AfterDrop::WaitForReceipts(patience) => (
@@ -55,7 +55,7 @@ impl World {
             .push(LOOK_EVERY, Happening::Told(call.to, start, call));
     }
 
-    /// What a delete is judged by at this member: its standing and its group, as it takes them to be.
+    /// The standing and the group by which this member decides whether a delete is settled.
     fn settles_by(&self, member: &Member, key: usize) -> (Standing, Group) {
         let standing = member.standing(self.partition(key));
         let group = member.group().clone();
@@ -83,7 +83,7 @@ impl World {
         self.oracle.acknowledged(call.key, version, self.now());
     }
 
-    /// A member looks whether what a delete waits for has come.
+    /// Polls the condition that a delete waits for.
     pub(super) fn told(&mut self, id: u64, start: u64, call: Call) {
         let now = self.now();
         let member = &self.members[&id];
@@ -102,7 +102,7 @@ impl World {
             return self.queue.push(LOOK_EVERY, again);
         }
         let is_over = call.until.is_none_or(|until| now >= until);
-        let (goes_on, after) = match call.waits_for.as_ref().expect("it waits") {
+        let (goes_on, after) = match call.waits_for.as_ref().expect("the call is waiting") {
             WaitsFor::Arrival(route) => {
                 let duty = member.duty(Role::Owner, route, now);
                 (duty != Duty::Acts, settle::after_arrival(duty))
@@ -130,7 +130,7 @@ impl World {
         match after {
             AfterWait::Acknowledge => self.acknowledge(&call),
             AfterWait::GiveUp(_) => self.seen.refused += 1,
-            // From the beginning: it may be another's by now.
+            // Retry from the start: the owner may have changed.
             AfterWait::Again => self.queue.push(AGAIN_AFTER, Happening::Arrive(call)),
         }
     }

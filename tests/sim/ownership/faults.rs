@@ -1,4 +1,4 @@
-//! What breaks: members freeze, thaw and start again, links stop to carry in one direction or both.
+//! Faults: members freeze, resume and restart, and links fail in one direction or both.
 
 use std::sync::Arc;
 
@@ -6,14 +6,14 @@ use super::member::Member;
 use super::world::{FRONTENDS, Happening, World};
 use crate::queue::{MILLISECOND, Micros};
 
-/// Something that is broken and will be mended.
+/// A fault that will be repaired.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Cut(u64, u64),
 }
 
 impl World {
-    /// Something breaks, now and then.
+    /// Injects a random fault and schedules the next.
     pub(super) fn fault(&mut self) {
         let after = self.dice.within(100..1_500) * MILLISECOND;
         self.queue.push(after, Happening::Fault);
@@ -32,7 +32,7 @@ impl World {
                 if self.dice.chance(500) {
                     self.cut(&away)
                 } else {
-                    // Others take over meanwhile, and what is on its way comes after that.
+                    // Long enough for a failover, so that messages in flight arrive after it.
                     let after = self.dice.within(3_300..5_000) * MILLISECOND;
                     self.cut_for(&away, after);
                 }
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// Operators change how many copies there are: they are seldom off for long.
+    /// Operators change the number of copies. Replication is rarely off for long.
     fn change_copies(&mut self) {
         let state = self.latest().clone();
         let chance = if state.has_copies() { 150 } else { 500 };
@@ -74,7 +74,7 @@ impl World {
 
     fn pause(&mut self, id: u64) {
         let until = self.now() + self.long();
-        let member = self.members.get_mut(&id).expect("it is there");
+        let member = self.members.get_mut(&id).expect("a known member");
         member.paused_until = member.paused_until.max(until);
         self.tell(|| format!("{id} freezes until {until}"));
     }
@@ -99,7 +99,7 @@ impl World {
         self.cut.remove(&(from, to));
     }
 
-    /// A process ends and starts again, with what was committed and an empty cache.
+    /// Restarts a process with its committed state and an empty cache.
     fn restart(&mut self, id: u64) {
         if self.office.on == id || !self.dice.chance(400) {
             return;
@@ -123,11 +123,11 @@ impl World {
                 index: latest,
             },
         );
-        // What it owns and is about to hand over, it hands over empty.
+        // Its pending outgoing moves hand over empty partitions.
         let view = Arc::clone(&self.members[&id].view);
         self.begin_streams(id, &view);
         self.follow_copies(id, &view);
-        self.tell(|| format!("{id} starts again"));
+        self.tell(|| format!("{id} restarts"));
         self.report(id);
     }
 }

@@ -1,8 +1,8 @@
 //! Per-key loans, which a pipeline uses if one end is of an older release. Recalls and view reports wait for stream
 //! leases here too.
 //!
-//! Who may lend for how long, what is recalled and what is kept are rules of the product. Here are the streams between the
-//! two, in which a message may take long, and a recall may take the place of an earlier one.
+//! Production code decides who may lend and for how long, what is recalled and what is kept. This file simulates the
+//! streams between node and frontend, on which a message may be delayed and a recall may replace an earlier one.
 
 use std::collections::BTreeMap;
 
@@ -21,35 +21,35 @@ use super::slips::Slip;
 use super::world::{FRONTENDS, Happening, Protocols, World, key_of};
 use crate::queue::Micros;
 
-/// In a thousand: a recall that another one overtakes before it is sent.
+/// The probability, per mille, that a recall is replaced by a later one before it is sent.
 const REPLACED: u32 = 300;
 
-/// What a member has lent.
+/// A member's per-key loans.
 #[derive(Default)]
 pub(super) struct Lending {
     loans: Loans<u64>,
-    /// By frontend: the number of the last recall, and of the last that was followed.
+    /// By frontend: the numbers of the last recall sent and the last one confirmed.
     streams: BTreeMap<u64, (u64, u64)>,
-    /// What an earlier start has lent is over once its clock shows this.
+    /// The time on its clock when the loans of earlier starts have expired.
     begins_at: Option<Millis>,
 }
 
-/// What a frontend has borrowed of a start of a member.
+/// A frontend's loans from one start of a member.
 pub(super) struct Borrower {
     start: u64,
     borrowed: Borrowed<u64>,
     recalls: Recalls,
-    /// When the last message from there arrives: they come in order.
+    /// The arrival time of that member's last message. Messages arrive in order.
     heard_until: Micros,
 }
 
-/// Loans that are recalled, each with the number of its recall.
+/// Recalled loans, each with the number of its recall.
 #[derive(Debug, Default)]
 pub(super) struct Recalled {
     loans: Vec<(Loan<u64>, u64)>,
     /// By lease stream.
     revocations: Vec<(usize, Revocation)>,
-    /// Not before the clock of the member shows this.
+    /// The earliest completion time, on the member's clock.
     until: Millis,
 }
 
@@ -67,17 +67,17 @@ pub(super) struct Ends {
     start: u64,
 }
 
-/// What is said on such a stream, or looked at by a member.
+/// A message on such a stream, or a member's poll.
 pub(super) enum Said {
     Lent(Ends, usize, Question, Lent<u64>),
     Recall(Ends, u64, KeyHash),
     Returned(Ends, u64),
-    /// Whether this start may report the view with this index.
+    /// Polls whether this start may report the view with this index.
     Report(u64, u64, usize, Recalled),
 }
 
 impl World {
-    /// Answers a read with what its frontend has borrowed. Otherwise it notes in the call whether a loan is wanted.
+    /// Serves a read from its frontend's loans. Otherwise records in the call whether it requests a loan.
     pub(super) fn answers_itself(&mut self, call: &mut Call) -> bool {
         let frontend = call.number % FRONTENDS;
         let (_, view) = &self.log[self.frontends[&frontend]];
@@ -103,7 +103,7 @@ impl World {
         self.seen.borrowed += 1;
         self.tell(|| {
             format!(
-                "frontend {frontend}: key {} is {version}, borrowed of {owner}",
+                "frontend {frontend}: key {} is {version}, borrowed from {owner}",
                 call.key
             )
         });
@@ -116,13 +116,13 @@ impl World {
         clock(self.seed.wrapping_add(frontend), self.now())
     }
 
-    /// Notes the loan that a call wishes, before the value is looked up. Returns for how long it is; 0: there is none.
+    /// Records the loan that a call requests, before the lookup. Returns its term, or 0 if there is none.
     pub(super) fn lend(&mut self, call: &Call, role: Role, route: &Route) -> u64 {
         if call.wish.is_none() || (call.role, role) != (Role::Owner, Role::Owner) {
             return 0;
         }
         let (now, hash) = (self.now(), self.hash(call.key));
-        let member = self.members.get_mut(&call.to).expect("it was asked");
+        let member = self.members.get_mut(&call.to).expect("a known member");
         let (lease, clock) = (member.lease_state(), member.clock(now));
         let term_ms = term_ms(LOAN_MAX_MS, member.duty(role, route, now), lease, clock);
         let loan = Loan {
@@ -136,7 +136,7 @@ impl World {
         if is_noted { term_ms } else { 0 }
     }
 
-    /// Sends a frontend what it has borrowed.
+    /// Sends a lent entry to its frontend.
     pub(super) fn lent(&mut self, call: &Call, entry: &Entry, term_ms: u64) {
         let (Some(question), Ok(version)) = (call.wish, <[u8; 8]>::try_from(entry.value())) else {
             return;
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// Says something to a frontend, behind what was said before.
+    /// Sends a message to a frontend, in order.
     fn say(&mut self, ends: Ends, said: Said) {
         let at = self.now() + self.delay();
         let borrower = self.borrowers.entry((ends.frontend, ends.member));
@@ -180,7 +180,7 @@ impl World {
             Some(hash) => member.lending.loans.of(hash, clock),
             None => member.lending.loans.all(clock),
         };
-        // Their table has them in another order each time.
+        // The table's iteration order is not deterministic.
         loans.sort_by_key(|loan| (loan.hash.0, loan.to));
         let mut recalled = Recalled {
             revocations: self.revoke(id, hash),
@@ -188,7 +188,7 @@ impl World {
         };
         for loan in loans {
             let ends = self.ends(loan.to, id);
-            let member = self.members.get_mut(&id).expect("it has lent");
+            let member = self.members.get_mut(&id).expect("a known member");
             let (last, _) = member.lending.streams.entry(loan.to).or_default();
             *last += 1;
             let number = *last;
@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    /// Whether no frontend answers any more with what was recalled.
+    /// Whether no frontend can serve the recalled entries any longer.
     pub(super) fn are_returned(&self, id: u64, recalled: &Recalled) -> bool {
         let member = &self.members[&id];
         let clock = member.clock(self.now());
@@ -215,11 +215,11 @@ impl World {
             && self.are_revoked(&recalled.revocations)
     }
 
-    /// A member reports the view that it goes by, once nothing is lent that it has lent by an earlier one.
+    /// Reports a member's current view once all loans from earlier views have ended.
     pub(super) fn report(&mut self, id: u64) {
         let mut recalled = self.recall(id, None);
         let now = self.now();
-        let member = self.members.get_mut(&id).expect("it reports");
+        let member = self.members.get_mut(&id).expect("a known member");
         let waits = self.protocols != Protocols::None
             && !matches!(
                 self.slip,
@@ -236,7 +236,7 @@ impl World {
         self.said(Said::Report(id, start, index, recalled));
     }
 
-    /// Something was said, or is looked at again.
+    /// Handles a message or a poll.
     pub(super) fn said(&mut self, said: Said) {
         let now = self.now();
         match said {
@@ -249,7 +249,7 @@ impl World {
             Said::Lent(ends, key, question, lent) => self.borrow(ends, key, question, lent),
             Said::Recall(ends, number, hash) => self.give_back(ends, number, hash),
             Said::Returned(ends, number) => {
-                let member = self.members.get_mut(&ends.member).expect("members stay");
+                let member = self.members.get_mut(&ends.member).expect("a known member");
                 if member.start == ends.start {
                     let (_, returned) = member.lending.streams.entry(ends.frontend).or_default();
                     *returned = number;
@@ -257,7 +257,7 @@ impl World {
             }
             Said::Report(id, start, index, recalled) => {
                 let member = &self.members[&id];
-                // Otherwise a newer view is reported in its place.
+                // A newer view is reported instead.
                 if (member.start, member.index) != (start, index) {
                     return;
                 }
@@ -265,7 +265,7 @@ impl World {
                     let again = Said::Report(id, start, index, recalled);
                     return self.queue.push(LOOK_EVERY, Happening::Said(again));
                 }
-                self.members.get_mut(&id).expect("it reports").reports();
+                self.members.get_mut(&id).expect("a known member").reports();
             }
         }
     }
@@ -305,13 +305,13 @@ impl World {
         };
         borrower.borrowed.give_back(hash);
         self.seen.recalled += 1;
-        self.tell(|| format!("{ends:?}: {number} is followed, {hash:?} given back"));
+        self.tell(|| format!("{ends:?}: {number} is applied, {hash:?} dropped"));
         let after = self.delay();
         self.queue
             .push(after, Happening::Said(Said::Returned(ends, number)));
     }
 
-    /// What hears a message; none if it is from before the member was started again.
+    /// The recipient of a message, or `None` if the message predates the member's restart.
     fn borrower(&mut self, ends: Ends) -> Option<&mut Borrower> {
         let borrower = self.borrowers.entry((ends.frontend, ends.member));
         let borrower = borrower.or_default();

@@ -1,4 +1,4 @@
-//! A member: what it has, what its clock shows, and what it may do for what it owns.
+//! A member: its state, its clock and its duties as an owner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use super::stream::Gone;
 use super::world::{GROUP, World};
 use crate::queue::{MILLISECOND, Micros};
 
-/// How fast clocks run, in millionths of a right one.
+/// Clock rates, in millionths of real time.
 const RATES: [u64; 3] = [990_000, 1_010_000, 1_000_000];
 
-/// What a clock of this pace shows.
+/// The reading of a clock with this pace.
 pub(super) fn clock(pace: u64, now: Micros) -> Millis {
     let rate = RATES[(pace % RATES.len() as u64) as usize];
     Millis(100_000 + now * rate / 1_000_000 / MILLISECOND)
@@ -46,13 +46,13 @@ pub(super) struct Member {
     pub(super) index: usize,
     pub(super) report: MoveReport,
     pub(super) paused_until: Micros,
-    /// From whom what arrives comes, and with which tenure.
+    /// The source and tenure of each incoming partition.
     pub(super) came_from: BTreeMap<Partition, (u64, Tenure)>,
-    /// What this one gave away.
+    /// The partitions that this member handed over.
     pub(super) gone: BTreeMap<Partition, Gone>,
     pub(super) waiting: Vec<Waiting>,
     pub(super) fences: Fences,
-    /// The primary was asked for its position.
+    /// A query for the primary's WAL position is pending.
     pub(super) is_asking: bool,
     pub(super) connections: Connections,
     pub(super) lending: Lending,
@@ -69,7 +69,7 @@ impl Member {
             max_waiters: 2_000,
         };
         let mut lease = Lease::new(NodeId(id), Incarnation(start));
-        // Its connections are of another simulator.
+        // Another simulator covers its connections.
         lease.connects(gcache::topology::connections::Connections {
             keeps_to: gcache::ids::Epoch(u64::MAX),
             wanted: 0,
@@ -95,25 +95,25 @@ impl Member {
         }
     }
 
-    /// Says which view it goes by, without which it gets no lease.
+    /// Reports its current view, without which it gets no lease.
     pub(super) fn reports(&mut self) {
         let since = self.view.latest_since(NodeId(self.id));
         self.lease.applied(self.view.epoch(), since);
     }
 
-    /// What its clock shows.
+    /// The reading of its clock.
     pub(super) fn clock(&self, now: Micros) -> Millis {
         let (started, origin) = self.origin;
         origin.plus(clock(self.pace, now).since(clock(self.pace, started)))
     }
 
-    /// How it stands to a partition, by its own view.
+    /// Its standing in a partition, according to its own view.
     pub(super) fn standing(&self, partition: Partition) -> Standing {
         self.view.standing(NodeId(self.id), partition)
     }
 
     pub(super) fn group(&self) -> &Group {
-        self.view.group_by_name(GROUP).expect("it stays")
+        self.view.group_by_name(GROUP).expect("the group exists")
     }
 
     pub(super) fn stamps(&self, partition: Partition, slip: Option<Slip>) -> Stamps {
@@ -124,15 +124,15 @@ impl Member {
         LeaseState::from(&self.lease)
     }
 
-    /// What it may do as `role` by `route`.
+    /// Its duty as `role` on `route`.
     pub(super) fn duty(&self, role: Role, route: &Route, now: Micros) -> Duty {
         self.lease_state().duty(role, route, self.clock(now))
     }
 }
 
-/// What is valid in a partition by a view, to a member that makes this mistake.
+/// The stamps of valid entries in a partition under a view, as altered by the injected bug.
 pub(super) fn stamps(view: &View, partition: Partition, slip: Option<Slip>) -> Stamps {
-    let group = view.group_by_name(GROUP).expect("it stays");
+    let group = view.group_by_name(GROUP).expect("the group exists");
     let stamps = view.stamps(partition, group);
     match slip {
         Some(Slip::NoTenure) => Stamps {

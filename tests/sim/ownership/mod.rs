@@ -1,14 +1,14 @@
-//! The protocol of ownership, alone: who may answer and who may acknowledge while partitions move, members
-//! die and freeze, and links carry in one direction only.
+//! Simulates the ownership protocol alone: which member may serve reads and acknowledge deletes while partitions move,
+//! members die and freeze, and links fail in one direction.
 //!
-//! The rules of ownership, the caches, feeds, leases and books are those of the product; the log is a list, since
-//! Raft has a simulator of its own; messages, clocks and the origin are simulated. `world` is one history; `member`,
-//! `call`, `reads` and `deletes` are a node; `stream`, `carry` and `peek` are what one node says to another; `copies` are
-//! what standbys keep, `near_cache` is the frontends' stream leases and `loans` the per-key loans of older releases,
-//! `replicas` are the database, `office` is the leader, `times` are the operators that set how long leases are, `oracle`
-//! is what must hold. `slips` shows that each mistake which the protocol is there to prevent is found.
+//! The ownership rules, caches, feeds, leases and bookkeeping are the production code. The log is a list, because Raft
+//! has its own simulator. Messages, clocks and the origin are simulated. `world` is one history; `member`, `call`,
+//! `reads` and `deletes` are a node; `stream`, `carry` and `peek` are the traffic between nodes; `copies` is
+//! replication to standbys; `near_cache` is the frontends' stream leases and `loans` the per-key loans of older
+//! releases; `replicas` is the database, `office` the leader, `times` the operators that set the lease timing, and
+//! `oracle` the guarantees. `slips` shows that the oracle detects each bug that the protocol is there to prevent.
 //!
-//! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the others.
+//! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
 mod call;
 mod carry;
@@ -34,13 +34,13 @@ use self::times::LONGER;
 use self::world::{WARM_UP, World};
 use crate::queue::{Micros, SECOND};
 
-/// Histories of a batch, where nobody says how many.
+/// The default number of histories in a batch.
 const HISTORIES: u64 = 300;
 
-/// How long a history is, once the first leader has led for a while.
+/// The length of a history after the warm-up.
 const LENGTH: Micros = 6 * SECOND;
 
-/// What was seen to happen, so that a batch in which nothing happens is no proof.
+/// Event counts, so that a batch in which nothing happens does not pass.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seen {
     pub(super) reads: u64,
@@ -170,7 +170,7 @@ impl Seen {
     }
 }
 
-/// One history. What was seen, or what was broken and how it came to that.
+/// Runs one history. Returns its event counts, or the violation and its trace.
 fn run(seed: u64, slip: Option<Slip>, is_told: bool) -> Result<Seen, String> {
     let mut world = World::new(seed, slip, is_told);
     let longer = if world.are_times_set { LONGER } else { 0 };
@@ -191,7 +191,7 @@ fn no_history_breaks_a_promise() {
     for seed in first..first + count {
         match run(seed, None, false) {
             Ok(more) => seen.add(&more),
-            // Once more, with its story.
+            // Replay it with a trace.
             Err(_) => panic!("{}", run(seed, None, true).unwrap_err()),
         }
     }

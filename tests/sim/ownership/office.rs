@@ -1,5 +1,5 @@
-//! The shell around the product's leader: which member leads, whether a quorum hears it, and what becomes of
-//! its questions and steps. The log is taken for granted: a step is committed at once or refused.
+//! The I/O shell around the production leader: elections, quorum contact, and the outcomes of its questions and steps.
+//! The log is idealized: a step is committed at once or rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,33 +21,33 @@ use super::world::{GROUP, Happening, KEYS, World, node};
 use crate::cluster;
 use crate::queue::{MILLISECOND, Micros};
 
-/// How often a member looks after its lease, and a leader after everything.
+/// The tick interval of a member's lease and of the leader.
 const LOOK_EVERY: Micros = 50 * MILLISECOND;
 
-/// How long a leader may be without a quorum before the others have another.
+/// How long a leader may be without a quorum before the others elect a new one.
 const ELECTION: Micros = 1_200 * MILLISECOND;
 
-/// How often moves begin that no plan asks for.
+/// The interval between random moves, which no plan requires.
 const MOVES_EVERY: Micros = 60 * MILLISECOND;
 
-/// The member that leads, and its leader.
+/// The leading member and its leader state.
 pub(super) struct Office {
     pub(super) on: u64,
     term: u64,
     leader: Leader,
-    /// When each member was heard last.
+    /// The time of the last contact with each member.
     heard: BTreeMap<u64, Micros>,
     /// When it last had a quorum.
     had_quorum: Micros,
-    /// Resets under way: the epoch that has to be settled, and the versions from then on.
+    /// Resets in progress: the epoch that must be settled, and the minimum row versions from then on.
     resets: Vec<(Epoch, [u64; KEYS])>,
     last_move: Micros,
-    /// The number of the next caller. No answer needs it: a grant names its member.
+    /// The number of the next caller. Responses do not need it, because a grant names its member.
     callers: u64,
 }
 
 impl Office {
-    /// The office of member `on` in `term`, where `voters` vote.
+    /// The leadership of member `on` in `term`, with `voters` voters.
     pub(super) fn new(
         on: u64,
         term: u64,
@@ -72,7 +72,7 @@ impl Office {
 }
 
 impl Slip {
-    /// The mistake that the product's leader makes, if it is one of the leader.
+    /// The corresponding bug in the production leader, if this is a leader bug.
     fn of_leader(self) -> Option<Mistake> {
         match self {
             Self::DownAfterOneSecond => Some(Mistake::DownAfterOneSecond),
@@ -84,10 +84,10 @@ impl Slip {
 }
 
 impl World {
-    /// A member renews its lease and says that it has started, if that is due.
+    /// Renews a member's lease and announces its start, if due.
     pub(super) fn renew(&mut self, id: u64, start: u64) {
         let now = self.now();
-        let member = self.members.get_mut(&id).expect("it looks");
+        let member = self.members.get_mut(&id).expect("a known member");
         if member.start != start {
             return;
         }
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// A member that has started again is known to be from now on.
+    /// Commits the new incarnation of a restarted member.
     pub(super) fn started(&mut self, id: u64, start: u64) {
         if !self.has_quorum(self.office.on) {
             return;
@@ -134,7 +134,7 @@ impl World {
         }));
     }
 
-    /// A turn of the leader, and what it wants done.
+    /// Runs one turn of the leader and executes its effects.
     fn lead(&mut self, event: Event) {
         let (now, on) = (self.now(), self.office.on);
         let mut events = vec![event];
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// What the leader sees of its Raft: all that was committed is applied.
+    /// The leader's view of Raft, in which every committed entry is applied.
     fn standing(&self) -> Standing {
         let last = self.log.len() as u64;
         let others = self.members.iter().filter(|(id, _)| **id != self.office.on);
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Does what the leader wants done. Returns what it hears of that at once.
+    /// Executes an effect of the leader. Returns the immediate response, if any.
     fn do_for_leader(&mut self, effect: Effect) -> Option<Event> {
         match effect {
             Effect::Ask(question) => {
@@ -199,7 +199,7 @@ impl World {
                 self.acknowledge_resets(&|epoch| settled.covers(epoch));
                 None
             }
-            // A member that is refused asks again.
+            // A rejected member retries.
             Effect::Answer(..) | Effect::Removal(..) | Effect::Report(_) => None,
         }
     }
@@ -228,7 +228,7 @@ impl World {
         self.queue.push(after, grant);
     }
 
-    /// Whether a quorum is heard by this voter and hears it.
+    /// Whether this voter has two-way contact with a quorum.
     fn has_quorum(&self, leader: u64) -> bool {
         let quorum = self.latest().quorum();
         let is_with = |id| {
@@ -253,7 +253,7 @@ impl World {
     pub(super) fn granted(&mut self, grant: Grant) {
         let now = self.now();
         let id = grant.renewal.member.0;
-        let member = self.members.get_mut(&id).expect("it has asked");
+        let member = self.members.get_mut(&id).expect("a known member");
         if member.paused_until > now {
             let after = member.paused_until - now;
             return self
@@ -264,7 +264,7 @@ impl World {
         member.lease.granted(&grant, clock);
     }
 
-    /// The leader looks after everything; without a quorum the others have another one after a while.
+    /// Runs the leader's tick. Without a quorum, the others elect a new leader after a timeout.
     pub(super) fn preside(&mut self) {
         let now = self.now();
         self.queue.push(LOOK_EVERY, Happening::Office);
@@ -320,7 +320,7 @@ impl World {
         }
     }
 
-    /// What operators want, and moves that no plan asks for.
+    /// The next operator command or random move, if any.
     fn next(&mut self) -> Option<Command> {
         if self.near.is_calm && self.dice.chance(950) {
             return None;
@@ -342,13 +342,13 @@ impl World {
 
     fn reset(&mut self) -> Command {
         let versions = self.versions;
-        // Settled together with it, or with the epoch before, if it is refused.
+        // The reset's own epoch must be settled, or the previous one if it is rejected.
         let epoch = Epoch(self.latest().epoch().0 + 1);
         self.office.resets.push((epoch, versions));
         Command::ResetGroup(GroupRef::Name(GROUP.into()))
     }
 
-    /// The partition of one of the keys begins to move to another member.
+    /// Starts moving the partition of one key to another member.
     fn prepare(&mut self) -> Option<Command> {
         let state = self.latest().clone();
         let key = self.dice.within(0..KEYS as u64) as usize;

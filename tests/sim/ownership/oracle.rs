@@ -1,4 +1,4 @@
-//! What must hold: whoever asks after an acknowledgement gets nothing older than it.
+//! The guarantee: a read that begins after an acknowledged invalidation returns no older version.
 
 use gcache::cache::Role;
 use gcache::ownership::answer;
@@ -6,19 +6,19 @@ use gcache::ownership::answer;
 use super::world::KEYS;
 use crate::queue::{MILLISECOND, Micros};
 
-/// How a call was answered, as far as it matters here.
+/// How a call was served, as far as the guarantee depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Detail {
     Owner,
     Standby,
-    /// A standby, with a copy of what the owner has.
+    /// By a standby, from a copy of the owner's entry.
     Copy,
     LastResort,
     Isolated,
 }
 
 impl Detail {
-    /// What a client learns of an answer in this role.
+    /// The detail that a client sees in a response from this role.
     pub(super) fn of(role: Role, detail: answer::Detail) -> Self {
         match (detail, role) {
             (answer::Detail::Isolated, _) => Self::Isolated,
@@ -29,22 +29,22 @@ impl Detail {
     }
 }
 
-/// How long a load takes at most.
+/// The maximum duration of a load.
 pub(super) const LOAD_MAX: Micros = 500 * MILLISECOND;
 
-/// How old a stand-in's answer may be when it is asked for: 2 s, on a clock that is 1 % slow.
+/// The maximum age of a standby or last-resort response when the read begins: 2 s on a clock that is 1% slow.
 const STAND_IN_MAX: Micros = 2_021 * MILLISECOND;
 
-/// What clients know to be so.
+/// The acknowledgments that clients have received.
 #[derive(Default)]
 pub(super) struct Oracle {
-    /// By key: when which version was acknowledged to be the oldest that anybody may see.
+    /// By key: the time of each acknowledgment, and the oldest version that may be served after it.
     floors: [Vec<(Micros, u64)>; KEYS],
     pub(super) broken: Option<String>,
 }
 
 impl Oracle {
-    /// From `now` on nobody may get anything older than `version`.
+    /// Records that no version older than `version` may be served from `now` on.
     pub(super) fn acknowledged(&mut self, key: usize, version: u64, now: Micros) {
         self.floors[key].push((now, version));
     }
@@ -58,7 +58,7 @@ impl Oracle {
         }
     }
 
-    /// A call that began at `began` was answered.
+    /// Checks the response to a call that began at `began`.
     pub(super) fn answered(&mut self, key: usize, version: u64, began: Micros, detail: Detail) {
         let by = match detail {
             Detail::Owner | Detail::Copy => began,
@@ -69,7 +69,7 @@ impl Oracle {
         let floor = known.map(|(_, version)| *version).max().unwrap_or(0);
         if version < floor && self.broken.is_none() {
             self.broken = Some(format!(
-                "key {key} was asked for at {began} µs and answered with version {version} \
+                "key {key} was read at {began} µs and served with version {version} \
                  by {detail:?}, after {floor} was acknowledged"
             ));
         }

@@ -1,4 +1,4 @@
-//! Questions to the old owner, for what it had and has not sent.
+//! Peeks: requests to the old owner for entries that it has not transferred.
 
 use gcache::ids::{Generation, Tenure};
 use gcache::ownership::streams::{may_give, moves_out};
@@ -9,10 +9,10 @@ use super::wire::Sent;
 use super::world::{Happening, World, key_of, node};
 use crate::queue::{MILLISECOND, Micros};
 
-/// How long the old owner may take to answer.
+/// The timeout for the old owner's response.
 const PEEK_PATIENCE: Micros = 10 * MILLISECOND;
 
-/// A question to the old owner.
+/// A request to the old owner.
 #[derive(Clone, Copy)]
 pub(super) struct Peek {
     load: u64,
@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    /// The old owner answers with what it kept until it gave the partition away.
+    /// The old owner responds with the entry that it held until the handover.
     pub(super) fn peek_arrived(&mut self, peek: Peek) {
         let now = self.now();
         let Peek { from, to, key, .. } = peek;
@@ -84,14 +84,14 @@ impl World {
         let Some(sent) = sent else {
             return self.begin_load(number);
         };
-        let load = self.loads.remove(&number).expect("it is there");
+        let load = self.loads.remove(&number).expect("a known load");
         if self.members[&id].start != start {
             return;
         }
         self.seen.peeked += 1;
         let fill = self.fill(id, key, began);
         let parts = sent.receive(fill.now, fill.stamps.tenure, self.slip, &mut self.oracle);
-        let lead = load.lead.expect("it has not landed");
+        let lead = load.lead.expect("the load is in flight");
         let outcome = lead.finish_moved(&parts, &fill);
         self.tell(|| format!("{id}: key {key} from the old owner, {outcome:?}"));
         self.wake(id);

@@ -73,7 +73,7 @@ impl World {
         detail: Detail,
         outcome: impl Future<Output = LoadOutcome> + 'static,
     ) {
-        let member = self.members.get_mut(&call.to).expect("it was asked");
+        let member = self.members.get_mut(&call.to).expect("a known member");
         member.waiting.push(Waiting {
             call,
             detail,
@@ -86,7 +86,7 @@ impl World {
             return;
         };
         let detail = match detail {
-            // Deletes wait for copies, so that they are as good as what the owner has.
+            // Deletes wait for copies, so a copy is as current as the owner's entry.
             Detail::Standby if entry.is_copy() => Detail::Copy,
             detail => detail,
         };
@@ -107,7 +107,7 @@ impl World {
         self.oracle.answered(call.key, version, call.began, detail);
     }
 
-    /// Loads a key for a flight: from the old owner, if there may be something, or from the origin.
+    /// Loads a key for a flight: from the old owner if it may have the entry, otherwise from the origin.
     fn load(&mut self, id: u64, key: usize, lead: gcache::cache::Lead, route: &Route) {
         let number = self.number();
         let member = &self.members[&id];
@@ -180,7 +180,7 @@ impl World {
             let after = member.paused_until - now;
             return self.queue.push(after, Happening::Loaded(number));
         }
-        let mut load = self.loads.remove(&number).expect("it is there");
+        let mut load = self.loads.remove(&number).expect("a known load");
         let Some(lead) = load.lead.take().filter(|_| member.start == load.start) else {
             return;
         };
@@ -222,9 +222,9 @@ impl World {
         }
     }
 
-    /// Those whose load has ended are answered.
+    /// Responds to the calls whose load has finished.
     pub(super) fn wake(&mut self, id: u64) {
-        let member = self.members.get_mut(&id).expect("it has loaded");
+        let member = self.members.get_mut(&id).expect("a known member");
         let mut context = Context::from_waker(Waker::noop());
         let (mut answered, mut waits) = (Vec::new(), Vec::new());
         for mut waiting in std::mem::take(&mut member.waiting) {

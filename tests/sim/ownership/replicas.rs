@@ -1,4 +1,4 @@
-//! The database behind the members: a primary, and replicas that lag, start again, and miss promotions.
+//! The database behind the members: a primary, and replicas that lag, restart and miss promotions.
 
 use gcache::cache::Role;
 use gcache::ids::NodeId;
@@ -12,17 +12,17 @@ use crate::queue::{MILLISECOND, Micros};
 /// How many replicas there are.
 const REPLICAS: usize = 2;
 
-/// Keys with fences of their own: few, so that some are forgotten.
+/// The limit on keys with their own fence. It is low, so that some are evicted.
 pub(super) const FENCED_KEYS: usize = 3;
 
-/// Log that a change takes, and that is written without one.
+/// The WAL bytes of one change, and the unit of WAL written without one.
 const RECORD: u64 = 100;
 
-/// The log of the primary, and what replicas make of it.
+/// The primary's WAL, and the replicas that replay it.
 pub(super) struct Database {
-    /// Each change of a row: the log's end after it, and the rows from then on.
+    /// Each row change: the WAL position after it, and the resulting rows.
     changes: Vec<(Position, [u64; KEYS])>,
-    /// How far the log goes.
+    /// The primary's WAL position (LSN).
     end: Position,
     replicas: [Replica; REPLICAS],
 }
@@ -31,17 +31,17 @@ pub(super) struct Database {
 #[derive(Clone, Copy, Debug, Default)]
 struct Replica {
     replayed: Position,
-    /// What it has of the log, as the number of changes.
+    /// The number of changes that it has replayed.
     changes: usize,
     /// The same before its last step.
     before: usize,
     /// How often it has started.
     start: u64,
-    /// It follows a primary that is none any more, whose log grows on.
+    /// It follows a former primary, whose WAL keeps growing.
     is_orphan: bool,
 }
 
-/// What a member knows of a replica: by the connection that has shown it.
+/// A replica's replay position, as a member observed it on one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shown {
     start: u64,
@@ -70,7 +70,7 @@ impl Database {
         }
     }
 
-    /// The rows are these from now on.
+    /// Commits a change that results in these rows.
     pub(super) fn changed(&mut self, rows: [u64; KEYS]) {
         self.end.lsn += RECORD;
         self.changes.push((self.end, rows));
@@ -78,7 +78,7 @@ impl Database {
 }
 
 impl World {
-    /// Replicas go on with the log, or do not.
+    /// Advances WAL replay on the replicas, which may stall.
     pub(super) fn replay(&mut self) {
         let after = self.dice.within(1..40) * MILLISECOND;
         self.queue.push(after, Happening::Replay);
@@ -89,14 +89,14 @@ impl World {
             let replica = &mut database.replicas[number];
             replica.before = replica.changes;
             match step {
-                // It starts again, with what it had on its disk.
+                // It restarts from the state on its disk.
                 0 if !replica.is_orphan => {
                     replica.start += 1;
                     replica.changes = replica.changes.saturating_sub(3).max(1);
                     replica.before = replica.changes;
                     replica.replayed = database.changes[replica.changes - 1].0;
                 }
-                // Rebuilt from the primary that there is.
+                // Rebuilt from the current primary.
                 1 if replica.is_orphan => {
                     *replica = Replica {
                         replayed: end,
@@ -120,14 +120,14 @@ impl World {
         }
     }
 
-    /// A standby that has all becomes the primary. A replica may miss that.
+    /// Promotes a fully caught-up standby. A replica may miss the promotion.
     fn promote(&mut self) {
         self.seen.promoted += 1;
         let missed = self.dice.within(0..REPLICAS as u64 + 1) as usize;
         let database = &mut self.database;
         let (end, count) = (database.end, database.changes.len());
         if let Some(replica) = database.replicas.get_mut(missed) {
-            // It has all of the earlier log, and gets more of it that nobody else has.
+            // It has all of the old timeline, and receives more of it that no other server has.
             (replica.changes, replica.before, replica.replayed) = (count, count, end);
             replica.is_orphan = true;
         }
@@ -136,11 +136,11 @@ impl World {
         database.changed(rows);
     }
 
-    /// A member asks the primary how far its log goes, if a fence waits for that.
+    /// Queries the primary's WAL position, if one of the member's fences waits for it.
     pub(super) fn ask_position(&mut self, id: u64) {
         let now = self.now();
         let partitions: [_; KEYS] = std::array::from_fn(|key| self.partition(key));
-        let member = self.members.get_mut(&id).expect("it loads");
+        let member = self.members.get_mut(&id).expect("a known member");
         if !member.fences.has_question() || member.is_asking {
             return;
         }
@@ -158,14 +158,14 @@ impl World {
             .push(after, Happening::Position(id, start, number));
     }
 
-    /// The primary says how far its log goes.
+    /// Delivers the primary's WAL position.
     pub(super) fn position(&mut self, id: u64, start: u64, number: u64) {
         let mut end = self.database.end;
         if self.slip == Some(Slip::WrittenPosition) {
-            // What was committed lately is not written yet.
+            // Recent commits are not written yet.
             end.lsn = end.lsn.saturating_sub(2 * RECORD);
         }
-        let member = self.members.get_mut(&id).expect("members stay");
+        let member = self.members.get_mut(&id).expect("a known member");
         if member.start == start {
             member.is_asking = false;
             member.fences.answered(number, end);
@@ -173,10 +173,10 @@ impl World {
         }
     }
 
-    /// Fences a key that a member is told to delete.
+    /// Fences a key that a member was asked to delete.
     pub(super) fn fence(&mut self, id: u64, key: usize) {
         let hash = self.hash(key);
-        let member = self.members.get_mut(&id).expect("it was told");
+        let member = self.members.get_mut(&id).expect("a known member");
         if self.slip == Some(Slip::ForgottenFence) && member.fences.keys() >= FENCED_KEYS {
             return;
         }
@@ -184,7 +184,7 @@ impl World {
         self.ask_position(id);
     }
 
-    /// What the row is that a member reads: by an owner at a replica, if one is new enough.
+    /// The row version that a member reads. An owner reads from a replica if that is recent enough.
     pub(super) fn row(&mut self, id: u64, key: usize, role: Role) -> u64 {
         let rows = self.versions[key];
         if role != Role::Owner {
@@ -204,7 +204,7 @@ impl World {
         let number = self.dice.within(0..REPLICAS as u64) as usize;
         let slip = self.slip;
         let replica = self.database.replicas[number];
-        let member = self.members.get_mut(&id).expect("it loads");
+        let member = self.members.get_mut(&id).expect("a known member");
         let need = member.fences.need(&loaded);
         let shown = &mut member.connections[number];
         if shown.start != replica.start && slip != Some(Slip::ShownByServer) {
@@ -225,7 +225,7 @@ impl World {
                 is_met(replica.replayed)
             }
         };
-        // What is said of a replica is said before its rows are read.
+        // A replica's position is observed before its rows are read.
         let has = match slip {
             Some(Slip::ShownAfterwards) => replica.before,
             _ => replica.changes,
@@ -242,7 +242,7 @@ impl World {
         row
     }
 
-    /// Fences a key that a member deletes now, unless it thinks of that too late.
+    /// Fences a key that a member is deleting: now, or too late if that bug is injected.
     pub(super) fn fence_in_time(&mut self, id: u64, key: usize) {
         if self.slip != Some(Slip::LateFence) {
             return self.fence(id, key);

@@ -1,82 +1,82 @@
-//! Mistakes that members can be told to make, each of which the histories must show. What can be wrong about
-//! leases alone, such as one that is counted from its arrival or granted without a quorum, is in `lapses`.
+//! Bugs that can be injected into members, each of which the histories must expose. Bugs in leases alone, such as a
+//! lease counted from its arrival or granted without a quorum, are in `lapses`.
 
 use super::run;
 
-/// Histories within which a mistake is found.
+/// The number of histories within which a bug must be detected.
 const HISTORIES: u64 = 400;
 
-/// A copy that comes late shows only if it comes between a delete and the next load: one history in a few thousand.
+/// A late copy is exposed only if it arrives between a delete and the next load: in one history in a few thousand.
 const LATE_COPY_HISTORIES: u64 = 1_600;
 
-/// A mistake about ownership.
+/// An injected ownership bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slip {
-    /// Entries do not carry the ownership that they were filled under.
+    /// Entries do not carry the tenure that they were filled under.
     NoTenure,
-    /// A load is kept although its flight was closed.
+    /// A load is stored although its flight was closed.
     NoToken,
-    /// A delete is acknowledged before the next owner has heard of it.
+    /// A delete is acknowledged before the next owner has applied it.
     AcknowledgedAlone,
-    /// What was taken back overtakes entries on the way to the next owner.
+    /// Invalidations overtake entries in transit to the next owner.
     Overtaken,
-    /// The old owner is asked for a key that was taken back here.
+    /// The new owner peeks at the old owner for a key that it has invalidated.
     PeekAfterDelete,
-    /// An entry of the old owner is kept although the key was taken back here.
+    /// The new owner stores an entry from the old owner although it has invalidated the key.
     LateEntry,
-    /// A member is down after one second.
+    /// A member is marked down after one second.
     DownAfterOneSecond,
-    /// What a standby keeps is timed from the end of its load.
+    /// A standby's entry is timed from the end of its load.
     StandbyFromTheEnd,
-    /// A generation comes back.
+    /// A generation is reused.
     GenerationRolledBack,
     /// A new owner acknowledges before the old one is known to have stopped.
     ActsAtOnce,
-    /// A move is activated before all know that it was prepared.
+    /// A move is activated before all members know that it was prepared.
     ActivatedUnsettled,
-    /// An owner whose next one does not hear it goes on alone.
+    /// An owner whose stream to the next owner breaks keeps acknowledging deletes alone.
     BrokenIsOver,
-    /// A standby does not take back what the owner has.
+    /// A standby ignores the owner's invalidations.
     CopyUntold,
-    /// What was taken back overtakes copies on their way.
+    /// Invalidations overtake copies in transit.
     CopyOvertaken,
-    /// Copies of an earlier time count.
+    /// Copies with an old stamp stay valid.
     CopiesForEver,
-    /// Who stood by and owns now goes on keeping copies.
+    /// A standby that has become the owner keeps accepting copies.
     LateCopy,
-    /// A delete is acknowledged although a standby may not know that its copies do not count any more.
+    /// A delete is acknowledged although a standby may not know that its copies are no longer valid.
     DroppedUnsettled,
-    /// What an owner had on its way before it was started again is kept.
+    /// Copies that an owner sent before its restart are accepted.
     OldLine,
-    /// A replica is judged by what it says after its rows were read.
+    /// A replica's position is checked after its rows were read.
     ShownAfterwards,
-    /// The primary's position is that of what it has written, which a commit need not wait for.
+    /// The primary reports its WAL write position, which a commit need not wait for.
     WrittenPosition,
-    /// What one connection to a replica has shown counts for later ones.
+    /// A position observed on one connection to a replica is trusted on later ones.
     ShownByServer,
-    /// A replica that missed a promotion is judged by the length of its log.
+    /// A replica that missed a promotion is compared by LSN alone, ignoring the timeline.
     AnyTimeline,
     /// A key is fenced after its delete was acknowledged.
     LateFence,
-    /// An owner fences nothing that it owns anew.
+    /// An owner does not fence newly acquired partitions.
     UnfencedOwner,
-    /// A fence that finds no place is lost.
+    /// A fence is dropped when the fence table is full.
     ForgottenFence,
-    /// A shorter down time comes with the shorter lease, while longer leases run.
+    /// The down timeout is lowered together with the lease duration, while longer leases are still valid.
     LoweredAtOnce,
-    /// A longer lease comes without its longer down time.
+    /// The lease duration is raised without the down timeout.
     LeaseRaisedAlone,
-    /// The leader goes by the down time that is the default, also while longer leases run.
+    /// The leader uses the default down timeout, even while longer leases are valid.
     DownByTheDefault,
     /// A delete is acknowledged although frontends may have the key on loan.
     LoanForgotten,
-    /// A frontend keeps what it had asked for before a recall.
+    /// A frontend stores a loan that it requested before a recall.
     KeptAfterRecall,
-    /// A recall that was missed takes nothing with it.
+    /// A missed recall drops no entries.
     RecallMissed,
-    /// A member reports a view while what it has lent by an earlier one is on loan.
+    /// A member reports a view while loans from an earlier one are outstanding.
     ReportedWithLoans,
-    /// A member that was started again does not wait for the loans of its start before.
+    /// A restarted member does not wait for the loans of its previous start.
     StartedAtOnce,
     /// A transferred entry's age is clamped to the receiver's uptime.
     AgeClamped,
@@ -109,7 +109,7 @@ pub(super) enum Slip {
 }
 
 impl Slip {
-    /// Whether it can only be made where operators set the times of leases.
+    /// Whether it needs operators that set the lease timing.
     pub(super) fn is_about_times(self) -> bool {
         matches!(
             self,
@@ -117,7 +117,7 @@ impl Slip {
         )
     }
 
-    /// Whether it can only be made where frontends borrow.
+    /// Whether it needs frontends that use per-key loans.
     pub(super) fn is_about_loans(self) -> bool {
         matches!(
             self,
@@ -149,7 +149,7 @@ impl Slip {
         )
     }
 
-    /// Whether it can only be made where standbys keep copies.
+    /// Whether it needs standbys that keep copies.
     pub(super) fn is_about_copies(self) -> bool {
         matches!(
             self,
@@ -164,8 +164,8 @@ impl Slip {
     }
 }
 
-/// The first history: shortly before one that has shown the mistake, where that spares seconds. Another change of the
-/// histories costs the time again, and no more.
+/// The first seed to try: just before one known to expose the bug, where that saves seconds. If the histories change,
+/// the test only becomes slower again.
 fn begin(slip: Slip) -> u64 {
     match slip {
         Slip::LateCopy => 6_195,
@@ -190,7 +190,7 @@ fn is_caught(slip: Slip) {
     };
     let first = begin(slip);
     let found = (first..first + histories).find(|&seed| run(seed, Some(slip), false).is_err());
-    let seed = found.unwrap_or_else(|| panic!("{histories} histories do not find {slip:?}"));
+    let seed = found.unwrap_or_else(|| panic!("{histories} histories do not detect {slip:?}"));
     println!("seed {seed} finds {slip:?}");
 }
 

@@ -1,4 +1,4 @@
-//! The streams between members: what one is, and which begin and end with an epoch.
+//! The streams between members: their state, and which of them begin and end with an epoch.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::slips::Slip;
 use super::world::{Happening, World, node};
 use crate::queue::Micros;
 
-/// How many streams in a thousand are slow.
+/// The probability, per mille, that a stream is slow.
 pub(super) const SLOW: u32 = 300;
 
-/// One transfer, or what keeps copies.
+/// A transfer stream or a copy stream.
 pub(super) struct Stream {
     pub(super) from: u64,
     pub(super) to: u64,
@@ -27,25 +27,25 @@ pub(super) struct Stream {
     /// Set for copies.
     pub(super) copied: Option<Copied>,
     pub(super) tenure: Tenure,
-    /// What is walked over.
+    /// The partitions to walk.
     pub(super) partitions: BTreeSet<Partition>,
     pub(super) feed: Feed,
-    /// None if what was there before it is left to peeks.
+    /// `None` if existing entries are left to peeks.
     pub(super) walk: Option<Walk>,
-    /// What is on its way, in order.
+    /// The deliveries in flight, in order.
     pub(super) on_its_way: VecDeque<Delivery>,
-    /// When the last message of each direction is there: they keep their order.
+    /// The arrival time of the last message in each direction, which keeps messages in order.
     pub(super) arrives: Micros,
     pub(super) answers: Micros,
     pub(super) is_open: bool,
-    /// What was delivered last is not done yet.
+    /// The last delivery is still being applied.
     pub(super) is_applying: bool,
     pub(super) is_warm: bool,
-    /// Much is on its way.
+    /// It has high latency, so many deliveries are in flight.
     pub(super) is_slow: bool,
 }
 
-/// What is sent at once.
+/// One batch on a stream.
 pub(super) struct Delivery {
     pub(super) batch: Batch,
     /// The wire form of each item that is an entry.
@@ -54,13 +54,13 @@ pub(super) struct Delivery {
     pub(super) is_warm: bool,
 }
 
-/// What a member gave away.
+/// A partition that a member handed over.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Gone {
     pub(super) to: u64,
-    /// The tenure it has there.
+    /// Its tenure at the new owner.
     pub(super) there: Tenure,
-    /// What was valid of it here.
+    /// Its stamps at this member before the handover.
     pub(super) stamps: Stamps,
 }
 
@@ -95,20 +95,20 @@ impl Stream {
 }
 
 impl World {
-    /// A member goes by the epoch at `index` from now on.
+    /// Makes a member apply the epoch at `index`.
     pub(super) fn follow(&mut self, id: u64, index: usize) {
         let (_, view) = self.log[index].clone();
-        let member = self.members.get_mut(&id).expect("it follows");
+        let member = self.members.get_mut(&id).expect("a known member");
         if member.index >= index {
             return;
         }
         let before = std::mem::replace(&mut member.view, Arc::clone(&view));
         member.index = index;
-        self.tell(|| format!("{id}: goes by epoch {}", view.epoch()));
+        self.tell(|| format!("{id}: applies epoch {}", view.epoch()));
         self.begin_streams(id, &view);
         self.end_streams(id, &before, &view);
         self.follow_copies(id, &view);
-        let member = self.members.get_mut(&id).expect("it follows");
+        let member = self.members.get_mut(&id).expect("a known member");
         let is_lost = |partition| streams::is_lost(&before, &view, node(id), partition);
         member.cache.close_partitions(is_lost);
         let is_over = |partition: Partition, tenure: Tenure, _| {
@@ -135,7 +135,7 @@ impl World {
             let set: PartitionSet = partitions.iter().copied().collect();
             let number = self.number();
             let starts = (start, self.members[&to].start);
-            // Not all that is there gets through in time, or at all.
+            // Not every existing entry is transferred in time, or at all.
             let is_hurried = self.dice.chance(400);
             let stream = Stream {
                 is_slow: self.dice.chance(SLOW),
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    /// Streams whose moves are over, one way or the other.
+    /// Ends the streams whose moves have completed or aborted.
     fn end_streams(&mut self, id: u64, before: &View, view: &View) {
         let start = self.members[&id].start;
         for stream in self.streams.values_mut() {
@@ -165,7 +165,7 @@ impl World {
                 continue;
             }
             stream.feed.finish(End::Over);
-            let member = self.members.get_mut(&id).expect("it sends");
+            let member = self.members.get_mut(&id).expect("a known member");
             member.cache.untap(&stream.feed);
             for partition in &stream.partitions {
                 if streams::has_moved(view, node(to), tenure, *partition) {

@@ -1,4 +1,4 @@
-//! Operators set the times of leases, both ways and while everything else goes wrong.
+//! Operators raise and lower the lease timing while other faults occur.
 
 use std::sync::Arc;
 
@@ -10,29 +10,29 @@ use super::world::{FRONTENDS, World};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::times;
 
-/// In one of so many histories operators set the times.
+/// Operators change the timing in one in this many histories.
 const ONE_HISTORY_OF: u64 = 4;
 
-/// How much longer such a history is: a shorter down time is waited for.
+/// The extra length of such a history, because a lower down timeout takes effect only after a wait.
 pub(super) const LONGER: Micros = 6 * SECOND;
 
-/// How often, in a thousand, the times are set when something breaks.
+/// The probability, per mille, that the timing changes along with a fault.
 const CHANCE: u32 = 150;
 
-/// How often, in a thousand, a member is cut off and a frontend hears nothing of it when the times become shorter:
-/// the longest leases still run then.
+/// The probability, per mille, that a member is isolated and a frontend's view goes stale when the timing is lowered.
+/// The longest leases are still valid then.
 const CUT_OFF: u32 = 600;
 
-/// For how long: others take over meanwhile.
+/// The duration of that isolation: long enough for a failover.
 const CUT_OFF_MS: std::ops::Range<u64> = 3_000..6_000;
 
-/// Whether operators set the times in the history of this seed. A mistake is looked for where it can be made.
+/// Whether operators change the timing in this seed's history. With an injected bug, only if the bug needs it.
 pub(super) fn are_set(seed: u64, slip: Option<Slip>) -> bool {
     slip.map_or(seed.is_multiple_of(ONE_HISTORY_OF), Slip::is_about_times)
 }
 
 impl World {
-    /// An operator sets the times, now and then.
+    /// Occasionally changes the timing.
     pub(super) fn change_times(&mut self) {
         if !self.are_times_set || !self.dice.chance(CHANCE) {
             return;
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// A member is cut off, and a frontend goes on asking it, now and then.
+    /// Occasionally isolates a member while a frontend keeps sending requests to it.
     fn cut_one_off(&mut self) {
         if !self.dice.chance(CUT_OFF) {
             return;
@@ -72,9 +72,9 @@ impl World {
         self.stuck_until.insert(one % FRONTENDS, until);
     }
 
-    /// Makes the latest state one that no command leads to.
+    /// Forces a timing into the latest state that no command could produce.
     fn force_times(&mut self, timing: Timing) {
-        let (latest, _) = self.log.last_mut().expect("it begins with one");
+        let (latest, _) = self.log.last_mut().expect("the log is not empty");
         Arc::make_mut(latest).force_timing(timing);
     }
 

@@ -1,4 +1,4 @@
-//! One history: clients, members and a leader, driven from one queue of happenings.
+//! One history: clients, members and a leader, driven by one event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,61 +32,61 @@ use crate::queue::{MILLISECOND, Micros, Queue};
 /// How many keys there are.
 pub(super) const KEYS: usize = 5;
 
-/// The group they are of.
+/// The group of the keys.
 pub(super) const GROUP: &str = "scores";
 
-/// In one of so many histories partitions are handed over cold.
+/// In one in this many histories, partitions are handed over cold.
 const COLD_ONE_OF: u64 = 7;
 
 /// In a calm history, the keys from this one on are rarely written.
 const FIRST_QUIET_KEY: usize = 2;
 
-/// Frontends: each with a view of its own age.
+/// The number of frontends. Each one's view lags independently.
 pub(super) const FRONTENDS: u64 = 2;
 
-/// How long a member or a frontend tries to learn of an epoch, between attempts.
+/// The retry interval for delivering an epoch to a member or a frontend.
 const LEARN_EVERY: Micros = 30 * MILLISECOND;
 
-/// How long the first leader leads before anybody asks for anything: no other grant runs then.
+/// How long the first leader leads before clients start, so that no other leader's grant can still be valid.
 pub(super) const WARM_UP: Micros = (DOWN_MS + 500) * MILLISECOND;
 
-/// What happens.
+/// A simulation event.
 pub(super) enum Happening {
     /// A client reads.
     Ask,
     /// A client changes a row, and deletes its key.
     Change,
-    /// A call is there.
+    /// A call arrives.
     Arrive(Call),
-    /// A member looks whether a delete is done.
+    /// A member polls whether a delete is complete.
     Told(u64, u64, Call),
     /// A row is read for a load.
     ReadRow(u64),
     /// A load ends.
     Loaded(u64),
-    /// A member, or a frontend, learns of what was committed.
+    /// A member or a frontend receives a committed epoch.
     Learn { who: Who, start: u64, index: usize },
-    /// A member looks after its lease.
+    /// A member's lease tick.
     Lease { member: u64, start: u64 },
-    /// The leader looks after everything.
+    /// The leader's tick.
     Office,
-    /// A question of the leader is answered.
+    /// The leader's quorum round completes.
     Round(gcache::topology::leader::event::Question),
-    /// Something that members say to each other.
+    /// A message between members.
     Carried(Carried),
-    /// Something about what frontends have borrowed.
+    /// An event of per-key loans.
     Said(Said),
     /// Something happens on the lease stream with this ID.
     NearCache(usize, near_cache::Event),
-    /// Replicas of the database go on.
+    /// The database replicas replay WAL.
     Replay,
-    /// The primary is asked by this start of a member how far its log goes.
+    /// This start of a member queries the primary's WAL position.
     Position(u64, u64, u64),
     /// A member fences a key, too late.
     Fence(u64, usize),
-    /// Something breaks.
+    /// A fault is injected.
     Fault,
-    /// A fault is over.
+    /// A fault ends.
     Mend(Fault),
 }
 
@@ -111,23 +111,23 @@ impl Protocols {
     }
 }
 
-/// Who follows the log.
+/// A consumer of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Who {
     Member(u64),
     Frontend(u64),
 }
 
-/// A load in the air.
+/// A load in flight.
 pub(super) struct Load {
     pub(super) member: u64,
     pub(super) start: u64,
     pub(super) key: usize,
     pub(super) lead: Option<Lead>,
     pub(super) began: Micros,
-    /// What the row was when it was read.
+    /// The row version that it read.
     pub(super) version: u64,
-    /// The old owner was asked, and has not answered.
+    /// A peek at the old owner is pending.
     pub(super) is_peeking: bool,
 }
 
@@ -135,14 +135,14 @@ pub(super) struct World {
     pub(super) dice: Dice,
     pub(super) queue: Queue<Happening>,
     pub(super) slip: Option<Slip>,
-    /// Whether operators let standbys keep copies, now and then.
+    /// Whether operators sometimes enable standby copies.
     pub(super) is_copied: bool,
-    /// Whether operators set the times of leases, now and then.
+    /// Whether operators sometimes change the lease timing.
     pub(super) are_times_set: bool,
     pub(super) log: Vec<(Arc<State>, Arc<View>)>,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) frontends: BTreeMap<u64, usize>,
-    /// Until when a frontend hears of no epoch.
+    /// Until when each frontend receives no new epoch.
     pub(super) stuck_until: BTreeMap<u64, Micros>,
     pub(super) protocols: Protocols,
     pub(super) near: NearCaches,
@@ -154,9 +154,9 @@ pub(super) struct World {
     pub(super) is_warm: bool,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) loads: BTreeMap<u64, Load>,
-    /// Links that do not carry.
+    /// The cut links.
     pub(super) cut: BTreeSet<(u64, u64)>,
-    /// The rows.
+    /// The current row versions.
     pub(super) versions: [u64; KEYS],
     pub(super) database: Database,
     pub(super) oracle: Oracle,
@@ -175,7 +175,7 @@ impl World {
         state
             .apply(&cluster::one_group(GROUP))
             .expect("a first group");
-        // A mistake is looked for where it can be made.
+        // With an injected bug, enable copies only if the bug needs them.
         let has_copies = match slip {
             Some(slip) => slip.is_about_copies(),
             None => dice.chance(600),
@@ -185,7 +185,7 @@ impl World {
             state.apply(&two).expect("a group may have two copies");
         }
         let voters = Self::odd_voters(&mut state);
-        let view = Arc::new(state.view().expect("a sound topology"));
+        let view = Arc::new(state.view().expect("a valid topology"));
         let is_warm = slip.is_some() || !seed.is_multiple_of(COLD_ONE_OF);
         let protocols = Protocols::of(seed, slip);
         let mut world = Self {
@@ -237,7 +237,7 @@ impl World {
         world
     }
 
-    /// Makes the number of voters odd, as a leader wants it. Returns it.
+    /// Makes the number of voters odd, as the leader would. Returns that number.
     fn odd_voters(state: &mut State) -> usize {
         let mut quorum = state.quorum().clone();
         if quorum.voters.len().is_multiple_of(2) {
@@ -252,12 +252,12 @@ impl World {
         self.queue.now()
     }
 
-    /// Whether the first leader has led for so long that nobody else has granted a lease which still runs.
+    /// Whether the first leader has led long enough that no other leader's lease can still be valid.
     pub(super) fn has_begun(&self) -> bool {
         self.now() >= WARM_UP
     }
 
-    /// What was broken, with the story so far if it is told.
+    /// The violation, if any, preceded by the trace if one is recorded.
     pub(super) fn broken(&self) -> Option<String> {
         let broken = self.oracle.broken.as_ref()?;
         Some(format!("{}\n{broken}", self.story.join("\n")))
@@ -274,7 +274,7 @@ impl World {
         self.numbers
     }
 
-    /// The latest that was committed.
+    /// The latest committed state.
     pub(super) fn latest(&self) -> &Arc<State> {
         &self.log[self.log.len() - 1].0
     }
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// Whether `from` is heard by `to` now.
+    /// Whether messages from `from` reach `to` now.
     pub(super) fn carries(&self, from: u64, to: u64) -> bool {
         !self.cut.contains(&(from, to)) && !self.is_paused(to)
     }
@@ -311,7 +311,7 @@ impl World {
     }
 
     pub(super) fn step(&mut self) {
-        let next = self.queue.pop().expect("clients ask for ever");
+        let next = self.queue.pop().expect("clients never stop");
         match next {
             Happening::Ask => self.ask(),
             Happening::Change => self.change(),
@@ -334,7 +334,7 @@ impl World {
         }
     }
 
-    /// Commits what is proposed, unless the state refuses it.
+    /// Commits a command, unless the state rejects it.
     pub(super) fn commit(&mut self, command: &Command) -> Result<(), Refusal> {
         let mut state = State::clone(self.latest());
         let before = state.epoch();
@@ -343,14 +343,14 @@ impl World {
             return Ok(());
         }
         self.tell(|| format!("epoch {}: {}", state.epoch(), short(command)));
-        let view = Arc::new(state.view().expect("a sound topology"));
+        let view = Arc::new(state.view().expect("a valid topology"));
         self.log.push((Arc::new(state), view));
         let index = self.log.len() - 1;
         let members = self.members.iter();
         let members = members.map(|(id, member)| (Who::Member(*id), member.start));
         let frontends = self.frontends.keys().map(|id| (Who::Frontend(*id), 0));
         for (who, start) in members.chain(frontends).collect::<Vec<_>>() {
-            // Replicas lag, some of them for long.
+            // Followers lag, some of them for a long time.
             let lag = if self.dice.chance(200) {
                 self.dice.within(0..400) * MILLISECOND
             } else {
@@ -372,7 +372,7 @@ impl World {
                     let again = Happening::Learn { who, start, index };
                     return self.queue.push(until - self.now(), again);
                 }
-                let known = self.frontends.get_mut(&id).expect("frontends stay");
+                let known = self.frontends.get_mut(&id).expect("the frontend exists");
                 *known = (*known).max(index);
             }
             Who::Member(id) => {
@@ -419,7 +419,7 @@ impl World {
         self.send(call);
     }
 
-    /// Sends a call to whom its frontend takes for the owner, or if that one is not there to a stand-in.
+    /// Sends a call to the owner in its frontend's view, or to a standby or last resort if the owner is unreachable.
     pub(super) fn send(&mut self, mut call: Call) {
         let frontend = call.number % FRONTENDS;
         let view = Arc::clone(&self.log[self.frontends[&frontend]].1);
@@ -465,7 +465,7 @@ fn short(command: &Command) -> String {
     text
 }
 
-/// The member of this id.
+/// The node ID of this member.
 pub(super) fn node(id: u64) -> NodeId {
     NodeId(id)
 }

@@ -127,7 +127,7 @@ pub(super) enum Event {
 }
 
 impl NearCaches {
-    /// Chooses the parameters of a history. They have their own dice, so that they change no other history.
+    /// Chooses the parameters of a history. They have their own RNG, so that they change no other history.
     pub(super) fn new(seed: u64, is_used: bool) -> Self {
         let mut dice = Dice::new(seed ^ 0x6e65_6172);
         // The small store holds two entries.

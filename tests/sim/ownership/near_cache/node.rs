@@ -32,7 +32,7 @@ impl World {
         self.members[&stream.endpoints.member].view.epoch()
     }
 
-    /// The tracker of a stream that the node takes to be open.
+    /// The tracker of a stream that the node considers open.
     fn open_tracker(&mut self, id: usize) -> Option<&mut Tracker> {
         let stream = &mut self.near.streams[id];
         stream.tracker.as_mut().filter(|_| !stream.is_closed)
