@@ -1,7 +1,7 @@
-//! Nodes come and go: join, listen, vote, are swapped, removed and forgotten.
+//! Membership churn: nodes join, become learners and voters, and are swapped, removed and forgotten.
 //!
-//! One change after the other, as an operator would make them; now and then one too many, which a
-//! driver must refuse.
+//! Changes run one at a time, as an operator would make them. Occasionally there is a concurrent one, which the driver
+//! must reject.
 
 use gcache::ids::NodeId;
 use gcache::raft::event::{Outcome, RequestId};
@@ -14,26 +14,26 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::Checked;
 use crate::world::{Happening, World};
 
-/// How long an outcome is waited for.
+/// Timeout for a request's outcome.
 const PATIENCE: Micros = 3 * SECOND;
 
-/// Nodes that a run has ever, at most.
+/// The maximum number of nodes over a whole run.
 const NODES_MAX: usize = 10;
 
-/// Voters, at most and at least, where there is a choice.
+/// The range of voter counts, where there is a choice.
 const VOTERS: std::ops::RangeInclusive<usize> = 3..=7;
 
-/// Who comes and goes.
+/// The state of membership churn.
 pub(crate) struct Churn {
-    /// The request that is waited for, what it asked, and until when.
+    /// The pending request, its step and its deadline.
     pending: Option<(RequestId, Step, Micros)>,
-    /// What became of a change of the quorum is not known.
+    /// The outcome of a quorum change is unknown.
     is_uncertain: bool,
     /// The number of the last joiner.
     last: u64,
 }
 
-/// One change of the membership.
+/// One membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     Join,
@@ -45,7 +45,7 @@ enum Step {
 }
 
 impl Churn {
-    /// A cluster of `members` that nobody joined or left.
+    /// A cluster with its initial `members`.
     pub(crate) fn new(members: u64) -> Self {
         Self {
             pending: None,
@@ -54,20 +54,20 @@ impl Churn {
         }
     }
 
-    /// Whether a node joins just now.
+    /// Whether a join is pending.
     pub(crate) fn is_joining(&self) -> bool {
         let step = self.pending.as_ref().map(|(_, step, _)| step);
         step == Some(&Step::Join)
     }
 
-    /// Whether no change of the quorum is under way, or may be.
+    /// Whether no quorum change can be in progress.
     pub(crate) fn is_quiet(&self) -> bool {
         self.pending.is_none() && !self.is_uncertain
     }
 }
 
 impl World {
-    /// The next change, and the one after it is planned.
+    /// Makes the next change and schedules the one after it.
     pub(crate) fn churn(&mut self) -> Checked {
         if self.is_healed {
             return Ok(());
@@ -98,7 +98,7 @@ impl World {
         let now = self.queue.now();
         self.trace
             .tell(now, format_args!("churn at node {leader}: {step:?}"));
-        // Known before the answer, which may come at once.
+        // Record the step first: the response may be immediate.
         let asked = match &step {
             Step::Join => {
                 self.churn.last += 1;
@@ -112,7 +112,7 @@ impl World {
                 self.plan(step, now);
                 self.propose(leader, remove.encode())
             }
-            // The leader answers by itself.
+            // The leader component responds itself.
             Step::Remove(id) => return self.remove(leader, *id),
             Step::Transfer(to) => {
                 let to = *to;
@@ -137,7 +137,7 @@ impl World {
         self.churn.pending = Some((next, step, now + PATIENCE));
     }
 
-    /// What may change now, as `leader` sees it.
+    /// The steps that are possible in the state of `leader`.
     fn steps(&self, leader: u64) -> Vec<Step> {
         let Some(state) = self.nodes.get(&leader).and_then(|node| node.state.as_ref()) else {
             return Vec::new();
@@ -157,7 +157,7 @@ impl World {
         }
         let members = state.members().map(|member| member.id);
         if self.has_leases {
-            // Who listens and who votes is the leader's to decide.
+            // The leader decides which members are learners and voters.
             steps.extend(members.filter(|_| has(Fault::Remove)).map(Step::Remove));
             return steps;
         }
@@ -176,14 +176,14 @@ impl World {
                     .iter()
                     .map(|id| change(&[(*id, QuorumRole::Removed)])),
             );
-            // Refused, since a leader stays one.
+            // Rejected: a leader cannot remove itself.
             steps.push(change(&[(NodeId(leader), QuorumRole::Removed)]));
         }
         self.votes(leader, quorum, &mut steps);
         steps
     }
 
-    /// How the voters may change.
+    /// Adds the possible voter changes to `steps`.
     fn votes(&self, leader: u64, quorum: &Quorum, steps: &mut Vec<Step>) {
         let learners = || quorum.learners.iter().filter(|id| self.is_there(**id));
         for learner in learners().filter(|_| quorum.voters.len() < *VOTERS.end()) {
@@ -208,13 +208,13 @@ impl World {
         }
     }
 
-    /// Whether the node is one that starts again whenever it is down.
+    /// Whether the node restarts whenever it is down.
     fn is_there(&self, id: NodeId) -> bool {
         let node = self.nodes.get(&id.0);
         node.is_some_and(Node::is_whole)
     }
 
-    /// Whether enough voters start again, once `without` is none.
+    /// Whether a majority of the voters other than `without` can restart.
     fn can_go_on(&self, quorum: &Quorum, without: NodeId) -> bool {
         let left = quorum.voters.iter().filter(|voter| **voter != without);
         let (left, there): (Vec<_>, Vec<_>) = (
@@ -224,7 +224,7 @@ impl World {
         there.len() * 2 > left.len()
     }
 
-    /// Somebody has the outcome of a request; maybe it is the one that is waited for.
+    /// Handles the outcome of a request, if it is the pending one.
     pub(crate) fn churned(&mut self, request: RequestId, outcome: &Outcome) -> Checked {
         let is_ours = |pending: &mut (RequestId, Step, Micros)| pending.0 == request;
         let Some((_, step, _)) = self.churn.pending.take_if(is_ours) else {
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    /// A new member was given this id: it starts on an empty disk.
+    /// Starts the new member with this ID on an empty disk.
     fn joined(&mut self, NodeId(id): NodeId) -> Checked {
         if self.nodes.contains_key(&id) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Clients: they propose and read, at whoever says it leads or at anybody.
+//! Clients, which propose and read at a node that claims leadership, or at any node.
 
 use bytes::Bytes;
 use gcache::ids::NodeId;
@@ -12,17 +12,17 @@ use crate::queue::MILLISECOND;
 use crate::violation::{Checked, Violation};
 use crate::world::{Happening, World};
 
-/// Requests that wait for their outcome, at most.
+/// The maximum number of pending requests.
 const OPEN_MAX: usize = 24;
 
 impl World {
-    /// A client asks for something, and the next time is planned.
+    /// Sends a client request and schedules the next.
     pub(crate) fn client(&mut self) -> Checked {
         if self.is_healed {
             return Ok(());
         }
         let leaders = self.up(|node| node.role.is_leader);
-        // While two say that they lead, an old answer is most likely.
+        // A stale read is most likely while two nodes claim leadership.
         let pause = if leaders.len() > 1 { 20 } else { 120 };
         let after = self.dice.within(5 * MILLISECOND..pause * MILLISECOND);
         self.queue.push(after, Happening::Ask);
@@ -38,7 +38,7 @@ impl World {
         if self.dice.chance(300) {
             return self.propose_any(node);
         }
-        // Everybody who says it leads is asked at once, so that one that no longer does is found out.
+        // Read from all claimed leaders at once, to expose a deposed one.
         for node in leaders {
             self.read(node)?;
         }
@@ -81,7 +81,7 @@ impl World {
         })
     }
 
-    /// Asks `node` to hand over to another.
+    /// Asks `node` to transfer leadership.
     pub(crate) fn transfer(&mut self, node: u64, to: NodeId) -> Result<RequestId, Violation> {
         self.ask(node, What::Other, |request| Event::Transfer(request, to))
     }
@@ -92,7 +92,7 @@ impl World {
         self.ask(node, what, Event::Read).map(|_| ())
     }
 
-    /// Asks node `id` something, if it runs.
+    /// Sends a request to node `id`, if it is running.
     pub(crate) fn ask(
         &mut self,
         id: u64,

@@ -1,4 +1,4 @@
-//! The cluster that a run begins with, and the commands that its clients propose.
+//! The initial cluster of a run, and the commands that its clients propose.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::node::CLUSTER;
 /// The names of the groups.
 const GROUPS: [&str; 3] = ["accounts", "scores", "users"];
 
-/// What the node of this number says of itself.
+/// The join request of the node with this number.
 pub(crate) fn joiner(number: u64) -> Joiner {
     Joiner {
         name: format!("n{number}").into(),
@@ -38,7 +38,7 @@ pub(crate) fn joiner(number: u64) -> Joiner {
     }
 }
 
-/// What the task of this number says of itself: it never comes back under its name, and every third votes last.
+/// The join request of the task with this number. Its name is never reused, and every third task has `votes_last`.
 pub(crate) fn task(number: u64) -> Joiner {
     Joiner {
         leaves_on_term: true,
@@ -47,10 +47,10 @@ pub(crate) fn task(number: u64) -> Joiner {
     }
 }
 
-/// The voters of a service.
+/// The number of voters in a service.
 const VOTERS: usize = 3;
 
-/// The first state of a service of the tasks 1 to `members`, of which three vote.
+/// The initial state of a service with tasks 1 to `members`, three of which are voters.
 pub(crate) fn service(members: u64, leaves_on_term: bool) -> State {
     let task = |number| {
         if leaves_on_term {
@@ -67,7 +67,7 @@ pub(crate) fn service(members: u64, leaves_on_term: bool) -> State {
     });
     for number in 2..=members {
         let joined = state.apply(&Command::Join(task(number)));
-        joined.expect("the first members fit together");
+        joined.expect("the initial members are compatible");
     }
     let mut ids = (1..=members).map(NodeId);
     state.set_quorum(Quorum {
@@ -78,12 +78,12 @@ pub(crate) fn service(members: u64, leaves_on_term: bool) -> State {
     state
 }
 
-/// The first state of a cluster of members 1 to `members`, all of which vote.
+/// The initial state of a cluster with members 1 to `members`, all of which are voters.
 pub(crate) fn founding(members: u64) -> State {
     founding_of(members, COMMAND_VERSION, |_| COMMAND_VERSION)
 }
 
-/// That of one in which version `in_use` is in use, and whose members know these versions.
+/// Like [`founding`], with cluster version `in_use` and members that support the given versions.
 pub(crate) fn founding_of(members: u64, in_use: u32, version: impl Fn(u64) -> u32) -> State {
     let joiner = |number| Joiner {
         version: version(number),
@@ -99,7 +99,7 @@ pub(crate) fn founding_of(members: u64, in_use: u32, version: impl Fn(u64) -> u3
     for number in 2..=members {
         let join = Command::Join(joiner(number)).for_version(in_use);
         let joined = state.apply(&join);
-        joined.expect("the first members fit together");
+        joined.expect("the initial members are compatible");
     }
     state.set_quorum(Quorum {
         voters: (1..=members).map(NodeId).collect(),
@@ -108,7 +108,7 @@ pub(crate) fn founding_of(members: u64, in_use: u32, version: impl Fn(u64) -> u3
     state
 }
 
-/// A command that changes little. Some are refused, which is an outcome too.
+/// A random small command. Some are rejected, which is also an outcome.
 pub(crate) fn command(dice: &mut Dice, state: &State) -> Command {
     match dice.within(0..10) {
         0..6 => set_status(dice, state),
@@ -118,7 +118,7 @@ pub(crate) fn command(dice: &mut Dice, state: &State) -> Command {
     }
 }
 
-/// A command that leaves the members alone and what they own, where leases decide about both.
+/// A command that changes neither members nor ownership, for runs in which leases decide both.
 pub(crate) fn group_command(dice: &mut Dice, state: &State) -> Command {
     if state.revision() > 0 && dice.chance(800) {
         Command::ResetGroup(GroupRef::Name(group(dice).into()))
@@ -192,7 +192,7 @@ fn spec(dice: &mut Dice) -> GroupSpec {
     }
 }
 
-/// Makes all members of a founding state share the partitions.
+/// Distributes the partitions over all members of an initial state.
 pub(crate) fn share(state: &mut State) {
     let ids: Vec<_> = state.members().map(|member| member.id).collect();
     for id in ids {
@@ -208,7 +208,7 @@ pub(crate) fn share(state: &mut State) {
     }
 }
 
-/// The command that makes a first group of this name.
+/// The command that creates the first group, with this name.
 pub(crate) fn one_group(name: &str) -> Command {
     Command::SetGroups(SetGroups {
         expected: 0,
@@ -219,7 +219,7 @@ pub(crate) fn one_group(name: &str) -> Command {
     })
 }
 
-/// A command that is always applied: whether anything is still committed.
+/// A command that always applies, to check that the cluster still commits.
 pub(crate) fn probe() -> Command {
     Command::ResetGroup(GroupRef::Name(GROUPS[0].into()))
 }

@@ -1,5 +1,5 @@
-//! Connections to an origin that nobody simulates: each member opens all that it may have, and closes them when it gets
-//! round to it. No member ever has more than the state says that it may have.
+//! The origin connection budget, without a simulated origin. Each member opens its whole share and closes excess
+//! connections after a delay. No member may ever hold more than the state allows.
 
 use gcache::ids::{Millis, NodeId};
 use gcache::topology::commands::Command;
@@ -13,23 +13,23 @@ use crate::leases::Leasing;
 use crate::violation::{Checked, Promise, ensure};
 use crate::world::World;
 
-/// How many connections a member would have: so many that they are always scarce.
+/// The connections that a member wants: enough that the budget is always scarce.
 const WANTED: u32 = 30;
 
-/// How often, in a thousand, a member that has too many closes them when it looks.
+/// The probability, per mille, that a member closes its excess connections on a tick.
 pub(crate) const CLOSES: u32 = 300;
 
-/// Members that may come after operators have set the number: one for whom there is none waits for ever.
+/// Members that may join after the budget is set. A member without a share would wait forever.
 const COMING: usize = 8;
 
-/// By how much the number exceeds the least that all of these can share, at most.
+/// The maximum by which the budget exceeds the minimum for all these members.
 const MORE_MAX: u64 = 40;
 
 /// The connections of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Open {
     count: u32,
-    /// It gives no connection back: a mistake.
+    /// Injected bug: it uses its whole share before it holds a lease.
     never_waits: bool,
 }
 
@@ -43,7 +43,7 @@ impl Open {
 }
 
 impl Leasing {
-    /// Keeps to the share that this node has by its state, as soon as it `closes` what it has beyond it.
+    /// Opens connections up to this node's share in `state`. Drops the excess only if it `closes`.
     pub(crate) fn connect(&mut self, id: u64, state: &State, closes: bool) {
         let has_had_lease = self.lease.until() > Millis(0) || self.open.never_waits;
         let allowed = allowed(state, NodeId(id), has_had_lease);
@@ -59,23 +59,23 @@ impl Leasing {
         }
     }
 
-    /// Its process starts: that of before has none any more.
+    /// Drops the previous process's connections on a restart.
     pub(crate) fn disconnect(&mut self) {
         self.open.count = 0;
     }
 }
 
-/// The command that sets how many connections all members may have.
+/// The command that sets the cluster's connection budget.
 pub(crate) fn command(dice: &mut Dice, state: &State) -> Command {
     let least = least(state.members().len() + COMING);
     Command::SetConnections(least + dice.within(0..MORE_MAX) as u32)
 }
 
 impl World {
-    /// Whether each member has only what is its own by the newest state.
+    /// Checks that each member is within its share in the newest state.
     pub(crate) fn check_connections(&self) -> Checked {
         if self.wild.is_some() {
-            // Whoever starts on an old copy of a log does not know what it has given back.
+            // A node that starts from an old copy of its log does not know which connections it released.
             return Ok(());
         }
         let states = self.nodes.values().filter_map(|node| node.state.as_deref());
@@ -94,7 +94,7 @@ impl World {
             let (open, held) = (leasing.open.count, record.share.held);
             ensure(open <= held, Promise::SharesAreKept, || {
                 format!(
-                    "node {} has {open} connections, and {held} are its own",
+                    "node {} has {open} connections, but its share is {held}",
                     node.id
                 )
             })?;

@@ -1,5 +1,4 @@
-//! Whatever becomes of a log's bytes, it is reported: no driver starts on others than were written, and none
-//! panics on any.
+//! Log corruption is always reported: no driver starts on altered bytes, and no bytes make it panic.
 
 use gcache::raft::disk::{Batch, Column, Disk, DiskError, Row};
 use gcache::raft::driver::{Driver, Settings};
@@ -15,10 +14,10 @@ use crate::disk::Rows;
 use crate::run::Kind;
 use crate::world::World;
 
-/// Damages of each kind that are tried.
+/// The number of corruptions tried per kind.
 const TRIES: u64 = 400;
 
-/// Events after which the disks are looked at.
+/// The number of events to run before the disks are read.
 const EVENTS: u64 = 1_500;
 
 /// A disk that is read once.
@@ -38,9 +37,9 @@ impl Disk for Still {
 
 /// The rows of every node of a cluster that has run for a while.
 fn disks() -> Vec<Rows> {
-    let mut world = World::new(1, Kind::Plain, None, false).expect("a founded cluster");
+    let mut world = World::new(1, Kind::Plain, None, false).expect("a bootstrapped cluster");
     while world.events < EVENTS {
-        world.step().expect("a seed that breaks nothing");
+        world.step().expect("a seed without violations");
     }
     let disks = world.disks.values();
     disks.map(|disk| disk.synced(Clone::clone)).collect()
@@ -56,7 +55,7 @@ fn flip(bytes: &mut [u8], dice: &mut Dice) {
     bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
 }
 
-/// The bytes of a row with the checksum that they would have been written with.
+/// The bytes of a row with a valid checksum.
 fn sealed(column: Column, key: &[u8], mut payload: Vec<u8>) -> Vec<u8> {
     let place = xxh3_64_with_seed(key, u64::from(column == Column::Meta));
     let content = xxh3_64_with_seed(&payload, place);
@@ -68,7 +67,7 @@ fn sealed(column: Column, key: &[u8], mut payload: Vec<u8>) -> Vec<u8> {
 fn no_driver_starts_on_a_row_with_another_bit() {
     let (mut dice, disks) = (Dice::new(0), disks());
     for rows in &disks {
-        open(rows.clone()).expect("a log that was written so");
+        open(rows.clone()).expect("an intact log");
     }
     for number in 0..TRIES {
         let mut rows = disks[number as usize % disks.len()].clone();
@@ -103,7 +102,7 @@ fn no_driver_starts_on_rows_that_are_cut_or_changed_places() {
     }
 }
 
-/// A checksum finds damage, no lie: what it covers may say anything, and a driver says no or starts on it.
+/// A checksum detects corruption, not forgery. Given any row with a valid checksum, a driver fails cleanly or starts.
 #[test]
 fn no_row_makes_a_driver_panic_at_its_start() {
     let (mut dice, disks) = (Dice::new(2), disks());
@@ -122,7 +121,7 @@ fn no_row_makes_a_driver_panic_at_its_start() {
     assert!(refused > 0 && refused < TRIES, "{refused}");
 }
 
-/// Bytes that are read mean what they say, and nothing of them is left out.
+/// Decoding is lossless: whatever decodes re-encodes to the same bytes.
 #[test]
 fn no_damaged_state_or_command_is_read_as_another_that_it_does_not_spell() {
     let mut dice = Dice::new(3);

@@ -144,7 +144,7 @@ fn the_hottest_keys_are_reported_with_their_rates() {
     );
     let calls = replay.cache.estimates(replay.now);
     let calls: f64 = calls.values().map(|group| group.calls_per_second).sum();
-    assert!((900.0..1_100.0).contains(&calls), "one each ms: {calls}");
+    assert!((900.0..1_100.0).contains(&calls), "one per ms: {calls}");
 
     let brief = replay.cache.hottest(replay.now, Some(BRIEF), 3);
     assert_eq!(&*brief[0].key, b"brief-1");

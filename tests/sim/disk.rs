@@ -1,7 +1,7 @@
-//! A disk that outlives its node: what was synced stays, what was not may be lost in a crash.
+//! A disk that persists across restarts: synced writes are durable, and unsynced ones may be lost in a crash.
 //!
-//! Each start of a node gets a [`Handle`]. A handle errs once its node has crashed, and when the fuse
-//! that the world lit has burnt down: so a crash falls between any two writes or sends of a turn.
+//! Each start of a node gets a [`Handle`]. A handle fails once its node has crashed or the fuse, a countdown of writes
+//! and sends, reaches zero. A crash can therefore fall between any two writes or sends of a turn.
 
 mod handle;
 #[cfg(test)]
@@ -19,18 +19,18 @@ use crate::queue::Micros;
 
 pub(crate) use self::handle::Handle;
 
-/// The rows of a disk, in the order of the keys.
+/// The rows of a disk, in key order.
 pub(crate) type Rows = BTreeMap<(Column, Vec<u8>), Vec<u8>>;
 
-/// What the next writes meet.
+/// The fault injected into the next writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// None.
+    /// No fault.
     #[default]
     None,
-    /// The next sync fails: what it should have made durable may be there or not.
+    /// The next sync fails, and its writes may or may not be durable.
     SyncFails,
-    /// There is no room: nothing is written.
+    /// The disk is full: nothing is written.
     Full,
     /// Each sync takes this long.
     Slow(Micros),
@@ -38,12 +38,12 @@ pub(crate) enum Trouble {
     Hangs(Micros),
 }
 
-/// What is wrong with the rows of a disk.
+/// A kind of row corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
-    /// Whoever reads them is told that they are not what was written, as RocksDB does.
+    /// Reads report the corruption, as RocksDB does.
     Reported,
-    /// One bit of one row is another, and nobody says so.
+    /// One bit of one row is silently flipped.
     Flipped,
 }
 
@@ -54,29 +54,29 @@ pub(crate) struct SimDisk(Arc<Mutex<Inner>>);
 #[derive(Default)]
 struct Inner {
     synced: Rows,
-    /// Written and not synced yet, the oldest first.
+    /// Unsynced writes, oldest first.
     unsynced: VecDeque<Batch>,
     trouble: Trouble,
     /// Writes and sends left before the node crashes.
     fuse: Option<u32>,
     /// How long the writes of this turn have taken.
     busy: Micros,
-    /// Handles of an earlier start are dead.
+    /// The current start. Handles of earlier starts are invalid.
     start: u64,
-    /// A failure was reported: nothing may be written by this start.
+    /// A failure was reported, so this start may not write again.
     has_failed: bool,
     /// Rows of the log that were deleted in this turn.
     deleted: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Of every write ever, and whether it was synced.
+    /// A hash of every write so far, and of whether it was synced.
     hash: u64,
     /// How often the synced rows have changed.
     version: u64,
-    /// Reading reports damage.
+    /// Reads report corruption.
     is_torn: bool,
 }
 
 impl SimDisk {
-    /// The handle of a new start; those of earlier ones are dead.
+    /// Returns the handle for a new start, and invalidates earlier handles.
     pub(crate) fn open(&self) -> Handle {
         let mut inner = self.0.lock();
         inner.start += 1;
@@ -87,7 +87,7 @@ impl SimDisk {
         self.handle(inner.start)
     }
 
-    /// The handle of a second process, while that of the first one goes on.
+    /// Returns a handle for a second process. The first one's handle stays valid.
     pub(crate) fn open_unlocked(&self) -> Handle {
         self.handle(self.0.lock().start)
     }
@@ -100,12 +100,12 @@ impl SimDisk {
         }
     }
 
-    /// The process has ended in order: what it wrote is not lost by that.
+    /// The process exited cleanly, which loses no writes.
     pub(crate) fn close(&self) {
         self.0.lock().start += 1;
     }
 
-    /// Something happens to the rows while nobody looks.
+    /// Corrupts the rows at rest.
     pub(crate) fn damage(&self, damage: Damage, dice: &mut Dice) {
         let mut inner = self.0.lock();
         if damage == Damage::Reported {
@@ -119,7 +119,7 @@ impl SimDisk {
         value[(bit / 8) as usize] ^= 1 << (bit % 8);
     }
 
-    /// The rows are those of an earlier time.
+    /// Restores the rows from an earlier copy.
     pub(crate) fn put_back(&self, rows: Rows) {
         let mut inner = self.0.lock();
         inner.start += 1;
@@ -128,8 +128,8 @@ impl SimDisk {
         inner.synced = rows;
     }
 
-    /// The machine loses its power: any number of the last unsynced batches are lost, the first of
-    /// those maybe in the middle, which loses it whole. Gives how many.
+    /// Simulates a power loss, which drops a random suffix of the unsynced batches. A partly written batch is lost
+    /// whole. Returns the number of lost batches.
     pub(crate) fn crash(&self, dice: &mut Dice) -> usize {
         let mut inner = self.0.lock();
         inner.start += 1;
@@ -140,7 +140,7 @@ impl SimDisk {
         written - kept
     }
 
-    /// Everything on it is lost.
+    /// Erases the disk.
     pub(crate) fn wipe(&self) {
         let mut inner = self.0.lock();
         inner.start += 1;
@@ -148,17 +148,17 @@ impl SimDisk {
         inner.synced.clear();
     }
 
-    /// What the writes from here on meet.
+    /// Injects a fault into subsequent writes.
     pub(crate) fn trouble(&self, trouble: Trouble) {
         self.0.lock().trouble = trouble;
     }
 
-    /// Lets the node crash after this many more writes and sends.
+    /// Makes the node crash after this many more writes and sends.
     pub(crate) fn light(&self, steps: u32) {
         self.0.lock().fuse = Some(steps);
     }
 
-    /// Whether the fuse has burnt down.
+    /// Whether the fuse has reached zero.
     pub(crate) fn is_burnt(&self) -> bool {
         self.0.lock().fuse == Some(0)
     }
@@ -168,19 +168,19 @@ impl SimDisk {
         self.0.lock().has_failed
     }
 
-    /// What the writes meet.
+    /// The fault currently injected into writes.
     pub(crate) fn failure(&self) -> Trouble {
         self.0.lock().trouble
     }
 
-    /// The next writes meet no trouble, and no fuse burns.
+    /// Clears the injected fault and the fuse.
     pub(crate) fn cure(&self) {
         let mut inner = self.0.lock();
         inner.trouble = Trouble::None;
         inner.fuse = None;
     }
 
-    /// One send, as a step of the fuse. Gives false if the node has crashed before it.
+    /// Counts one send against the fuse. Returns false if the node crashed before it.
     pub(crate) fn step(&self) -> bool {
         self.0.lock().burn()
     }
@@ -190,7 +190,7 @@ impl SimDisk {
         self.0.lock().busy
     }
 
-    /// A turn begins.
+    /// Begins a turn.
     pub(crate) fn begin(&self) {
         let mut inner = self.0.lock();
         inner.busy = 0;
@@ -212,14 +212,14 @@ impl SimDisk {
         self.0.lock().version
     }
 
-    /// Reads the rows that a crash cannot take.
+    /// Reads the durable rows.
     pub(crate) fn synced<T>(&self, read: impl FnOnce(&Rows) -> T) -> T {
         read(&self.0.lock().synced)
     }
 }
 
 impl Inner {
-    /// Makes all that was written durable.
+    /// Makes all writes durable.
     fn sync(&mut self) {
         while let Some(batch) = self.unsynced.pop_front() {
             self.version += 1;
@@ -231,7 +231,7 @@ impl Inner {
         }
     }
 
-    /// One step; false if the fuse has burnt down.
+    /// Counts one step. Returns false if the fuse has reached zero.
     fn burn(&mut self) -> bool {
         match &mut self.fuse {
             Some(0) => false,
@@ -248,7 +248,7 @@ impl Inner {
         if self.has_failed {
             return Err(DiskError::new("the disk has failed before"));
         }
-        // The step that burns the fuse down is written: the crash comes after it, before the answer.
+        // The write that exhausts the fuse still happens: the crash comes after it, before it returns.
         let is_alive = self.burn();
         if self.trouble == Trouble::Full {
             self.has_failed = true;
@@ -279,7 +279,7 @@ impl Inner {
     }
 }
 
-/// Does to `rows` what `batch` says. Gives the rows that it deletes.
+/// Applies `batch` to `rows`. Returns the deleted rows.
 fn apply(rows: &mut Rows, batch: &Batch) -> Rows {
     let mut deleted = Rows::new();
     for write in batch.writes() {
@@ -292,7 +292,7 @@ fn apply(rows: &mut Rows, batch: &Batch) -> Rows {
                     let range = (*column, from.clone())..(*column, to.clone());
                     let keys: Vec<_> = rows.range(range).map(|(key, _)| key.clone()).collect();
                     for key in keys {
-                        let value = rows.remove(&key).expect("it was found just now");
+                        let value = rows.remove(&key).expect("the key was just listed");
                         deleted.insert(key, value);
                     }
                 }
@@ -302,7 +302,7 @@ fn apply(rows: &mut Rows, batch: &Batch) -> Rows {
     deleted
 }
 
-/// The hash of a write, after those of `seed`.
+/// The hash of a write, chained to `seed`.
 fn hash(batch: &Batch, is_synced: bool, seed: u64) -> u64 {
     let mut hash = xxh3_64_with_seed(&[u8::from(is_synced)], seed);
     for write in batch.writes() {

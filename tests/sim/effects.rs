@@ -1,4 +1,4 @@
-//! What a turn wants done: messages travel, answers are checked.
+//! Executes the effects of a turn: delivers messages and checks responses.
 
 use gcache::ids::NodeId;
 use gcache::raft::envelope::{Envelope, Lane};
@@ -9,17 +9,17 @@ use crate::queue::{MILLISECOND, Micros};
 use crate::violation::{Checked, Promise, Violation};
 use crate::world::{Happening, World};
 
-/// The longest that a transport takes to say what became of a message.
+/// The maximum delay before the transport reports a message's delivery status.
 const REPORT_AFTER: Micros = 2_000 * MILLISECOND;
 
 impl World {
-    /// Does what node `id` wants done, `after` the beginning of its turn.
+    /// Executes an effect of node `id`, `after` the start of its turn.
     pub(crate) fn effect(&mut self, id: u64, after: Micros, effect: Effect) -> Checked {
         let now = self.queue.now();
         if self.trace.is_told() {
             self.tell(id, &effect);
         }
-        let node = self.nodes.get_mut(&id).expect("it has just turned");
+        let node = self.nodes.get_mut(&id).expect("the node just ran a turn");
         match effect {
             Effect::Send(lane, envelope) => {
                 self.trace.note(&[envelope.to.0]);
@@ -62,12 +62,12 @@ impl World {
             Effect::Diverged(..) if self.reported() => Ok(()),
             Effect::Diverged(peer, index) => Err(Violation::new(
                 Promise::SameState,
-                format!("node {id} has another state than {peer} at {index}, at {now}"),
+                format!("node {id} has diverged from {peer} at {index}, at {now}"),
             )),
         }
     }
 
-    /// A message leaves `after` this moment.
+    /// Sends a message with a delay of `after`.
     fn send(&mut self, after: Micros, lane: Lane, envelope: Envelope) {
         self.echo(&envelope);
         let (from, to) = (envelope.from.0, envelope.to.0);
@@ -91,7 +91,7 @@ impl World {
                 self.queue.push(second - now, copy);
             }
             Fate::Lost => {
-                // A stream that breaks is noticed; a packet that is lost among others often is not.
+                // A broken stream is noticed, but a single lost packet often is not.
                 if self.dice.chance(500) {
                     self.report(from, start, Event::Unreachable(envelope.to));
                 }
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// The transport tells a node something, sooner or later.
+    /// Schedules a transport report to a node, after a random delay.
     fn report(&mut self, node: u64, start: u64, event: Event) {
         let after = if self.dice.chance(800) {
             self.dice.within(100..50 * MILLISECOND)
@@ -113,7 +113,7 @@ impl World {
             .push(after, Happening::Report { node, start, event });
     }
 
-    /// A message is there; whether anybody is.
+    /// Delivers a message, if its recipient is running.
     pub(crate) fn arrive(&mut self, lane: Lane, envelope: Envelope, waits: Option<u64>) -> Checked {
         let (from, to) = (envelope.from.0, envelope.to);
         let reached = self.reached(to.0);
@@ -133,7 +133,7 @@ impl World {
         self.give(reached, start, Event::Receive(envelope))
     }
 
-    /// A line for people.
+    /// Adds a human-readable line to the trace.
     fn tell(&mut self, id: u64, effect: &Effect) {
         let now = self.queue.now();
         match effect {

@@ -1,24 +1,24 @@
-//! What wild runs are known to break: each fault and promise with the reason, and a seed that shows it.
+//! The known violations of wild runs: each fault and invariant, with the reason and a seed that reproduces it.
 //!
-//! A wild run may break what stands here, by the fault that it stands beside, and nothing else. What is mended
-//! must leave the list: each seed is run, and has to fail as it says.
+//! A wild run may violate only these invariants, and only after the listed fault. A fixed violation must be removed
+//! from the list: each seed is run and must fail as listed.
 
 use crate::faults::Fault;
 use crate::run::{self, Kind, Run};
 use crate::violation::Promise;
 
-/// Seeds among which another one is looked for, where an entry's shows nothing any more.
+/// The number of seeds searched for a replacement when an entry's seed no longer fails.
 const SEARCHED: u64 = 10_000;
 
-/// Why a promise is broken: what Raft, or a lease, assumes that does not happen, and what makes it so.
+/// The reason for a violation: the assumption of Raft or of leases that the fault breaks, and what upholds it.
 type Assumption = &'static str;
 
-/// A failure that is known.
+/// A known failure.
 struct Expected {
     fault: Fault,
     promise: Promise,
     reason: Assumption,
-    /// A wild seed that shows it.
+    /// A wild seed that reproduces it.
     seed: u64,
 }
 
@@ -31,23 +31,23 @@ const fn expected(fault: Fault, promise: Promise, reason: Assumption, seed: u64)
     }
 }
 
-/// The founder that comes back from the time when it was alone needs nobody to lead. It asks before it starts, and
-/// here those who know better do not answer, or have started again since and have heard nothing from it.
+/// A bootstrap node restored from when it was the only member can lead alone. It queries its peers before it starts,
+/// but here those with newer state do not respond, or have restarted since and received nothing from it.
 const FOUNDER: Assumption =
-    "no log goes back; most that do are refused, by what others remember who can be reached";
+    "logs never roll back; reachable peers that remember the newer log reject most that do";
 
-/// A voter that comes back with an old log has forgotten what it voted and acknowledged. So have others whom it
-/// asks, where they have started again since; and nobody hears what a leader writes.
+/// A voter restored from an old log has forgotten its votes and acknowledgments. So have the peers that it queries, if
+/// they have restarted since, and no peer observes a leader's own writes.
 const STALE: Assumption = FOUNDER;
 
 /// Two processes write one log, and each has its own vote.
 const TWICE: Assumption = "the file system keeps its locks, and names of tasks are not reused";
 
-/// Without most of its voters a cluster commits nothing.
+/// A cluster commits nothing without a majority of its voters.
 const MAJORITY: Assumption =
-    "most voters come back; `gcache cluster recover` is for when they do not";
+    "a majority of voters returns; `gcache cluster recover` is for when it does not";
 
-/// All of them.
+/// All known failures.
 const EXPECTED: [Expected; 20] = [
     expected(Fault::StaleCopy, Promise::OneLeaderPerTerm, STALE, 125),
     expected(Fault::StaleCopy, Promise::SameEntries, STALE, 1570),
@@ -88,7 +88,7 @@ const EXPECTED: [Expected; 20] = [
         21_035_146,
     ),
     expected(Fault::MajorityLost, Promise::Progress, MAJORITY, 13),
-    // Nobody leads, who would compare the states.
+    // There is no leader to compare the states.
     expected(
         Fault::MajorityLost,
         Promise::DivergenceIsReported,
@@ -98,7 +98,7 @@ const EXPECTED: [Expected; 20] = [
 ];
 
 impl Expected {
-    /// Whether `run` broke this promise after this fault.
+    /// Whether `run` violated this invariant after this fault.
     fn is_shown_by(&self, run: &Run) -> bool {
         let broken = run.violation.as_ref().map(|violation| violation.promise);
         let happened = run.wild.contains(&self.fault) && run.seen.has(self.fault);
@@ -106,7 +106,7 @@ impl Expected {
     }
 }
 
-/// Whether `run` broke a promise as it is known to.
+/// Whether the violation in `run` is a known one.
 pub(crate) fn accepts(run: &Run) -> bool {
     EXPECTED.iter().any(|expected| expected.is_shown_by(run))
 }
@@ -126,7 +126,7 @@ fn what_is_expected_to_fail_still_fails() {
         } = expected;
         let other = (0..SEARCHED).find(|seed| shows(*seed));
         panic!(
-            "{fault:?} breaks {promise:?} no more with seed {seed}, but with {other:?}: {reason:?}"
+            "{fault:?} no longer violates {promise:?} with seed {seed}; try {other:?}: {reason:?}"
         );
     }
 }

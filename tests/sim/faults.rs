@@ -1,7 +1,7 @@
-//! What goes wrong: the kinds of faults, and which of them a run has seen.
+//! The kinds of faults, and which of them a run has seen.
 //!
-//! A run draws some kinds and leaves out the others, so that one kind does not hide another's effects. What
-//! every run draws from must break nothing; some of what only wild runs have does (`expected`).
+//! A run draws a subset of the kinds, so that one kind does not mask another's effects. Plain faults must cause no
+//! violation; some wild faults do (see `expected`).
 
 use crate::dice::Dice;
 
@@ -14,75 +14,75 @@ pub(crate) enum Fault {
     Duplicate,
     /// A message overtakes another.
     Reorder,
-    /// A message is late, up to seconds.
+    /// A message is delayed by up to several seconds.
     Late,
-    /// The nodes are in two halves that do not hear each other.
+    /// A network partition splits the nodes into two halves.
     Partition,
-    /// One node is heard and hears nothing, or hears and is not heard.
+    /// An asymmetric partition: one node can send but not receive, or the reverse.
     OneWay,
-    /// Two halves that only one node hears both of.
+    /// Two partitioned halves, with one node that reaches both.
     Bridge,
-    /// One node, mostly the leader, is alone.
+    /// One node, usually the leader, is isolated.
     Isolate,
-    /// A node loses its power between two turns.
+    /// A node loses power between two turns.
     Crash,
-    /// A node loses its power between two writes or sends of a turn.
+    /// A node loses power between two writes or sends of a turn.
     CrashInTurn,
-    /// A crash took writes that were not synced.
+    /// A crash lost unsynced writes.
     LostWrites,
-    /// A node stands still and then does all it has missed.
+    /// A node pauses, then processes its backlog.
     Pause,
-    /// An fsync fails: the node is dead until it is started again.
+    /// An fsync fails: the node is down until it restarts.
     SyncFails,
-    /// The disk is full: the node is dead until it is started again.
+    /// The disk is full: the node is down until it restarts.
     Full,
-    /// The disk takes its time.
+    /// The disk is slow.
     SlowDisk,
     /// A clock runs far too fast or too slowly.
     Clock,
-    /// A node's disk comes back empty: the node never does.
+    /// A node's disk is wiped, and the node never returns.
     Wipe,
     /// A node joins.
     Join,
-    /// A voter takes another's place, in one joint change.
+    /// One voter replaces another in a single joint change.
     Swap,
     /// A node is removed from the quorum, then from the members.
     Remove,
-    /// A leader hands over.
+    /// A leader transfers leadership.
     Transfer,
-    /// Messages arrive that are of another cluster, for another node, or that no node made so.
+    /// Messages arrive that are from another cluster, for another node, or malformed.
     Stray,
-    /// A message arrives once more, up to half a minute later.
+    /// A message is replayed up to 30 seconds later.
     Replay,
     /// A write takes seconds.
     Hang,
-    /// A write takes longer than the watchdog waits.
+    /// A write exceeds the watchdog's timeout.
     Stall,
     /// A synced write is torn: RocksDB reports it when the directory is opened.
     Torn,
-    /// A bit of a row is another one.
+    /// A bit of a row is flipped.
     Flip,
-    /// An old copy of a directory is put back.
+    /// A directory is restored from an old copy.
     StaleCopy,
-    /// A copy of the founder's directory from the time when it was alone is put back.
+    /// The bootstrap node's directory is restored from when it was the only member.
     FounderCopy,
-    /// A second process waits for the lock of a directory, and has it as soon as the first one ends.
+    /// A second process waits for a directory's lock, and acquires it as soon as the first exits.
     SecondProcess,
-    /// A second process runs on a directory, since its lock was lost.
+    /// A second process runs on a directory, because its lock was lost.
     LostLock,
     /// Members run an older executable, and are upgraded.
     OldVersion,
     /// A member is started with an older executable than before.
     Rollback,
-    /// A node never comes back.
+    /// A node is lost permanently.
     NeverBack,
-    /// Most voters never come back.
+    /// A majority of voters is lost permanently.
     MajorityLost,
-    /// Nodes are stopped, any number of them, in any order and at any gap.
+    /// Any number of nodes are stopped, in any order and at any interval.
     Stop,
     /// Processes are suspended, and so are their clocks.
     Freeze,
-    /// A node's state becomes another than the others'.
+    /// A node's state diverges from the others'.
     Diverge,
 }
 
@@ -112,7 +112,7 @@ impl Fault {
         Self::Transfer,
     ];
 
-    /// The kinds that wild runs have besides: each of them one at least.
+    /// The additional kinds of wild runs. Each wild run has at least one.
     pub(crate) const WILD: [Self; 17] = [
         Self::Stray,
         Self::Replay,
@@ -164,19 +164,19 @@ impl std::fmt::Debug for Seen {
 }
 
 impl Seen {
-    /// It happened.
+    /// Records one occurrence.
     pub(crate) fn add(&mut self, fault: Fault) {
         self.0[fault as usize] += 1;
     }
 
-    /// All that another run saw, too.
+    /// Adds the counts of another run.
     pub(crate) fn merge(&mut self, other: &Self) {
         for (own, more) in self.0.iter_mut().zip(other.0) {
             *own += more;
         }
     }
 
-    /// Whether it ever happened.
+    /// Whether the fault ever occurred.
     pub(crate) fn has(&self, fault: Fault) -> bool {
         self.0[fault as usize] > 0
     }

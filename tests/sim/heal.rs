@@ -1,4 +1,4 @@
-//! After all is healed: within a named time the nodes agree, commit again and owe nobody an answer.
+//! Liveness: within a time limit after all faults heal, the nodes converge, commit again and resolve every request.
 
 use gcache::ids::NodeId;
 use gcache::membership::ending::REOPEN_AFTER_MS;
@@ -12,19 +12,19 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::{Checked, Promise, Violation};
 use crate::world::{Happening, World};
 
-/// Within this long after everything is well there is one leader, and all that the quorum names agree. Logs that
-/// have failed are opened again first.
+/// The time after healing within which there is one leader and all quorum members converge. It starts after failed logs
+/// have been reopened.
 const HEALED_WITHIN: Micros = 40 * SECOND;
 
-/// Within this long after that, and after the time in which a silent member is down, under one leader, whoever runs
-/// is up with a lease, and whoever does not is down.
+/// The further time, on top of the down timeout and under one leader, within which every running member is up with a
+/// lease and every other member is down.
 const LEASES_WITHIN: Micros = 10 * SECOND;
 
-/// How often it is looked whether they do.
+/// The polling interval for these conditions.
 const LOOK_EVERY: Micros = 250 * MILLISECOND;
 
 impl World {
-    /// Heals everything and waits for the nodes to agree, and for one more commit on all of them.
+    /// Heals all faults, then waits for the nodes to converge and for one more commit on all of them.
     pub(crate) fn recover(&mut self) -> Checked {
         self.heal();
         let reopens = if self.is_wild(Fault::Stall) {
@@ -42,7 +42,7 @@ impl World {
                 proposed.is_some_and(|request| !self.checks.requests.is_open(request));
             let leases = self.leases_are_well();
             let is_over = is_answered && self.owed().is_ok() && leases.is_ok();
-            // A new leader has granted nothing yet, and takes nobody for down for a while.
+            // A new leader has granted no leases yet, and waits before it marks a member down.
             leases_by = leases_by.filter(|(leader, _)| now.as_ref() == Ok(leader));
             if let Ok(leader) = now {
                 let down_ms = self.checks.log.state().timing().down_ms;
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Lets time pass.
+    /// Advances simulated time.
     pub(crate) fn pass(&mut self, time: Micros) -> Checked {
         self.queue.push(time, Happening::Look);
         let until = self.queue.now() + time;
@@ -85,7 +85,7 @@ impl World {
         Ok(())
     }
 
-    /// The leader that all agree with, or why there is none.
+    /// The leader that all nodes agree on, or why there is none.
     pub(crate) fn agreed(&self) -> Result<u64, String> {
         let quorum = self.checks.log.state().quorum();
         if quorum.is_joint() {
@@ -93,14 +93,14 @@ impl World {
         }
         let leaders = self.up(|node| node.role.is_leader && quorum.contains(NodeId(node.id)));
         let [leader] = leaders[..] else {
-            return Err(format!("these lead: {leaders:?}"));
+            return Err(format!("expected one leader, found {leaders:?}"));
         };
         let last = self.checks.log.last();
         for id in quorum.voters.iter().chain(&quorum.learners) {
             let Some(node) = self.nodes.get(&id.0).filter(|node| !node.is_gone) else {
                 continue;
             };
-            // That it has the right state there was compared when it applied it.
+            // Its state at that index was checked when it applied the entry.
             let applied = node.driver.as_ref().map(|driver| driver.applied());
             if applied != Some(last) {
                 return Err(format!("node {id} has applied {applied:?} of {last}"));
@@ -109,8 +109,8 @@ impl World {
         Ok(leader)
     }
 
-    /// Whether whoever runs and hears the log is up and has a lease, and whoever does not is down and owns
-    /// nothing; or why not. While half of the members are silent, nobody is taken for down.
+    /// Checks that every running member that receives the log is up with a lease, and that every stopped member is down
+    /// and owns nothing. While half of the members are silent, none is marked down.
     fn leases_are_well(&self) -> Result<(), String> {
         if !self.has_leases {
             return Ok(());
@@ -140,18 +140,18 @@ impl World {
             return Ok(());
         }
         if let Some(id) = silent.into_iter().find(|id| !is_up(**id)) {
-            return Err(format!("node {id} is dead and not down"));
+            return Err(format!("node {id} is dead but not marked down"));
         }
         let mut down = state
             .members()
             .filter(|member| member.status == MemberStatus::Down);
         let owner = down.find(|member| state.table().owned_by(member.id) > 0);
         owner.map_or(Ok(()), |member| {
-            Err(format!("node {} is down and owns", member.id))
+            Err(format!("node {} is down but an owner", member.id))
         })
     }
 
-    /// Whether a node owes an answer. One that was removed hears no more of what it proposed.
+    /// Checks that no request is unresolved. A removed node never learns the outcome of its proposals.
     fn owed(&self) -> Checked {
         let quorum = self.checks.log.state().quorum();
         self.checks
@@ -159,7 +159,7 @@ impl World {
             .owed(self.queue.now(), |node| quorum.contains(NodeId(node)))
     }
 
-    /// At the end: all that runs and has applied all has the same state, and all is answered.
+    /// Final checks: all running, caught-up nodes have the same state, and every request is resolved.
     fn finish(&self) -> Checked {
         let last = self.checks.log.last();
         for node in self.nodes.values() {

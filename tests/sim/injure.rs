@@ -1,4 +1,4 @@
-//! How things break: one fault after the other, each for a while.
+//! Fault injection: one fault after another, each for a limited time.
 
 use crate::check::disk::hard;
 use crate::disk::{SimDisk, Trouble};
@@ -8,23 +8,23 @@ use crate::node::Node;
 use crate::queue::{MILLISECOND, Micros};
 use crate::world::{Happening, World};
 
-/// How long something stays broken.
+/// How long a fault lasts.
 const BROKEN: std::ops::Range<Micros> = 200 * MILLISECOND..4_000 * MILLISECOND;
 
 /// How long a node is down.
 const DOWN: std::ops::Range<Micros> = 50 * MILLISECOND..3_000 * MILLISECOND;
 
-/// How many times as long all that lasts in a run with leases, which are lost after seconds only.
+/// The multiplier for these durations in a run with leases, which take seconds to expire.
 const LONGER_WITH_LEASES: Micros = 2;
 
-/// After a pause with leases, how much later than a node's other threads its driver may go on.
+/// How much later than a node's other threads its driver may resume after a pause, in a run with leases.
 const THAW: std::ops::Range<Micros> = 0..50 * MILLISECOND;
 
 /// The most writes and sends before a crash within a turn.
 const FUSE_MAX: u64 = 12;
 
 impl World {
-    /// Something breaks, and the next thing is planned.
+    /// Injects a fault and schedules the next.
     pub(crate) fn injure(&mut self) {
         if self.is_healed {
             return;
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// Bad weather, on every link.
+    /// Degrades every link.
     fn storm(&mut self, fault: Fault) {
         let share = self.dice.within(20..300) as u32;
         let weather = &mut self.network.weather;
@@ -66,8 +66,8 @@ impl World {
         self.queue.push(calm, Happening::Calm);
     }
 
-    /// What a leader is answered is late, and then it is alone: it hears that it leads when the others
-    /// follow another.
+    /// Delays responses to a leader and then isolates it, so that its leadership is confirmed when the others already
+    /// follow a new leader.
     fn answer_late(&mut self) {
         let leaders = self.up(|node| node.role.is_leader);
         self.network.weather.late_to = self.dice.pick(&leaders);
@@ -75,7 +75,7 @@ impl World {
         self.queue.push(soon, Happening::IsolateLeader);
     }
 
-    /// Links are cut.
+    /// Cuts links.
     fn cut(&mut self, fault: Fault) {
         let mut all: Vec<u64> = self.nodes.keys().copied().collect();
         if all.len() < 3 {
@@ -102,7 +102,7 @@ impl World {
         self.queue.push(mended, Happening::Mend);
     }
 
-    /// A leader is alone for longer than others wait for it.
+    /// Isolates a leader for longer than the election timeout.
     pub(crate) fn isolate_leader(&mut self) {
         let leaders = self.up(|node| node.role.is_leader);
         if let Some(leader) = self.dice.pick(&leaders).filter(|_| !self.is_healed) {
@@ -112,7 +112,7 @@ impl World {
         }
     }
 
-    /// Cuts the links to a node and from it.
+    /// Cuts a node's inbound links, outbound links or both.
     fn cut_off(&mut self, victim: u64, is_deaf: bool, is_mute: bool) {
         let all: Vec<u64> = self.nodes.keys().copied().collect();
         for other in all.into_iter().filter(|other| *other != victim) {
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// How long something lasts.
+    /// Draws a fault's duration.
     fn a_while(&mut self, range: std::ops::Range<Micros>) -> Micros {
         let drawn = self.dice.within(range);
         if self.has_leases {
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// The node that something happens to: a leader as often as not.
+    /// Picks the target of a fault: a leader half of the time.
     pub(crate) fn victim(&mut self) -> u64 {
         let leaders = self.up(|node| node.role.is_leader);
         let all = self.up(|_| true);
@@ -144,7 +144,7 @@ impl World {
         leader.or_else(|| self.dice.pick(&all)).unwrap_or_default()
     }
 
-    /// Something happens to one node.
+    /// Injects a fault into one node.
     fn strike(&mut self, fault: Fault) {
         let (id, now) = (self.victim(), self.queue.now());
         let may_stall = self.is_wild(Fault::Stall);
@@ -166,7 +166,7 @@ impl World {
             Fault::SyncFails => return node.disk.trouble(Trouble::SyncFails),
             Fault::Full => return node.disk.trouble(Trouble::Full),
             Fault::Pause => {
-                // A disk that hangs for minutes is not woken by it.
+                // A pause does not shorten a disk stall that lasts minutes.
                 let hangs_until = if may_stall { node.busy_until } else { 0 };
                 node.busy_until = hangs_until.max(now + broken + thaw);
                 node.paused_until = now + broken;
@@ -181,14 +181,14 @@ impl World {
         self.queue.push(broken, Happening::Cure { node: id, start });
     }
 
-    /// A node's disk and clock are well again.
+    /// Restores a node's disk and clock.
     pub(crate) fn cure(&mut self, id: u64, start: u64) {
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.start == start) {
             node.cure();
         }
     }
 
-    /// A node has lost its power, or its disk failed. It starts again after a while.
+    /// Handles a node's power loss or disk failure, and schedules its restart.
     pub(crate) fn died(&mut self, id: u64) {
         if self.log_failed(id) {
             return;
@@ -223,7 +223,7 @@ impl World {
         self.queue.push(down, Happening::Restart(id));
     }
 
-    /// A node's disk comes back empty, so the node never does. Only where the others can do without it.
+    /// Wipes a node's disk, so that the node never returns. Only if the cluster can tolerate the loss.
     fn wipe(&mut self) {
         let is_other_lost = self.nodes.values().any(|node| node.is_gone);
         if is_other_lost || !self.can_lose_a_voter() {
@@ -239,7 +239,7 @@ impl World {
         }
     }
 
-    /// Whether all can do without one of the voters for good.
+    /// Whether the cluster can tolerate the permanent loss of one voter.
     pub(crate) fn can_lose_a_voter(&self) -> bool {
         let quorum = self.checks.log.state().quorum();
         let is_well = |id: &gcache::ids::NodeId| {
@@ -252,7 +252,7 @@ impl World {
             && self.churn.is_quiet()
     }
 
-    /// Whether no voter would come back to an earlier quorum. One that does may need those who left it.
+    /// Whether no voter would restart with an earlier quorum, in which it might need members that have since left.
     fn is_settled(&self) -> bool {
         let log = &self.checks.log;
         let quorum = log.state().quorum();
@@ -261,7 +261,7 @@ impl World {
         !quorum.is_joint() && voters.all(knows)
     }
 
-    /// Everything is well again, and stays so.
+    /// Heals all faults for the rest of the run.
     pub(crate) fn heal(&mut self) {
         self.is_healed = true;
         self.network.mend();
@@ -295,7 +295,7 @@ impl World {
 }
 
 impl Node {
-    /// Its disk and its clock are well again.
+    /// Restores its disk and clock.
     fn cure(&mut self) {
         self.disk.cure();
         self.tick = crate::node::TICK;

@@ -1,4 +1,4 @@
-//! Mistakes about leases that members and leaders can be told to make, and that each is found.
+//! Lease bugs that can be injected into members and leaders, and tests that each is detected.
 
 use gcache::topology::leader::mistake::Mistake;
 
@@ -6,38 +6,38 @@ use crate::run::{self, Flaw, Kind};
 use crate::violation::Promise;
 use crate::wild;
 
-/// Seeds within which a mistake is found.
+/// The number of seeds within which a bug must be detected.
 const SEEDS: u64 = 400;
 
-/// A mistake about leases.
+/// An injected lease bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lapse {
     /// A lease is counted from the arrival of its grant.
     CountedFromArrival,
-    /// A renewal is answered without asking a quorum.
+    /// A renewal is granted without consulting a quorum.
     NoQuorum,
-    /// A member is down after one second.
+    /// A member is marked down after one second.
     DownAfterOneSecond,
-    /// A member gets a grant while its fail-over is under way.
+    /// A member gets a grant while its failover is in progress.
     GrantWhileFailing,
-    /// A new leader takes those for down whom it has never heard of.
+    /// A new leader immediately marks down the members that have not contacted it.
     NoWaitOfNewLeader,
-    /// A grant counts before its epoch is applied.
+    /// A grant takes effect before its epoch is applied.
     EpochNotAwaited,
     /// A reset is acknowledged before it is settled.
     ResetNotAwaited,
-    /// The clock of a lease stands still while its machine is suspended.
+    /// The lease clock stops while its machine is suspended.
     ClockStandsStill,
-    /// A shorter down time comes with the shorter lease, while longer leases run.
+    /// The down timeout is lowered together with the lease duration, while longer leases are still valid.
     LoweredAtOnce,
-    /// A member gets connections that another has not given back yet.
+    /// A member gets connections that another has not released yet.
     SharedTwice,
-    /// A process that starts again has its whole share before it holds a lease.
+    /// A restarted process uses its whole share before it holds a lease.
     ShareBeforeLease,
 }
 
 impl Lapse {
-    /// The mistake that the product's leader makes, if it is one of the leader.
+    /// The corresponding bug in the production leader, if this is a leader bug.
     pub(crate) fn of_leader(self) -> Option<Mistake> {
         match self {
             Self::DownAfterOneSecond => Some(Mistake::DownAfterOneSecond),
@@ -55,8 +55,8 @@ impl Lapse {
     }
 }
 
-/// The first seed: shortly before one that has found the mistake, where that spares half a minute. Another change of
-/// the histories costs the time again, and no more.
+/// The first seed to try: just before one known to detect the bug, where that saves half a minute. If the histories
+/// change, the test only becomes slower again.
 fn begin(lapse: Lapse) -> u64 {
     match lapse {
         Lapse::CountedFromArrival => 330,
@@ -65,7 +65,7 @@ fn begin(lapse: Lapse) -> u64 {
     }
 }
 
-/// One of the seeds finds the mistake.
+/// Asserts that one of the seeds detects the bug.
 fn is_caught(lapse: Lapse, promises: &[Promise]) {
     let flaw = Some(Flaw::Lease(lapse));
     let mut first = begin(lapse);
@@ -77,14 +77,14 @@ fn is_caught(lapse: Lapse, promises: &[Promise]) {
         };
         let violation = run::run_as(Kind::Plain, seed, flaw)
             .violation
-            .expect("the seed broke a promise before");
+            .expect("the seed violated an invariant before");
         if promises.contains(&violation.promise) {
             return;
         }
-        // It may break others, too: nodes without a lease do nothing wrong.
+        // The bug may also violate other invariants: nodes without a lease do nothing wrong.
         first = seed + 1;
     }
-    panic!("{SEEDS} seeds do not find that {lapse:?} breaks one of {promises:?}");
+    panic!("in {SEEDS} seeds, {lapse:?} violates none of {promises:?}");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn the_checker_catches_a_whole_share_on_an_old_state() {
 #[test]
 fn the_checker_catches_a_clock_that_stands_still() {
     let flaw = Some(Flaw::Lease(Lapse::ClockStandsStill));
-    // The others suspend nobody who holds a lease.
+    // The other seeds suspend no lease holder.
     let seeds = (0..).filter(|seed| wild::suspends_holders(*seed));
     let mut broken = seeds.take(SEEDS as usize).filter_map(|seed| {
         let violation = run::run_as(Kind::Wild, seed, flaw).violation?;

@@ -1,4 +1,4 @@
-//! The shell around the product's leader: its turns, and what it wants done over the simulated Raft.
+//! The I/O shell around the production leader: runs its turns and executes its effects over the simulated Raft.
 
 use gcache::ids::{Epoch, Generation, GroupId, NodeId};
 use gcache::raft::event::{Event as RaftEvent, Outcome, RequestId};
@@ -14,11 +14,11 @@ use crate::queue::{MILLISECOND, Micros};
 use crate::violation::{Checked, Promise, ensure};
 use crate::world::{Happening, World};
 
-/// How long a leader waits for the quorum to confirm that it leads, and for the end of a step.
+/// The timeouts for a quorum to confirm leadership, and for a step to complete.
 const QUESTION_PATIENCE: Micros = 2_000 * MILLISECOND;
 const STEP_PATIENCE: Micros = 3_000 * MILLISECOND;
 
-/// How long a caller of a leader waits at most: a removal, and a step of it.
+/// The longest that a leader's caller may wait: a removal plus one of its steps.
 const CALLER_PATIENCE: Micros = 15_000 * MILLISECOND;
 
 impl World {
@@ -32,7 +32,7 @@ impl World {
         self.lead(id, Event::Remove(caller, member))
     }
 
-    /// A turn of the leader of node `id`.
+    /// Runs one turn of the leader on node `id`.
     pub(crate) fn lead(&mut self, id: u64, event: Event) -> Checked {
         let now = self.queue.now();
         let Some(node) = self.nodes.get_mut(&id) else {
@@ -52,7 +52,7 @@ impl World {
         let effects = leasing.leader.turn(&around, event);
         let start = node.start;
         for effect in effects {
-            // Not at once: an answer may come at once, and it is another turn.
+            // Deferred: the response may be immediate, and needs its own turn.
             self.queue.push(
                 0,
                 Happening::Lead {
@@ -65,7 +65,7 @@ impl World {
         Ok(())
     }
 
-    /// What the leader of a node wants done, if the node still runs.
+    /// Executes an effect of a node's leader, if the node is still running.
     pub(crate) fn led(&mut self, id: u64, start: u64, effect: Effect) -> Checked {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.start == start) else {
             return Ok(());
@@ -81,7 +81,7 @@ impl World {
                 match answer {
                     Answer::Granted(grant) => self.say(id, member, Said::Granted(grant)),
                     Answer::Removed => self.say(id, member, Said::Removed),
-                    // The member asks again.
+                    // The member retries.
                     Answer::Refused(_) | Answer::NotLeader => Ok(()),
                 }
             }
@@ -93,7 +93,7 @@ impl World {
                 },
             ),
             Effect::Ask(question) => {
-                // Known before the answer, which may come at once.
+                // Record the request first: the response may be immediate.
                 let request = self.checks.requests.next();
                 leasing.questions.insert(request, question);
                 self.lose_patience(id, request, QUESTION_PATIENCE);
@@ -125,9 +125,9 @@ impl World {
         }
     }
 
-    /// A request has an outcome; maybe a leader waits for it.
+    /// Passes a request's outcome to the leader, if it is waiting for it.
     pub(crate) fn leased(&mut self, id: u64, request: RequestId, outcome: &Outcome) -> Checked {
-        // The driver's state is as new as what it answers.
+        // The driver's state is at least as new as its response.
         let Some(node) = self.nodes.get_mut(&id) else {
             return Ok(());
         };
@@ -154,7 +154,7 @@ impl World {
         Ok(())
     }
 
-    /// Whoever waits for `request` does so for this long and no longer: then its outcome is unknown.
+    /// Sets a timeout for `request`, after which its outcome is unknown.
     fn lose_patience(&mut self, id: u64, request: RequestId, patience: Micros) {
         let start = self.nodes.get(&id).map_or(0, |node| node.start);
         let overdue = Happening::Overdue {
@@ -165,7 +165,7 @@ impl World {
         self.queue.push(patience, overdue);
     }
 
-    /// A leader waits for `request` no longer, if it still does.
+    /// Times out `request`, if the leader is still waiting for it.
     pub(crate) fn overdue(&mut self, id: u64, start: u64, request: RequestId) -> Checked {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.start == start) else {
             return Ok(());
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    /// A turn of the leader of node `id` once the present effects are done: the state is as new as the outcome.
+    /// Schedules a leader turn on node `id` after the current effects, so that its state is as new as the outcome.
     fn lead_soon(&mut self, id: u64, event: Event) -> Checked {
         let start = self.nodes.get(&id).map_or(0, |node| node.start);
         self.queue.push(
@@ -197,7 +197,7 @@ impl World {
         Ok(())
     }
 
-    /// The leader of a node hears something, if the node still runs.
+    /// Delivers an event to a node's leader, if the node is still running.
     pub(crate) fn heard(&mut self, id: u64, start: u64, event: Event) -> Checked {
         if self.nodes.get(&id).is_some_and(|node| node.start == start) {
             self.lead(id, event)
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// Every caller of a leader is answered sooner or later: here those that have waited for too long.
+    /// Checks that every caller of a leader gets a response: none may have waited too long.
     pub(crate) fn leaders_answer(&self) -> Checked {
         let now = self.queue.now();
         for node in self.nodes.values().filter(|node| node.is_up()) {
@@ -223,7 +223,7 @@ impl World {
         Ok(())
     }
 
-    /// Resets are acknowledged that all have heard of.
+    /// Acknowledges the resets that are settled on all members.
     fn acknowledge_resets(&mut self, id: u64) -> Checked {
         let Some(leasing) = self.leasing(id) else {
             return Ok(());

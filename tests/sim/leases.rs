@@ -1,7 +1,7 @@
-//! The shell around the product's leases, over the simulated network: members send renewals and announce
-//! themselves, and each has a [`Leader`], whose shell is `leading`.
+//! The I/O shell around the production leases, over the simulated network. Members send renewals and announcements, and
+//! each has a [`Leader`], whose shell is `leading`.
 //!
-//! Only in some runs: a leader that replaces members changes what else there is to be seen.
+//! Only some runs have leases, because a leader that replaces members changes which other behavior a run can reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,22 +31,22 @@ use crate::queue::{MILLISECOND, Micros};
 use crate::violation::Checked;
 use crate::world::{Happening, World};
 
-/// One run of so many has leases.
+/// One in this many runs has leases.
 pub(crate) const ONE_RUN_OF: u64 = 5;
 
-/// How often a node looks at its lease, and a leader for a step to take.
+/// The interval at which a node checks its lease and a leader checks for a step to take.
 pub(crate) const LOOK_EVERY: Micros = 250 * MILLISECOND;
 
-/// How often, in a thousand, a leader looks for a step when a renewal has arrived.
+/// The probability, per mille, that a leader checks for a step as soon as a renewal arrives.
 const LOOKS_AT_ONCE: u32 = 500;
 
-/// How fast clocks run, in millionths of a right one: all that is allowed.
+/// Clock rates in millionths of real time, which span the allowed drift.
 const RATES: [u64; 3] = [990_000, 1_010_000, 1_000_000];
 
-/// What a clock shows when its process starts, in milliseconds.
+/// A clock's reading at process start, in milliseconds.
 const FIRST_MS: u64 = 10_000;
 
-/// How many voters a cluster should have.
+/// The target voter counts.
 const VOTERS: [usize; 2] = [3, 5];
 
 /// Whether the run of this seed has leases.
@@ -54,12 +54,12 @@ pub(crate) fn has_leases(seed: u64) -> bool {
     seed.is_multiple_of(ONE_RUN_OF)
 }
 
-/// What nodes say to each other beside Raft.
+/// Messages between nodes, other than Raft's.
 #[derive(Clone, Debug)]
 pub(crate) enum Said {
     Renewal(Renewal),
     Granted(Grant),
-    /// The leader is asked to commit what a member says of itself.
+    /// Asks the leader to commit a member's announcement.
     Enter(Command),
     /// The member was removed.
     Removed,
@@ -69,35 +69,35 @@ pub(crate) enum Said {
 pub(crate) struct Leasing {
     rate: u64,
     started: Micros,
-    /// Whether its clock stands still while its machine is suspended: a mistake.
+    /// Injected bug: its clock stops while its machine is suspended.
     stands_still: bool,
-    /// From when until when that was so.
+    /// The start and end of each such suspension.
     suspended: Vec<(Micros, Micros)>,
     pub(crate) lease: Lease,
     settings: Settings,
     pub(crate) leader: Leader,
     pub(crate) settled: Settled,
-    /// Which member each caller of the leader is, and since when it waits.
+    /// The member behind each caller of the leader, and when it began to wait.
     pub(crate) callers: BTreeMap<Caller, (u64, Micros)>,
     next_caller: u64,
     pub(crate) questions: BTreeMap<RequestId, Question>,
-    /// The terms of the steps under way.
+    /// The terms of the steps in progress.
     pub(crate) steps: BTreeMap<RequestId, u64>,
-    /// Resets that nobody has acknowledged yet, by the epoch that has to be settled first.
+    /// Unacknowledged resets, each with the epoch that must be settled first.
     pub(crate) resets: Vec<(Epoch, GroupId, Generation)>,
     /// The term of these resets.
     term: u64,
     announcing: Announcing,
-    /// Whether it announces what the state knew of its node when it started.
+    /// Whether its announcement is based on its member record in the state at startup.
     is_known: bool,
-    /// Nothing is announced before this moment.
+    /// The earliest time of the next announcement.
     announces_at: Micros,
     report: MoveReport,
     pub(crate) open: Open,
 }
 
 impl Leasing {
-    /// The leases of node `id`, whose clock is wrong in its own way.
+    /// The lease state of node `id`, with its own clock drift.
     pub(crate) fn new(seed: u64, id: u64, lapse: Option<Lapse>) -> Self {
         let voters = VOTERS[(seed / ONE_RUN_OF % 2) as usize];
         let settings = Settings {
@@ -127,7 +127,7 @@ impl Leasing {
         }
     }
 
-    /// Its node has started.
+    /// Resets the state when its node starts.
     pub(crate) fn started(&mut self, id: u64, incarnation: u64, state: &State, now: Micros) {
         self.started = now;
         self.suspended.clear();
@@ -145,8 +145,8 @@ impl Leasing {
         self.resets.clear();
     }
 
-    /// Begins to announce the start of its node. One that has just joined is not in its own state yet, and its name is
-    /// not that of its number.
+    /// Begins announcing its node's start. A node that has just joined is not in its own state yet, and its name does
+    /// not follow from its ID.
     fn describe(&mut self, id: u64, state: &State) {
         let own = own(id, state, self.lease.incarnation());
         self.is_known = own.is_some();
@@ -154,12 +154,12 @@ impl Leasing {
         self.announcing = Announcing::new(NodeId(id), own);
     }
 
-    /// Its node has applied this.
+    /// Handles a state that its node has applied.
     pub(crate) fn applied(&mut self, id: u64, state: &State) {
         let since = state.table().latest_since(NodeId(id));
         self.lease.applied(state.epoch(), since);
         self.connect(id, state, false);
-        // Nothing is kept in memory here: what comes has arrived at once.
+        // This simulation caches nothing, so incoming moves are warm at once.
         let coming = state.table().iter().filter_map(|(_, at)| at.move_to);
         let coming = coming.filter(|moving| moving.to == NodeId(id));
         if let Some(warmed) = coming.map(|moving| moving.tenure).max() {
@@ -168,13 +168,13 @@ impl Leasing {
         }
     }
 
-    /// Its node stops in a moment: moves from it wait for nothing any more.
+    /// Reports that its node is about to stop, so that moves from it no longer wait.
     fn stops_soon(&mut self) {
         self.report.stops_soon = true;
         self.lease.reports(self.report);
     }
 
-    /// What its clock shows.
+    /// The reading of its clock.
     pub(crate) fn clock(&self, now: Micros) -> Millis {
         let stood = self.suspended.iter();
         let stood = stood.map(|(from, until)| now.min(*until).saturating_sub(*from));
@@ -182,45 +182,45 @@ impl Leasing {
         Millis(FIRST_MS + passed / MILLISECOND)
     }
 
-    /// Its machine is suspended.
+    /// Records a suspension of its machine.
     pub(crate) fn suspend(&mut self, from: Micros, until: Micros) {
         if !self.stands_still {
             return;
         }
         match self.suspended.last_mut() {
-            // It is suspended already, until then or longer.
+            // Already suspended: extend the suspension if necessary.
             Some((_, last)) if *last >= from => *last = until.max(*last),
             _ => self.suspended.push((from, until)),
         }
     }
 
-    /// Its machine goes on now at the latest.
+    /// Ends any suspension of its machine now.
     pub(crate) fn resume(&mut self, now: Micros) {
         if let Some((_, until)) = self.suspended.last_mut() {
             *until = now.min(*until);
         }
     }
 
-    /// Whether it holds a lease, as it believes.
+    /// Whether its lease is valid by its own clock.
     pub(crate) fn is_valid(&self, now: Micros) -> bool {
         self.lease.is_valid(self.clock(now))
     }
 
-    /// What it may do for what it owns by this route.
+    /// Its duty as the owner on this route.
     pub(crate) fn duty(&self, route: &Route, now: Micros) -> Duty {
         LeaseState::from(&self.lease).duty(CacheRole::Owner, route, self.clock(now))
     }
 
-    /// Its node leads from now on, or leads no more.
+    /// Handles a gain or loss of leadership.
     pub(crate) fn leads(&mut self, role: Role) {
         if !role.is_leader || role.term != self.term {
-            // Whoever waits asks another leader.
+            // Waiting callers retry at another leader.
             self.resets.clear();
             self.term = role.term;
         }
     }
 
-    /// The number under which the answer for member `id` is kept.
+    /// Registers member `id` as a caller that awaits a response.
     pub(crate) fn caller(&mut self, id: u64, now: Micros) -> Caller {
         let caller = Caller(self.next_caller);
         self.next_caller += 1;
@@ -230,7 +230,7 @@ impl Leasing {
 }
 
 impl World {
-    /// A node looks after its lease, and its leader after everybody's.
+    /// Runs a node's lease tick, and its leader's tick for all leases.
     pub(crate) fn look_at_lease(&mut self, id: u64, start: u64) -> Checked {
         let now = self.queue.now();
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.start == start) else {
@@ -257,7 +257,7 @@ impl World {
         self.lead(id, Event::Look(BTreeSet::new()))
     }
 
-    /// A member announces its start until the state has it, and finds out whether others went on without it.
+    /// Announces a member's start until the state records it, and detects whether the member was superseded.
     fn announce(&mut self, id: u64) -> Checked {
         let now = self.queue.now();
         let shown = self.shown();
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// Says something to the leader.
+    /// Sends a message to the leader.
     pub(crate) fn tell_leader(&mut self, id: u64, said: &Said) -> Checked {
         for to in self.asked(id) {
             self.say(id, to, said.clone())?;
@@ -309,7 +309,7 @@ impl World {
         Ok(())
     }
 
-    /// A member reports that it stops in a moment.
+    /// Makes a member report that it is about to stop.
     pub(crate) fn stops_soon(&mut self, id: u64) {
         if let Some(leasing) = self.leasing(id) {
             leasing.stops_soon();
@@ -321,7 +321,7 @@ impl World {
         self.nodes.get_mut(&id)?.leasing.as_mut()
     }
 
-    /// The leader as node `id` knows it. One that hears of none asks everybody.
+    /// The leader known to node `id`, or all nodes if it knows none.
     fn asked(&self, id: u64) -> Vec<u64> {
         match self.nodes.get(&id).and_then(|node| node.role.leader) {
             Some(leader) => vec![leader.0],
@@ -329,7 +329,7 @@ impl World {
         }
     }
 
-    /// Says something to a node, or at once to itself.
+    /// Sends a message to a node. A message to the sender itself is delivered at once.
     pub(crate) fn say(&mut self, from: u64, to: u64, said: Said) -> Checked {
         let now = self.queue.now();
         if from == to {
@@ -353,7 +353,7 @@ impl World {
         Ok(())
     }
 
-    /// Something that was said is there.
+    /// Delivers a message.
     pub(crate) fn said(&mut self, from: u64, to: u64, said: Said) -> Checked {
         let now = self.queue.now();
         let Some(node) = self.nodes.get_mut(&to).filter(|node| node.is_up()) else {
@@ -369,7 +369,7 @@ impl World {
         }
         self.trace.note(&[from, to]);
         self.trace
-            .tell(now, format_args!("node {from} said to {to}: {said:?}"));
+            .tell(now, format_args!("node {from} sent to {to}: {said:?}"));
         match said {
             Said::Granted(mut grant) => {
                 let clock = leasing.clock(now);
@@ -385,7 +385,7 @@ impl World {
             Said::Renewal(renewal) => {
                 let caller = leasing.caller(from, now);
                 self.lead(to, Event::Renew(caller, renewal))?;
-                // It may look for a step at any moment, also while a round is under way.
+                // The leader may check for a step at any moment, even during a round.
                 if self.dice.chance(LOOKS_AT_ONCE) {
                     return self.lead(to, Event::Look(BTreeSet::new()));
                 }
@@ -398,7 +398,7 @@ impl World {
                     Some(Admission::Propose(command)) => {
                         self.propose(to, command.encode()).map(|_| ())
                     }
-                    // A node that is refused asks again.
+                    // A rejected node retries.
                     Some(Admission::Known | Admission::Refused(_)) | None => Ok(()),
                 }
             }
@@ -411,7 +411,7 @@ impl World {
         }
     }
 
-    /// Whether all promises about leases hold now.
+    /// Checks all lease invariants.
     pub(crate) fn check_leases(&mut self) -> Checked {
         let now = self.queue.now();
         self.checks
@@ -421,7 +421,7 @@ impl World {
     }
 }
 
-/// What a member says of itself in this start, if the state has it.
+/// A member's announcement for this incarnation, if the state has its record.
 fn own(id: u64, state: &State, incarnation: Incarnation) -> Option<Joiner> {
     let record = state.member(NodeId(id))?;
     Some(Joiner {

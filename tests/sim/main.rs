@@ -1,23 +1,23 @@
-//! Simulates whole clusters from a seed: the real driver over a network, disks and clocks that fail.
+//! Simulates whole clusters from a seed: the production Raft driver over a faulty network, disks and clocks.
 //!
-//! `world` is one run, from one queue of happenings; `faults` and `injure` break things, `churn` lets
-//! nodes come and go, `clients` ask, `leases` and `leading` are the shells of the product's leases and leader,
-//! `heal` mends everything and waits for agreement; `check` watches the promises of
-//! [`Promise`](violation::Promise). `run` is where to begin reading.
+//! `world` is one run, driven by one event queue. `faults` and `injure` inject faults, `churn` changes the membership,
+//! `clients` sends requests, and `leases` and `leading` are the I/O shells of the production leases and leader. `heal`
+//! ends all faults and waits for convergence, and `check` verifies the invariants in [`Promise`](violation::Promise).
+//! Start reading at `run`.
 //!
-//! `ownership` is a simulator of its own: caches, moves and leases over a log that is taken for granted. So is
-//! `changes`, for the change stream and its barriers, and `bootstrap`, for `cluster.bootstrap_expect`.
+//! `ownership` is a separate simulator of caches, moves and leases over an idealized log. So are `changes`, for the
+//! change stream and its barriers, and `bootstrap`, for `cluster.bootstrap_expect`.
 //!
-//! Plain runs break nothing. Wild runs have faults besides that are rarer and worse (`wild`). Rollouts are
-//! services of tasks that are started, replaced and stopped for ever (`rollout`), and break nothing. What wild runs
-//! break is on a list, with what makes that impossible (`expected`).
+//! Plain runs allow no violation. Wild runs add rarer and more severe faults (`wild`). Rollouts are services whose
+//! tasks are started, replaced and stopped permanently (`rollout`), and allow no violation. `expected` lists the
+//! violations of wild runs, with the assumptions that rule them out.
 //!
-//! What decides is the product's code; here is only what waits, sends and breaks.
+//! Production code makes all decisions. The simulator only waits, sends and injects faults.
 //!
-//! Nothing in a run comes from outside its seed, so a seed that broke a promise breaks it again, and its
-//! history can be read. `mistakes` shows that the checks find what they watch for.
+//! A run depends only on its seed, so a violation is reproducible and its history can be inspected. `mistakes` shows
+//! that the checks detect injected bugs.
 //!
-//! `GCACHE_SIM_SEEDS` says how many seeds, `GCACHE_SIM_SEED` from which one on.
+//! `GCACHE_SIM_SEEDS` sets the number of seeds, and `GCACHE_SIM_SEED` the first one.
 
 mod bootstrap;
 mod changes;
@@ -59,10 +59,10 @@ use crate::faults::Fault;
 use crate::run::Kind;
 use crate::world::EVENTS_MIN;
 
-/// Seeds of a batch, where nobody says how many.
+/// The default number of seeds in a batch.
 const SEEDS: u64 = 2_000;
 
-/// Wild seeds of a batch, where nobody says how many.
+/// The default number of wild seeds in a batch.
 const WILD_SEEDS: u64 = 170;
 
 /// The largest share of wild seeds that may end in a violation listed in `expected`; 10 to 12 % do. The list accepts a
@@ -75,11 +75,11 @@ const SEEDS_THAT_SEE_ALL: u64 = 300;
 /// Seeds that are run twice.
 const SEEDS_TWICE: u64 = 20;
 
-/// Seeds that showed a defect once. They show it for as long as the simulator draws as it does.
+/// Seeds that once exposed a defect. They reproduce its scenario only while the simulator's random draws are unchanged.
 ///
-/// 77, 131, 278: a leader that committed its own removal led on, or panicked. 9,018,889: a fail-over whose
-/// outcome nobody learned was never proposed again. 21,003,390: a member got a lease while an operator's removal took
-/// it down.
+/// 77, 131, 278: a leader that committed its own removal kept leading, or panicked. 9,018,889: a failover with an
+/// unknown outcome was never proposed again. 21,003,390: a member got a lease while an operator's removal marked it
+/// down.
 const ONCE_FAILED: [(Kind, u64); 6] = [
     (Kind::Plain, 77),
     (Kind::Plain, 131),
@@ -99,7 +99,7 @@ fn same_seed_same_history() {
             (one.hash, one.events, one.seen),
             (other.hash, other.events, other.seen)
         );
-        assert!(hashes.insert(one.hash), "seed {seed} is as one before");
+        assert!(hashes.insert(one.hash), "seed {seed} repeats a history");
     }
 }
 
@@ -145,7 +145,7 @@ fn no_wild_seed_breaks_a_promise_but_as_expected() {
         assert!(missing.is_empty(), "no run saw {missing:?}");
     }
     println!(
-        "{count} seeds, {} events, {} broke what was expected, {:?}",
+        "{count} seeds, {} events, {} expected violations, {:?}",
         batch.events, batch.expected, batch.seen
     );
 }

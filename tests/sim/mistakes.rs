@@ -1,30 +1,30 @@
-//! Every mistake that a driver can be told to make is found, by a check that watches what it breaks.
+//! Every bug that can be injected into a driver is detected by the check for the invariant that it violates.
 
 use gcache::raft::driver::mistake::Mistake;
 
 use crate::run::{self, Flaw, Kind};
 use crate::violation::Promise;
 
-/// Seeds within which a mistake is found.
+/// The number of seeds within which a bug must be detected.
 const SEEDS: u64 = 400;
 
-/// One of the seeds finds the mistake. Without it they pass, as another test says.
+/// Asserts that one of the seeds detects the bug. Another test shows that they pass without it.
 fn is_caught(mistake: Mistake, kind: Kind, promises: &[Promise]) {
     let flaw = Some(Flaw::Driver(mistake));
     let batch = run::run_many_as(kind, 0, SEEDS, flaw);
     let Some(seed) = batch.broken else {
-        panic!("{SEEDS} seeds do not find {mistake:?}");
+        panic!("{SEEDS} seeds do not detect {mistake:?}");
     };
     let violation = run::run_as(kind, seed, flaw)
         .violation
-        .expect("the seed broke a promise before");
+        .expect("the seed violated an invariant before");
     assert!(
         promises.contains(&violation.promise),
-        "{mistake:?} breaks {violation}, by seed {seed}"
+        "{mistake:?} violates {violation}, with seed {seed}"
     );
 }
 
-/// One test for each mistake.
+/// Generates one test per injected bug.
 macro_rules! caught {
     ($($name:ident: in $kind:ident runs $mistake:ident breaks $($promise:ident)|+,)*) => {
         $(

@@ -1,7 +1,7 @@
-//! The network between the nodes: who reaches whom, and how badly.
+//! The network between the nodes: reachability and link quality.
 //!
-//! A link is one direction between two nodes. In good weather a lane of a link keeps its order, as a
-//! stream does; in bad weather messages are lost, doubled, late and in any order.
+//! A link is one direction between two nodes. Without faults, each lane of a link is ordered, like a stream. With
+//! faults (`Weather`), messages are lost, duplicated, delayed and reordered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,19 @@ use crate::dice::Dice;
 use crate::faults::{Fault, Seen};
 use crate::queue::{MILLISECOND, Micros};
 
-/// The longest a message is late.
+/// The maximum message delay.
 const LATEST: Micros = 3_000 * MILLISECOND;
 
-/// How often, in a thousand, what goes wrong with a message.
+/// The probabilities of message faults, per mille.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Weather {
     /// It is lost.
     pub(crate) loss: u32,
     /// It arrives twice.
     pub(crate) duplicates: u32,
-    /// It is late, up to seconds.
+    /// It is delayed by up to several seconds.
     pub(crate) late: u32,
-    /// The only node that messages reach late, if it is not everyone.
+    /// If set, only messages to this node are delayed.
     pub(crate) late_to: Option<u64>,
     /// Messages overtake each other.
     pub(crate) is_unordered: bool,
@@ -32,27 +32,27 @@ pub(crate) struct Weather {
 /// All links.
 #[derive(Default)]
 pub(crate) struct Network {
-    /// The links that carry nothing: from, to.
+    /// The cut links, as (from, to).
     cut: BTreeSet<(u64, u64)>,
-    /// The weather everywhere.
+    /// The message faults on all links.
     pub(crate) weather: Weather,
-    /// When the last message in order arrives.
+    /// The arrival time of the last in-order message on each lane.
     last: BTreeMap<(u64, u64, Lane), Micros>,
 }
 
-/// What becomes of a message.
+/// The delivery outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It arrives after this long.
+    /// It arrives at this time.
     Arrives(Micros),
-    /// It arrives after these long, twice.
+    /// It arrives twice, at these times.
     ArrivesTwice(Micros, Micros),
     /// It does not arrive.
     Lost,
 }
 
 impl Network {
-    /// Decides what becomes of a message of `from` that leaves for `to` at `leaves`.
+    /// Decides the outcome of a message sent from `from` to `to` at time `leaves`.
     pub(crate) fn fate(
         &mut self,
         dice: &mut Dice,
@@ -101,7 +101,7 @@ impl Network {
         *last
     }
 
-    /// Whether a link carries nothing.
+    /// Whether a link is cut.
     pub(crate) fn is_cut(&self, from: u64, to: u64) -> bool {
         self.cut.contains(&(from, to))
     }
@@ -121,13 +121,13 @@ impl Network {
         }
     }
 
-    /// Node `id` is another process now: what it says waits behind nothing that the one before said.
+    /// Resets the connections of node `id` for a new process, whose messages do not queue behind the old one's.
     pub(crate) fn reconnect(&mut self, id: u64) {
         self.last
             .retain(|(from, to, _), _| *from != id && *to != id);
     }
 
-    /// All links carry again.
+    /// Restores all links.
     pub(crate) fn mend(&mut self) {
         self.cut.clear();
     }

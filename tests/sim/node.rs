@@ -1,4 +1,4 @@
-//! One node: its disk, its driver while it runs, and what waits for it.
+//! One node: its disk, its driver while it runs, and its inbox.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -25,20 +25,20 @@ use crate::queue::{MILLISECOND, Micros};
 /// The cluster of every run.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x51);
 
-/// A tick of a clock that is right.
+/// The tick length of an accurate clock.
 pub(crate) const TICK: Micros = 100 * MILLISECOND;
 
-/// What may wait for a node that stands still. A message that comes then is lost.
+/// The inbox limit of a paused node. Further messages are lost.
 const INBOX_MAX: usize = 512;
 
-/// Ticks that a node makes up for after it stood still, as a loop does that counts missed ticks.
+/// The most ticks that a node catches up on after a pause, like a loop that counts missed ticks.
 const BACKLOG_TICKS: usize = 5;
 
 /// Entries after which a node takes a snapshot, and how many it keeps before it.
 const SNAPSHOT_EVERY: u64 = 20;
 const KEEP: u64 = 5;
 
-/// Proposals, and reads, that a driver lets wait.
+/// The limit on a driver's pending proposals, and on its pending reads.
 const PENDING_MAX: usize = 64;
 
 /// A node.
@@ -47,21 +47,21 @@ pub(crate) struct Node {
     pub(crate) disk: SimDisk,
     /// None while it is down.
     pub(crate) driver: Option<Box<Driver<Handle>>>,
-    /// How often it was started: what was planned for an earlier start does not happen.
+    /// Changes with each start and stop, so that events scheduled for an earlier start are dropped.
     pub(crate) start: u64,
-    /// What waits for the next turn.
+    /// The events for the next turn.
     pub(crate) inbox: Vec<Event>,
-    /// The state that it last said was applied.
+    /// The last state that it reported as applied.
     pub(crate) state: Option<Arc<State>>,
-    /// Who it last said leads.
+    /// The last role that it reported.
     pub(crate) role: Role,
     /// It handles nothing before this moment.
     pub(crate) busy_until: Micros,
-    /// It stands still until then: no part of it does anything.
+    /// The whole process is paused until then.
     pub(crate) paused_until: Micros,
     /// Its leases, in a run that has them.
     pub(crate) leasing: Option<Leasing>,
-    /// A wake is planned.
+    /// A wakeup is scheduled.
     pub(crate) is_woken: bool,
     /// The length of its ticks.
     pub(crate) tick: Micros,
@@ -69,56 +69,56 @@ pub(crate) struct Node {
     pub(crate) is_gone: bool,
     /// Its committed entries before this index were compared.
     pub(crate) checked: u64,
-    /// The applied index that was compared last.
+    /// The last applied index that was compared.
     pub(crate) compared: u64,
-    /// The start of its directory that was seen last.
+    /// The last observed incarnation of its directory.
     pub(crate) incarnation: u64,
-    /// The newest version of a command that its executable knows.
+    /// The newest command version that its executable supports.
     pub(crate) version: u32,
     /// Its process is suspended until then.
     pub(crate) frozen_until: Micros,
-    /// What its disk suffers before the next start.
+    /// The corruption to apply to its disk before the next start.
     pub(crate) damage: Option<Damage>,
-    /// Its disk is not as it was written.
+    /// Its disk is corrupt.
     pub(crate) is_damaged: bool,
     /// Its disk is an old copy.
     pub(crate) is_stale: bool,
-    /// It is a second process, on a disk that is another's.
+    /// It is a second process on another node's disk.
     pub(crate) is_second: bool,
     /// A second process waits for its disk.
     pub(crate) has_heir: bool,
-    /// Its log has failed, and its process serves on without.
+    /// Its log has failed, and its process keeps serving in degraded mode.
     pub(crate) failed: Option<(Outliving, Micros)>,
-    /// Its state was made another than that of the others.
+    /// Its state was made to diverge from the others'.
     pub(crate) is_diverged: bool,
 }
 
-/// Why a driver refuses its disk.
+/// Why a driver rejects its disk.
 pub(crate) struct Refused {
-    /// What its node does about it.
+    /// How its node reacts.
     pub(crate) opening: Opening<()>,
-    /// What it says.
+    /// The error message.
     pub(crate) reason: String,
 }
 
-/// An effect, and how long after the beginning of its turn it came out.
+/// An effect, with its offset from the start of its turn.
 pub(crate) type Timed = (Micros, Effect);
 
 /// How a turn ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// The driver goes on.
+    /// The driver continues.
     Goes,
-    /// The driver ended, since its disk failed or its node crashed.
+    /// The driver stopped because its disk failed or its node crashed.
     Ended,
-    /// The driver ended for no reason from outside: what it said.
+    /// The driver stopped without an external cause, with this message.
     Died(String),
 }
 
 impl Node {
     /// A node that has not started yet.
     pub(crate) fn new(id: u64, dice: &mut Dice) -> Self {
-        // Within one in a hundred of a right clock.
+        // Within 1% of an accurate clock.
         let tick = dice.within(TICK - TICK / 100..TICK + TICK / 100 + 1);
         Self {
             id,
@@ -149,22 +149,22 @@ impl Node {
         }
     }
 
-    /// Makes its empty disk that of the first nodes of a cluster.
+    /// Initializes its empty disk as that of a bootstrap node.
     pub(crate) fn found(&self, state: &State) {
         Driver::found(&mut self.disk.open(), CLUSTER, NodeId(self.id), state)
-            .expect("an empty disk without trouble");
+            .expect("an empty, healthy disk");
     }
 
-    /// Makes its empty disk that of a joiner.
+    /// Initializes its empty disk as that of a joining node.
     pub(crate) fn join(&self) {
         Driver::<Handle>::join(&mut self.disk.open(), CLUSTER, NodeId(self.id))
-            .expect("an empty disk without trouble");
+            .expect("an empty, healthy disk");
     }
 
     /// Starts it on its disk.
     ///
     /// # Errors
-    /// The driver refuses the disk.
+    /// The driver rejects the disk.
     pub(crate) fn start(&mut self, seed: u64, mistake: Option<Mistake>) -> Result<(), Refused> {
         let settings = Settings {
             seed,
@@ -202,7 +202,7 @@ impl Node {
         Ok(())
     }
 
-    /// It stops at once.
+    /// Stops it immediately.
     pub(crate) fn stop(&mut self) {
         self.driver = None;
         self.inbox.clear();
@@ -215,12 +215,12 @@ impl Node {
         self.driver.is_some()
     }
 
-    /// Whether it starts again whenever it is down, with all that it has promised.
+    /// Whether it restarts whenever it is down, with all its durable state.
     pub(crate) fn is_whole(&self) -> bool {
         !(self.is_gone || self.is_damaged || self.is_stale || self.failed.is_some())
     }
 
-    /// Puts `event` before its next turn, or loses it where too much waits already.
+    /// Queues `event` for its next turn, or drops it if the inbox is full.
     pub(crate) fn give(&mut self, event: Event) {
         let ticks = || self.inbox.iter().filter(|e| matches!(e, Event::Tick));
         let is_room = match event {
@@ -233,10 +233,10 @@ impl Node {
         }
     }
 
-    /// One turn on all that waits. `leaves` sees each effect before it leaves, when the disk is as it
-    /// was at that moment.
+    /// Runs one turn on the whole inbox. `leaves` sees each effect before it is emitted, with the disk as it was at
+    /// that moment.
     pub(crate) fn turn(&mut self, mut leaves: impl FnMut(&SimDisk, &Effect)) -> (Turn, Vec<Timed>) {
-        let driver = self.driver.as_mut().expect("only a node that runs turns");
+        let driver = self.driver.as_mut().expect("the node is running");
         let mut events = std::mem::take(&mut self.inbox).into_iter();
         let (disk, mut effects) = (&self.disk, Vec::new());
         disk.begin();
@@ -264,7 +264,7 @@ impl Refused {
     fn of(error: OpenError) -> Self {
         Self {
             reason: error.to_string(),
-            // Neither the name nor the place counts where there is no log that can be run.
+            // The name and path do not matter without a usable log.
             opening: open(Found::from(error), &joiner(0), Path::new("")),
         }
     }
@@ -277,7 +277,7 @@ impl Refused {
     }
 }
 
-/// What a panic says.
+/// The message of a panic.
 fn told(panic: Box<dyn std::any::Any + Send>) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));

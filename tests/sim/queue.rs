@@ -1,9 +1,9 @@
-//! Virtual time: what is going to happen, in order. It passes only from one happening to the next.
+//! Virtual time and the event queue. Time advances only from one event to the next.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-/// A moment or a length of virtual time, in microseconds.
+/// An instant or a duration of virtual time, in microseconds.
 pub(crate) type Micros = u64;
 
 /// A millisecond of virtual time.
@@ -12,14 +12,14 @@ pub(crate) const MILLISECOND: Micros = 1_000;
 /// A second of virtual time.
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// What is going to happen, the earliest first; at the same moment, in the order it was planned.
+/// Scheduled events, earliest first. Simultaneous events keep their scheduling order.
 pub(crate) struct Queue<T> {
     heap: BinaryHeap<Reverse<Planned<T>>>,
     now: Micros,
     planned: u64,
 }
 
-/// One happening. Ordered by its moment, then by its number.
+/// One event, ordered by time and then by sequence number.
 struct Planned<T> {
     at: Micros,
     number: u64,
@@ -28,7 +28,7 @@ struct Planned<T> {
 }
 
 impl<T> Queue<T> {
-    /// The beginning of time.
+    /// An empty queue at time zero.
     pub(crate) fn new() -> Self {
         Self {
             heap: BinaryHeap::new(),
@@ -37,12 +37,12 @@ impl<T> Queue<T> {
         }
     }
 
-    /// This moment.
+    /// The current time.
     pub(crate) fn now(&self) -> Micros {
         self.now
     }
 
-    /// Plans `what` for `after` from now.
+    /// Schedules `what` with a delay of `after`.
     pub(crate) fn push(&mut self, after: Micros, what: T) {
         self.planned += 1;
         self.heap.push(Reverse(Planned {
@@ -52,7 +52,7 @@ impl<T> Queue<T> {
         }));
     }
 
-    /// What happens next, and lets the time until then pass.
+    /// Returns the next event and advances the clock to it.
     pub(crate) fn pop(&mut self) -> Option<T> {
         let Reverse(next) = self.heap.pop()?;
         self.now = next.at;

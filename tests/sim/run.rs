@@ -1,4 +1,4 @@
-//! Runs: one seed, or many on all cores, and what is said of one that breaks a promise.
+//! Runs one seed, or many on all cores, and reports invariant violations.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,32 +19,32 @@ use crate::world::{EVENTS_MIN, Happening, World};
 /// The most events of a run before it is healed.
 const EVENTS_MAX: u64 = 3_200;
 
-/// What is wrong with all nodes of a run.
+/// A bug injected into all nodes of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
-    /// Their drivers make a mistake.
+    /// A driver bug.
     #[cfg_attr(
         not(feature = "simulation"),
         expect(dead_code, reason = "nobody can ask for one")
     )]
     Driver(Mistake),
-    /// They make one about leases.
+    /// A lease bug.
     Lease(Lapse),
 }
 
-/// What may happen in a run.
+/// The fault profile of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// What happens every week somewhere: it breaks nothing.
+    /// Everyday faults, which must cause no violation.
     Plain,
-    /// Besides, what happens once in years.
+    /// Also faults that occur once in years.
     Wild,
     /// A service starts, replaces and stops tasks, which never come back.
     Rollout,
 }
 
 impl Kind {
-    /// Whether members have leases and a leader, by the seed of a run without a flaw.
+    /// Whether members have leases and a leader in this seed's run, when no bug is injected.
     pub(crate) fn has_leases(self, seed: u64) -> bool {
         match self {
             Self::Plain => leases::has_leases(seed),
@@ -53,7 +53,7 @@ impl Kind {
         }
     }
 
-    /// What happens first.
+    /// The initial events.
     pub(crate) fn first(self) -> Vec<Happening> {
         match self {
             Self::Plain | Self::Wild => vec![Happening::Ask, Happening::Churn, Happening::Fault],
@@ -62,12 +62,12 @@ impl Kind {
     }
 }
 
-/// What one run showed.
+/// The result of one run.
 pub(crate) struct Run {
     pub(crate) violation: Option<Violation>,
-    /// What only a wild run has of kinds.
+    /// The wild fault kinds of the run.
     pub(crate) wild: Vec<Fault>,
-    /// What only a rollout does.
+    /// The operation, if the run is a rollout.
     pub(crate) operation: Option<Operation>,
     pub(crate) deeds: Deeds,
     pub(crate) events: u64,
@@ -114,7 +114,7 @@ fn watch(seed: u64, kind: Kind, flaw: Option<Flaw>, is_told: bool) -> Run {
     }
 }
 
-/// The whole of a run.
+/// Executes a whole run.
 fn live(world: &mut World) -> Checked {
     if world.rollout.is_some() {
         return world.roll_out();
@@ -128,26 +128,25 @@ fn live(world: &mut World) -> Checked {
     world.try_divergence()
 }
 
-/// What many runs showed.
+/// The result of many runs.
 pub(crate) struct Batch {
     pub(crate) seen: Seen,
     pub(crate) events: u64,
     pub(crate) shortest: u64,
-    /// The lowest seed that broke a promise.
+    /// The lowest seed that violated an invariant.
     pub(crate) broken: Option<u64>,
-    /// How many runs broke one as is expected of them.
+    /// The number of runs with an expected violation.
     pub(crate) expected: u64,
     /// What tasks did in rollouts.
     pub(crate) deeds: Deeds,
 }
 
-/// Runs `count` seeds from `first` on, on all cores, until one breaks a promise.
+/// Runs `count` seeds starting at `first`, on all cores, until one violates an invariant.
 pub(crate) fn run_many(first: u64, count: u64, flaw: Option<Flaw>) -> Batch {
     run_many_as(Kind::Plain, first, count, flaw)
 }
 
-/// Runs `count` seeds from `first` on as runs of this kind, on all cores, until one breaks a promise that is
-/// not expected to be broken.
+/// Runs `count` seeds starting at `first` as runs of this kind, on all cores, until one has an unexpected violation.
 pub(crate) fn run_many_as(kind: Kind, first: u64, count: u64, flaw: Option<Flaw>) -> Batch {
     let next = AtomicU64::new(0);
     let batch = Mutex::new(Batch {
@@ -188,11 +187,11 @@ pub(crate) fn run_many_as(kind: Kind, first: u64, count: u64, flaw: Option<Flaw>
     batch.into_inner()
 }
 
-/// What there is to say of a seed that broke a promise: the promise, and the last lines of its history.
+/// The report for a failing seed: the violated invariant and the last lines of its history.
 pub(crate) fn report(kind: Kind, seed: u64, flaw: Option<Flaw>) -> impl fmt::Display {
     let run = watch(seed, kind, flaw, true);
     let told = run.violation.map_or_else(
-        || "a second run breaks nothing: the simulation is not deterministic".to_owned(),
+        || "a second run has no violation: the simulation is not deterministic".to_owned(),
         |violation| violation.to_string(),
     );
     format!(

@@ -1,4 +1,4 @@
-//! Operators that set the times of leases, both ways, in either simulator.
+//! Operators that raise and lower the lease timing, in either simulator.
 
 use gcache::topology::commands::{COMMAND_VERSION, Command, SetTiming};
 use gcache::topology::model::timing::{DOWN_MIN_MS, least_down_ms};
@@ -9,20 +9,20 @@ use crate::dice::Dice;
 use crate::lapses::Lapse;
 use crate::world::World;
 
-/// In one of so many runs with leases operators set the times.
+/// Operators change the timing in one in this many runs with leases.
 const ONE_RUN_OF: u64 = 3;
 
-/// How often, in a thousand, a client that proposes something sets the times.
+/// The probability, per mille, that a client's proposal changes the timing.
 const CHANCE: u32 = 100;
 
-/// Leases that are short, and leases that are long.
+/// The ranges of short and long lease durations.
 const SHORT_MS: std::ops::Range<u64> = 1_000..1_600;
 const LONG_MS: std::ops::Range<u64> = 3_000..5_500;
 
-/// By how much a down time exceeds the shortest that is safe, at most.
+/// The maximum by which a down timeout exceeds the shortest safe one.
 const SPARE_MS: u64 = 600;
 
-/// The command that sets times which may be set: short ones or long ones.
+/// A command that sets a valid timing, short or long.
 pub(crate) fn command(dice: &mut Dice, state: &State) -> Command {
     let lease_ms = if dice.chance(500) {
         dice.within(SHORT_MS)
@@ -38,14 +38,14 @@ pub(crate) fn command(dice: &mut Dice, state: &State) -> Command {
 }
 
 impl World {
-    /// Whether operators set the times in this run.
+    /// Whether operators change the timing in this run.
     fn are_times_set(&self) -> bool {
         let is_plain = self.wild.is_none() && self.rollout.is_none();
         let is_one = self.number_of_run().is_multiple_of(ONE_RUN_OF);
         self.lapse == Some(Lapse::LoweredAtOnce) || (self.has_leases && is_plain && is_one)
     }
 
-    /// Sets the times, now and then.
+    /// Occasionally returns a command that sets the timing or the connection budget.
     pub(crate) fn times_command(&mut self, state: &State) -> Option<Command> {
         let may_be = self.are_times_set() && state.version() >= COMMAND_VERSION;
         let is_time = may_be && self.dice.chance(CHANCE);

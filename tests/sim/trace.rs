@@ -1,6 +1,6 @@
-//! The history of a run: a running hash of all of it, and the last lines for people.
+//! The history of a run: a running hash of all of it, and its last lines in readable form.
 //!
-//! Lines are only made when somebody is going to read them: a run that failed is run again.
+//! Lines are formatted only when they will be read, which is when a failed run is replayed.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::queue::Micros;
 /// How many lines are kept for the report of a violation.
 const LINES: usize = 60;
 
-/// What happened, for comparison and for people.
+/// A run's history, for comparison and for reading.
 pub(crate) struct Trace {
     hash: u64,
     is_told: bool,

@@ -1,27 +1,27 @@
-//! What a run must never show: one kind for each promise, with what was seen.
+//! The invariants that a run must never violate, and the report of a violation.
 
 use std::fmt;
 
-/// The promise that was broken.
+/// An invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Promise {
     /// At most one leader in a term.
     OneLeaderPerTerm,
-    /// The same committed entry at an index, on every node and for ever.
+    /// The committed entry at an index is the same on every node and never changes.
     SameEntries,
     /// The same state at an index: that of the committed entries, each applied once.
     SameState,
-    /// What was synced never goes back: term, vote in a term, commit, applied.
+    /// Synced state never regresses: term, vote in a term, commit index and applied index.
     DiskNeverRegresses,
-    /// A vote or an acknowledgement leaves after the sync that it depends on.
+    /// A vote or an acknowledgment is sent only after the sync that it depends on.
     SyncedBeforeSent,
-    /// What was acknowledged stays in the log.
+    /// Acknowledged entries stay in the log.
     AcknowledgedIsKept,
     /// The epoch grows by one with each change.
     EpochsCount,
-    /// A node id names one member ever, and a removed one never returns.
+    /// A node ID is never reused, and a removed member never returns.
     IdsAreNeverReused,
-    /// Two configurations in a row share a majority, there is always a voter, and a leader stays one.
+    /// The majorities of consecutive configurations overlap, there is always a voter, and a leader stays a voter.
     QuorumIsKept,
     /// A read sees all that was acknowledged or read before it began.
     ReadsAreLinearizable,
@@ -29,45 +29,45 @@ pub(crate) enum Promise {
     SnapshotsAreApplied,
     /// A request has one outcome.
     OneOutcome,
-    /// No two members with a lease act for one partition, and none that was failed over.
+    /// No two lease holders act for the same partition, and no member acts after its failover.
     OneOwner,
     /// Once a reset is acknowledged, no member with a lease has an older generation.
     ResetsAreKnown,
-    /// No member has more connections to the origin than are its own.
+    /// No member has more origin connections than its share.
     SharesAreKept,
-    /// What another cluster, a removed member, an earlier start of a member or nobody says is refused, and its
-    /// sender hears so.
+    /// A message from another cluster, a removed member or an earlier incarnation, or a malformed one, is rejected, and
+    /// its sender is notified.
     StrangersAreRefused,
-    /// A leader that hears no quorum leads no more after three election timeouts.
+    /// A leader without contact with a quorum steps down within three election timeouts.
     LeadersAreHeard,
-    /// A node begins a term only if it hears a quorum, or if its leader asks it to: one that was cut off unseats
-    /// nobody when it comes back.
+    /// A node starts a term only if it is in contact with a quorum or its leader asks it to, so a node that returns
+    /// from a network partition deposes no leader.
     TermsNeedAQuorum,
-    /// Nothing is committed that a member does not know.
+    /// No command is committed that a member does not support.
     CommandsAreKnown,
     /// A state that differs from the others' is reported.
     DivergenceIsReported,
-    /// A driver does not start on rows that are not as they were written.
+    /// A driver does not start on corrupt rows.
     DamageIsReported,
-    /// A driver ends only if its disk fails, and starts on every disk that is as it was written.
+    /// A driver stops only if its disk fails, and starts on every intact disk.
     DriversLive,
-    /// A process whose log failed ends, once its disk is well.
+    /// A process whose log failed exits once its disk has recovered.
     ProcessesEnd,
-    /// After all is healed, the nodes agree and commit again.
+    /// After all faults heal, the nodes converge and commit again.
     Progress,
 }
 
-/// A broken promise.
+/// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Violation {
-    /// Which.
+    /// The violated invariant.
     pub(crate) promise: Promise,
     /// What was seen.
     pub(crate) seen: String,
 }
 
 impl Violation {
-    /// `promise` is broken: `seen`.
+    /// A violation of `promise`, described by `seen`.
     pub(crate) fn new(promise: Promise, seen: impl fmt::Display) -> Self {
         Self {
             promise,
@@ -82,7 +82,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a check finds.
+/// The result of a check.
 pub(crate) type Checked = Result<(), Violation>;
 
 /// Fails with `promise` unless it holds.

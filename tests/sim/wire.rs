@@ -1,5 +1,5 @@
-//! Raft's messages and hard state as the checkers read them, by their field numbers: a second reader,
-//! so that a mistake of the driver's own is not made here too.
+//! Decodes Raft messages and hard state for the checkers, by field number. This decoder is independent, so that it does
+//! not share the driver's bugs.
 
 use prost::Message as _;
 
@@ -17,7 +17,7 @@ pub(crate) mod kind {
     pub(crate) const REQUEST_PRE_VOTE_RESPONSE: i32 = 18;
 }
 
-/// `eraftpb.Message`, as far as it is looked at.
+/// The fields of `eraftpb.Message` that the checkers use.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Message {
     #[prost(int32, tag = "1")]
@@ -112,7 +112,7 @@ pub(crate) fn hard_state(bytes: &[u8]) -> HardState {
 }
 
 impl Message {
-    /// The message in a line, for people.
+    /// The message as one human-readable line.
     pub(crate) fn told(&self) -> String {
         let name = match self.kind {
             kind::APPEND => "append",

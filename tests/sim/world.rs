@@ -1,4 +1,4 @@
-//! One run: nodes, network and time, driven from one queue of happenings.
+//! One run: nodes, network and time, driven by one event queue.
 
 use std::collections::BTreeMap;
 
@@ -28,63 +28,63 @@ use crate::wild::{Step, Wild};
 /// The fewest events of a run before it is healed.
 pub(crate) const EVENTS_MIN: u64 = 2_000;
 
-/// What happens.
+/// A simulation event.
 pub(crate) enum Happening {
     /// A node's clock ticks.
     Tick { node: u64, start: u64 },
-    /// A message arrives. The start of its sender that waits for a report, if one does.
+    /// A message arrives. Has the start of its sender, if that awaits a delivery report.
     Arrive(Lane, Envelope, Option<u64>),
-    /// The transport tells a node what became of a message.
+    /// The transport reports a message's delivery status to a node.
     Report { node: u64, start: u64, event: Event },
-    /// A node goes on with what has waited for it.
+    /// A node resumes and processes its inbox.
     Wake { node: u64, start: u64 },
     /// A node that is down starts.
     Restart(u64),
-    /// Something breaks.
+    /// A fault is injected.
     Fault,
-    /// A leader is cut off.
+    /// A leader is isolated.
     IsolateLeader,
-    /// All links carry again.
+    /// All links are restored.
     Mend,
-    /// The weather is good again.
+    /// Message faults end.
     Calm,
-    /// A node's disk and clock are well again.
+    /// A node's disk and clock recover.
     Cure { node: u64, start: u64 },
-    /// A client asks for something.
+    /// A client sends a request.
     Ask,
     /// The membership changes.
     Churn,
-    /// A node looks after its lease.
+    /// A node's lease tick.
     Lease { node: u64, start: u64 },
-    /// Something that the leader of a node wants done.
+    /// An effect of a node's leader.
     Lead {
         node: u64,
         start: u64,
         effect: LeaderEffect,
     },
-    /// Something that the leader of a node hears.
+    /// An event for a node's leader.
     Heard {
         node: u64,
         start: u64,
         event: LeaderEvent,
     },
-    /// A leader waits no longer for the outcome of a request.
+    /// A leader's request times out.
     Overdue {
         node: u64,
         start: u64,
         request: RequestId,
     },
-    /// Something about leases arrives.
+    /// A lease message arrives.
     Said { from: u64, to: u64, said: Said },
-    /// Someone looks whether the nodes agree by now.
+    /// A convergence check is due.
     Look,
-    /// What happens in a wild run only.
+    /// An event of wild runs only.
     Wild(Step),
-    /// A task of a service looks after itself.
+    /// A tick of a service's task.
     Task(u64),
 }
 
-/// All there is in a run.
+/// The whole state of a run.
 pub(crate) struct World {
     pub(crate) dice: Dice,
     pub(crate) queue: Queue<Happening>,
@@ -98,15 +98,15 @@ pub(crate) struct World {
     /// The kinds of faults of this run.
     pub(crate) faults: Vec<Fault>,
     pub(crate) seen: Seen,
-    /// Nothing breaks any more.
+    /// No more faults are injected.
     pub(crate) is_healed: bool,
     pub(crate) events: u64,
     pub(crate) mistake: Option<Mistake>,
-    /// The mistake that is made about leases, if any.
+    /// The injected lease bug, if any.
     pub(crate) lapse: Option<Lapse>,
-    /// Members have leases, and leaders replace who lost his.
+    /// Members have leases, and leaders replace members whose lease has expired.
     pub(crate) has_leases: bool,
-    /// What a wild run keeps.
+    /// The state of a wild run.
     pub(crate) wild: Option<Wild>,
     /// The service of a rollout.
     pub(crate) rollout: Option<Rollout>,
@@ -114,7 +114,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// The world of `seed`, in which everybody makes this mistake, if any.
+    /// The world of `seed`, with `flaw`, if any, injected into every node.
     pub(crate) fn new(
         seed: u64,
         kind: Kind,
@@ -156,7 +156,7 @@ impl World {
                 cluster::founding_of(members, in_use.unwrap_or(COMMAND_VERSION), version)
             }
         };
-        // Only who owns nothing may stop after its log has failed.
+        // A node may stop after a log failure only if it owns nothing.
         let may_stall = wild.as_ref().is_some_and(|wild| wild.has(Fault::Stall));
         if has_leases || may_stall {
             cluster::share(&mut founding);
@@ -195,12 +195,12 @@ impl World {
         Ok(world)
     }
 
-    /// Which of the runs with leases this is.
+    /// The index of this run among those with leases.
     pub(crate) fn number_of_run(&self) -> u64 {
         self.seed / crate::leases::ONE_RUN_OF
     }
 
-    /// A new node, which starts.
+    /// Adds a node and starts it.
     pub(crate) fn add(&mut self, mut node: Node) -> Checked {
         let id = node.id;
         node.leasing = self
@@ -242,12 +242,9 @@ impl World {
         self.turned(id)
     }
 
-    /// The next happening.
+    /// Processes the next event.
     pub(crate) fn step(&mut self) -> Checked {
-        let next = self
-            .queue
-            .pop()
-            .expect("there is always a clock that ticks");
+        let next = self.queue.pop().expect("a clock tick is always scheduled");
         self.events += 1;
         self.trace.note(&[self.queue.now()]);
         match next {
@@ -309,7 +306,7 @@ impl World {
         self.give(id, start, Event::Tick)
     }
 
-    /// Hands an event to a node, and lets it turn if it can.
+    /// Delivers an event to a node, and runs a turn unless it is busy.
     pub(crate) fn give(&mut self, id: u64, start: u64, event: Event) -> Checked {
         let now = self.queue.now();
         let is_there = |node: &&mut Node| node.start == start && node.is_up();
@@ -343,13 +340,13 @@ impl World {
         if node.is_up() { self.turn(id) } else { Ok(()) }
     }
 
-    /// One turn of a node that runs.
+    /// Runs one turn of a running node.
     fn turn(&mut self, id: u64) -> Checked {
         let now = self.queue.now();
         let node = self
             .nodes
             .get_mut(&id)
-            .expect("only a node that is there turns");
+            .expect("only an existing node runs a turn");
         self.checks.begins(node);
         let (sends, heard) = (&mut self.checks.sends, &mut self.checks.heard);
         let mut broken = None;
@@ -385,9 +382,9 @@ impl World {
         self.turned(id)
     }
 
-    /// What is checked after every turn.
+    /// Runs the checks that follow every turn.
     fn turned(&mut self, id: u64) -> Checked {
-        let node = self.nodes.get_mut(&id).expect("it has just turned");
+        let node = self.nodes.get_mut(&id).expect("it just ran a turn");
         let disks = &self.disks;
         self.checks.turned(node, |id, index, term| {
             let disk = disks.get(&id);
@@ -397,7 +394,7 @@ impl World {
         })
     }
 
-    /// Ids of the nodes that run and fit.
+    /// The IDs of the running nodes that satisfy `fits`.
     pub(crate) fn up(&self, fits: impl Fn(&Node) -> bool) -> Vec<u64> {
         let up = self
             .nodes

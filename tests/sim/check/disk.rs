@@ -1,4 +1,4 @@
-//! What was synced never goes back: not by a crash, not by a restart, not by the driver.
+//! Synced state never regresses, whether through a crash, a restart or the driver.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use prost::Message as _;
 /// The bytes of the checksum at the end of a row.
 const CHECKSUM: usize = 8;
 
-/// What each disk held when it was last looked at.
+/// Each disk's state at its last check.
 #[derive(Default)]
 pub(crate) struct Disks(BTreeMap<u64, Held>);
 
-/// What matters of a disk.
+/// The checked part of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Held {
     version: u64,
@@ -27,12 +27,12 @@ struct Held {
 }
 
 impl Disks {
-    /// The disk of `node` was made another from outside.
+    /// Forgets the disk of `node`, which was replaced externally.
     pub(crate) fn forget(&mut self, node: u64) {
         self.0.remove(&node);
     }
 
-    /// Looks at the disk of `node`.
+    /// Checks the disk of `node`.
     pub(crate) fn check(&mut self, node: &Node) -> Checked {
         let version = node.disk.version();
         let held = self.0.entry(node.id).or_default();
@@ -87,7 +87,7 @@ fn truncated(rows: &Rows) -> u64 {
     index.map_or(0, |index| u64::from_le_bytes(*index))
 }
 
-/// Whether these rows hold the entry `index`, of `term` if one is asked for, or a snapshot past it.
+/// Whether these rows hold entry `index`, of `term` if given, or a snapshot past it.
 pub(crate) fn holds(rows: &Rows, index: u64, term: Option<u64>) -> bool {
     if index <= truncated(rows) {
         return true;

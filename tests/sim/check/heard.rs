@@ -1,6 +1,6 @@
-//! Whoever hears no quorum neither goes on leading nor begins a term.
+//! A node without contact with a quorum neither keeps leading nor starts a term.
 //!
-//! Time is each node's own, in ticks: a promise about a node that stands still would be worth nothing.
+//! Time is counted in each node's own ticks, because a paused node cannot meet a real-time limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,40 +13,40 @@ use crate::node::Node;
 use crate::violation::{Checked, Promise, ensure};
 use crate::wire::{Message, kind};
 
-/// Ticks without a quorum after which a leader leads no more. It looks once in an election timeout, at what it
-/// has heard since it looked before; handing over may put one look off.
+/// The ticks without a quorum after which a leader must have stepped down. It checks once per election timeout what it
+/// received since the last check, and a leadership transfer may postpone one check.
 const LEADS_FOR: u64 = 3 * ELECTION_TICKS as u64;
 
-/// Ticks after which nobody waits any more for an answer to the question whether he could win.
+/// The ticks after which no node still waits for a pre-vote response.
 const ASKS_FOR: u64 = 2 * ELECTION_TICKS as u64;
 
-/// What each node has heard.
+/// What each node has received.
 #[derive(Default)]
 pub(crate) struct Heard {
     nodes: BTreeMap<u64, Ears>,
-    /// Who was asked by its leader to campaign, and in which term.
+    /// The nodes that a leader asked to campaign, with the term.
     asked: BTreeSet<(u64, u64)>,
 }
 
-/// What one start of a node has heard.
+/// What one start of a node has received.
 #[derive(Default)]
 struct Ears {
     start: u64,
     ticks: u64,
-    /// By sender: the tick at which something of it came last.
+    /// By sender: the tick of its last message.
     last: BTreeMap<NodeId, u64>,
-    /// Who counted in the quorum when that was looked at last.
+    /// The quorum at the last check.
     counted: Quorum,
-    /// The term in which it leads, if it does, and since which tick that is no accident.
+    /// The term in which it leads, if any, and the tick at which its grace period began.
     leads: Option<(u64, u64)>,
     /// It may begin a term in this turn.
     may_begin: bool,
-    /// The last term that it began.
+    /// The last term that it started.
     began: u64,
 }
 
 impl Ears {
-    /// Whether a quorum was heard within the last `ticks`.
+    /// Whether it received messages from a quorum within the last `ticks`.
     fn hears(&self, own: NodeId, quorum: &Quorum, ticks: u64) -> bool {
         let lately = |id: NodeId| {
             let last = self.last.get(&id);
@@ -57,9 +57,9 @@ impl Ears {
 }
 
 impl Heard {
-    /// `node` is about to turn on its inbox.
+    /// Records the inbox of `node` before its turn.
     pub(crate) fn begins(&mut self, node: &Node) {
-        let driver = node.driver.as_ref().expect("only a node that runs turns");
+        let driver = node.driver.as_ref().expect("the node is running");
         let ears = self.nodes.entry(node.id).or_default();
         if ears.start != node.start {
             *ears = Ears {
@@ -85,7 +85,7 @@ impl Heard {
         ears.may_begin = ears.hears(own, state.quorum(), ASKS_FOR);
     }
 
-    /// `message` leaves `node` in the turn that has begun.
+    /// Checks a `message` that `node` sends in the current turn.
     pub(crate) fn leaves(&mut self, node: u64, message: &Message) -> Checked {
         if message.kind == kind::TIMEOUT_NOW {
             self.asked.insert((message.to, message.term));
@@ -103,14 +103,14 @@ impl Heard {
             Promise::TermsNeedAQuorum,
             || {
                 format!(
-                    "node {node} begins term {} and hears no quorum",
+                    "node {node} starts term {} without contact with a quorum",
                     message.term
                 )
             },
         )
     }
 
-    /// `node` has turned, and goes on.
+    /// Checks `node` after a turn that it survived.
     pub(crate) fn turned(&mut self, node: &Node) -> Checked {
         let (Some(driver), Some(ears)) = (&node.driver, self.nodes.get_mut(&node.id)) else {
             return Ok(());
@@ -126,7 +126,7 @@ impl Heard {
         let (state, now) = (driver.state(), ears.ticks);
         if ears.counted != *state.quorum() {
             ears.counted = state.quorum().clone();
-            // Who is new gets his time.
+            // A new quorum restarts the grace period.
             ears.leads = Some((role.term, now));
         }
         let since = ears.leads.map_or(now, |(_, since)| since);
@@ -137,7 +137,7 @@ impl Heard {
             Promise::LeadersAreHeard,
             || {
                 format!(
-                    "node {} leads in term {} at its tick {now}, and heard {:?}",
+                    "node {} leads in term {} at its tick {now}, last contacts {:?}",
                     node.id, role.term, ears.last
                 )
             },

@@ -6,12 +6,12 @@ use gcache::raft::event::Role;
 
 use crate::violation::{Checked, Promise, ensure};
 
-/// Who led in each term.
+/// The leader of each term.
 #[derive(Default)]
 pub(crate) struct Leaders(BTreeMap<u64, u64>);
 
 impl Leaders {
-    /// `node` says this of who leads.
+    /// Checks the role that `node` reports.
     pub(crate) fn said(&mut self, node: u64, role: Role) -> Checked {
         if !role.is_leader {
             return Ok(());
@@ -22,7 +22,7 @@ impl Leaders {
         })
     }
 
-    /// Who led in `term`.
+    /// The leader of `term`.
     pub(crate) fn of(&self, term: u64) -> Option<u64> {
         self.0.get(&term).copied()
     }

@@ -1,4 +1,4 @@
-//! A lease means that nobody else acts: not for a partition, not on what everybody was told is void.
+//! Leases are exclusive: no two holders act for one partition, and none acts on an acknowledged reset's old generation.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::node::Node;
 use crate::queue::Micros;
 use crate::violation::{Checked, Promise, ensure};
 
-/// What was acknowledged.
+/// The acknowledged resets.
 #[derive(Default)]
 pub(crate) struct Leases {
-    /// By group: the generation that a reset made, once that was acknowledged.
+    /// By group: the generation of its latest acknowledged reset.
     resets: BTreeMap<GroupId, Generation>,
 }
 
 /// When members were failed over, and which epochs share a partition table.
 #[derive(Default)]
 pub(crate) struct Downs {
-    /// By member: the epoch that last set it down.
+    /// By member: the epoch that last marked it down.
     since: BTreeMap<NodeId, Epoch>,
     /// By epoch: the number of its table.
     tables: BTreeMap<Epoch, usize>,
@@ -40,7 +40,7 @@ struct Holder<'a> {
 }
 
 impl Downs {
-    /// One entry made the one state into the other.
+    /// Records the transition that one entry caused.
     pub(crate) fn seen(&mut self, before: &State, after: &State) {
         let is_down = |state: &State, id| {
             let record = state.member(id);
@@ -51,7 +51,7 @@ impl Downs {
                 self.since.insert(member.id, after.epoch());
             }
         }
-        // A state that leaves its table alone shares it with the one before.
+        // A state with an unchanged table shares it with its predecessor.
         if !std::ptr::eq(before.table(), after.table()) {
             self.count += 1;
         }
@@ -60,13 +60,13 @@ impl Downs {
 }
 
 impl Leases {
-    /// It was acknowledged that `group` is reset, and this is its generation.
+    /// Records an acknowledged reset of `group` to this generation.
     pub(crate) fn was_reset(&mut self, group: GroupId, generation: Generation) {
         let known = self.resets.entry(group).or_default();
         *known = generation.max(*known);
     }
 
-    /// All promises, of all nodes that hold a lease `now`.
+    /// Checks all invariants on all nodes that hold a lease at `now`.
     pub(crate) fn check(
         &self,
         nodes: &BTreeMap<u64, Node>,
@@ -102,7 +102,7 @@ impl Leases {
         Ok(())
     }
 
-    /// What one holder must not believe.
+    /// Checks that a holder's state includes its own failover and all acknowledged resets.
     fn alone(&self, holder: &Holder<'_>, downs: &Downs) -> Checked {
         let Holder { id, state, .. } = holder;
         let since = downs.since.get(id).copied().unwrap_or_default();

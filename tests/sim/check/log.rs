@@ -1,7 +1,6 @@
-//! One log and one state: the committed entries, and what applying each of them once makes.
+//! One log and one state: the committed entries, and the result of applying each once.
 //!
-//! The checker keeps a state of its own that it applies every entry to, so that a mistake that all
-//! nodes make alike is found as well.
+//! The checker applies every entry to its own reference state, so that it also detects a bug that all nodes share.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,13 +21,13 @@ use super::quorum;
 use crate::violation::{Checked, Promise, Violation, ensure};
 use crate::wire::Entry;
 
-/// The index of the founding snapshot.
+/// The index of the bootstrap snapshot.
 const FOUNDING: u64 = 1;
 
-/// States that are kept to compare whole ones with.
+/// The number of recent states kept for full comparison.
 const STATES_KEPT: u64 = 64;
 
-/// Indexes after which a whole state is compared, and not only what changes often.
+/// The index interval for comparing the whole state, and not only its frequently changing parts.
 const COMPARED_EVERY: u64 = 16;
 
 /// The kind of an entry that carries a command.
@@ -38,37 +37,36 @@ const NORMAL: i32 = 0;
 pub(crate) struct Committed {
     /// By index: term and encoding.
     entries: BTreeMap<u64, (u64, Bytes)>,
-    /// What applying all of them makes.
+    /// The state after all of them.
     state: Arc<State>,
-    /// The quorum before the last change of it: entries may be committed by it until the leader applies
-    /// the change.
+    /// The quorum before the last change, which may commit entries until the leader applies the change.
     previous: Quorum,
     /// The index of that change.
     changed: u64,
-    /// By index: what the state was after it.
+    /// By index: the state after it.
     points: BTreeMap<u64, Point>,
     members: Members,
     /// When members were failed over.
     pub(crate) downs: Downs,
     /// By index: the command that was acknowledged there, if its entry was not seen yet.
     awaited: BTreeMap<u64, Bytes>,
-    /// Members whose disk was wiped: what they held counts as held.
+    /// Members whose disk was wiped. They still count as holding their entries.
     pub(crate) lost: BTreeSet<u64>,
 }
 
 /// The state after an index.
 struct Point {
-    /// Of what changes often and is quickly hashed.
+    /// A fingerprint of the parts that change often and are cheap to hash.
     print: u64,
     epoch: u64,
-    /// All of it; only after the last indexes, since it is large.
+    /// The whole state. It is large, so it is kept only for recent indexes.
     state: Option<Arc<State>>,
-    /// The hash of all of it, once somebody has asked.
+    /// The hash of the whole state, computed on demand.
     hash: OnceCell<u64>,
 }
 
 impl Committed {
-    /// The log of a cluster that was founded with this state.
+    /// The log of a cluster bootstrapped with this state.
     pub(crate) fn new(founding: State) -> Self {
         let mut log = Self {
             entries: BTreeMap::new(),
@@ -85,7 +83,7 @@ impl Committed {
         log
     }
 
-    /// The index of the last entry that anyone has seen committed.
+    /// The index of the last entry that any node has seen committed.
     pub(crate) fn last(&self) -> u64 {
         self.entries
             .last_key_value()
@@ -102,7 +100,7 @@ impl Committed {
         &self.state
     }
 
-    /// The hash of the state at `index`, if that was lately.
+    /// The hash of the state at `index`, if that is recent.
     pub(crate) fn hash(&self, index: u64) -> Option<u64> {
         let point = self.points.get(&index)?;
         let state = point.state.as_ref()?;
@@ -114,7 +112,7 @@ impl Committed {
         self.points.get(&index).map(|point| point.epoch)
     }
 
-    /// `node` holds these to be committed: each index, term and encoding.
+    /// Checks the entries that `node` considers committed, each as (index, term, encoding).
     pub(crate) fn committed(
         &mut self,
         node: u64,
@@ -125,7 +123,9 @@ impl Committed {
         for (index, term, bytes) in entries {
             if let Some((known, same)) = self.entries.get(index) {
                 ensure((known, same) == (term, bytes), Promise::SameEntries, || {
-                    format!("node {node} has another entry {index}, of term {term} and not {known}")
+                    format!(
+                        "node {node} has a different entry {index}, of term {term} and not {known}"
+                    )
                 })?;
                 continue;
             }
@@ -150,7 +150,7 @@ impl Committed {
         Ok(())
     }
 
-    /// The next entry.
+    /// Applies the next entry.
     fn apply(&mut self, index: u64, term: u64, bytes: &Bytes, leaders: &Leaders) -> Checked {
         let entry = Entry::decode(&bytes[..]).map_err(|error| {
             Violation::new(
@@ -179,16 +179,16 @@ impl Committed {
             })?;
             let (was, before) = (self.state.clone(), self.state.epoch().0);
             let (needed, known) = (command.version(), self.state.known_version());
-            // A refusal changes nothing, as the hash says if it does.
+            // A rejected command changes nothing; the hash would show it if it did.
             let outcome = Arc::make_mut(&mut self.state).apply(&command);
             let is_known = needed <= known || outcome.is_err();
             ensure(is_known, Promise::CommandsAreKnown, || {
-                format!("entry {index} needs version {needed}, and a member knows {known}")
+                format!("entry {index} needs version {needed}, but a member supports {known}")
             })?;
             let grown = self.state.epoch().0.wrapping_sub(before);
             ensure(grown <= 1, Promise::EpochsCount, || {
                 format!(
-                    "entry {index} makes epoch {before} to {}",
+                    "entry {index} moves the epoch from {before} to {}",
                     self.state.epoch()
                 )
             })?;
@@ -215,7 +215,7 @@ impl Committed {
         }
     }
 
-    /// `node` has applied up to `index`, and this is its state.
+    /// Checks the state of `node`, which has applied up to `index`.
     pub(crate) fn applied(&self, node: u64, index: u64, state: &State) -> Checked {
         let Some(point) = self.points.get(&index) else {
             // A joiner without a snapshot has applied nothing.
@@ -237,18 +237,18 @@ impl Committed {
         let whole = point.state.as_ref().filter(|_| is_due);
         let is_same = print(state) == point.print && whole.is_none_or(|whole| **whole == *state);
         ensure(is_same, Promise::SameState, || {
-            format!("node {node} has another state at index {index}")
+            format!("node {node} has a different state at index {index}")
         })
     }
 
-    /// At the end: `node` has applied all, and this is its state.
+    /// Checks the final state of `node`, which has applied every entry.
     pub(crate) fn ended(&self, node: u64, state: &State) -> Checked {
         ensure(*state == *self.state, Promise::SameState, || {
-            format!("node {node} has another state at the end")
+            format!("node {node} has a different state at the end")
         })
     }
 
-    /// A client was told that its command is committed at `index`.
+    /// Checks a command that was acknowledged to a client as committed at `index`.
     pub(crate) fn acknowledged(&mut self, index: u64, command: Bytes) -> Checked {
         let Some((_, bytes)) = self.entries.get(&index) else {
             self.awaited.insert(index, command);
@@ -262,7 +262,7 @@ impl Committed {
         )
     }
 
-    /// At the end: nothing that was acknowledged is still to be seen.
+    /// Final check: every acknowledged entry was seen in the log.
     pub(crate) fn finish(&self) -> Checked {
         ensure(self.awaited.is_empty(), Promise::AcknowledgedIsKept, || {
             format!("acknowledged at {:?} and never seen", self.awaited.keys())
@@ -270,7 +270,7 @@ impl Committed {
     }
 }
 
-/// A hash of what changes often in `state`. The whole takes too long to be compared after every entry.
+/// A hash of the frequently changing parts of `state`. Comparing all of it after every entry is too slow.
 fn print(state: &State) -> u64 {
     let mut hash = Xxh3Default::new();
     let mut add = |number: u64| hash.write_u64(number);

@@ -1,4 +1,4 @@
-//! A node id names one member ever.
+//! A node ID is never reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use gcache::topology::state::State;
 
 use crate::violation::{Checked, Promise, ensure};
 
-/// Every member ever.
+/// Every member seen so far.
 #[derive(Default)]
 pub(crate) struct Members {
     /// By id: the nonce of its directory.
@@ -16,7 +16,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// The state is this now.
+    /// Checks a new state.
     pub(crate) fn seen(&mut self, state: &State) -> Checked {
         let next = state.next_node().0;
         ensure(next >= self.next, Promise::IdsAreNeverReused, || {

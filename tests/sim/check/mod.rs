@@ -1,6 +1,6 @@
-//! The checkers: each watches one promise over a whole run.
+//! The checkers. Each monitors one invariant over a whole run.
 //!
-//! They see what a driver writes, sends and answers, and nothing of its inside but its committed entries.
+//! They see a driver's writes, messages and responses, and none of its internals except its committed entries.
 
 pub(crate) mod disk;
 pub(crate) mod heard;
@@ -29,7 +29,7 @@ use crate::node::{Node, Timed};
 use crate::violation::{Checked, Promise, ensure};
 use crate::wire::Entry;
 
-/// All of them.
+/// All checkers.
 pub(crate) struct Checks {
     pub(crate) leaders: Leaders,
     pub(crate) log: Committed,
@@ -42,7 +42,7 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Nothing was seen but the state that the cluster was founded with.
+    /// Checkers that have seen only the cluster's bootstrap state.
     pub(crate) fn new(founding: State) -> Self {
         Self {
             leaders: Leaders::default(),
@@ -56,20 +56,20 @@ impl Checks {
         }
     }
 
-    /// `node` is about to turn on its inbox.
+    /// Records the inbox of `node` before its turn.
     pub(crate) fn begins(&mut self, node: &Node) {
         self.heard.begins(node);
         self.strangers.begins(node);
     }
 
-    /// `node` has turned, goes on, and wants this done.
+    /// Checks `node` and its effects after a turn that it survived.
     pub(crate) fn goes_on(&mut self, node: &Node, effects: &[Timed]) -> Checked {
         self.heard.turned(node)?;
         self.strangers.turned(node, effects)
     }
 
-    /// After a turn of `node`: its committed entries, its state, its disk. `is_held` says whether a node
-    /// has synced the entry of an index and a term.
+    /// Checks the committed entries, state and disk of `node` after a turn. `is_held` returns whether a node has synced
+    /// the entry with an index and a term.
     pub(crate) fn turned(
         &mut self,
         node: &mut Node,
@@ -103,13 +103,13 @@ impl Checks {
         })
     }
 
-    /// The committed entries of `node` that were not compared yet. What it dropped in the very turn that
-    /// it committed it is taken from its disk.
+    /// The committed entries of `node` that were not compared yet. Entries that it compacted in the same turn as it
+    /// committed them are read from its disk.
     fn entries(&self, node: &Node) -> Vec<(u64, u64, Bytes)> {
         let driver = node
             .driver
             .as_ref()
-            .expect("only a node that runs is looked at");
+            .expect("only a running node is checked");
         let kept = driver.entries(node.checked);
         let first = kept.first().map_or(0, |(index, ..)| *index);
         let dropped = (self.log.last() + 1..first).filter_map(|index| {

@@ -1,4 +1,4 @@
-//! The quorum is never given away: raft's rules for changing it, written once more.
+//! Quorum changes are safe: an independent implementation of Raft's rules for configuration changes.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::violation::{Checked, Promise, ensure};
 /// `eraftpb.ConfChangeV2`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ConfChange {
-    /// 0: joint if it must be, 1: joint and left by itself, 2: joint and left when asked.
+    /// 0: joint if necessary, 1: joint and left automatically, 2: joint and left on request.
     #[prost(int32, tag = "1")]
     transition: i32,
     #[prost(message, repeated, tag = "2")]
@@ -22,14 +22,14 @@ struct ConfChange {
 /// `eraftpb.ConfChangeSingle`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Single {
-    /// 0: vote, 1: be removed, 2: listen.
+    /// 0: add a voter, 1: remove, 2: add a learner.
     #[prost(int32, tag = "1")]
     kind: i32,
     #[prost(uint64, tag = "2")]
     node: u64,
 }
 
-/// What an entry that asks for this change makes of the quorum of `state`; nothing if it is refused.
+/// The quorum that this change entry produces from `state`, or `None` if it is rejected.
 pub(crate) fn after(state: &State, entry: &[u8]) -> Option<Quorum> {
     let change = ConfChange::decode(entry).ok()?;
     let words = QuorumChange {
@@ -82,9 +82,9 @@ impl Single {
     }
 }
 
-/// Whether the entry `index`, which `leader` proposed, may make the one quorum into the other.
+/// Checks that entry `index`, proposed by `leader`, may change the quorum `from` into `to`.
 pub(crate) fn check(from: &Quorum, to: &Quorum, leader: Option<u64>, index: u64) -> Checked {
-    let shown = || format!("entry {index} makes {from:?} into {to:?}, proposed by {leader:?}");
+    let shown = || format!("entry {index} changes {from:?} to {to:?}, proposed by {leader:?}");
     ensure(!to.voters.is_empty(), Promise::QuorumIsKept, shown)?;
     let changed: BTreeSet<_> = from.voters.symmetric_difference(&to.voters).collect();
     let is_kept = match (from.is_joint(), to.is_joint()) {

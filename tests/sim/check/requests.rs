@@ -9,10 +9,10 @@ use super::log::Committed;
 use crate::queue::{Micros, SECOND};
 use crate::violation::{Checked, Promise, Violation, ensure};
 
-/// Within this long after everything is well a request is answered.
+/// The time within which a request must be resolved once all faults have healed.
 const ANSWERED_WITHIN: Micros = 2 * SECOND;
 
-/// What was asked and not answered.
+/// The pending requests.
 #[derive(Default)]
 pub(crate) struct Requests {
     open: BTreeMap<u64, Asked>,
@@ -29,18 +29,18 @@ struct Asked {
     what: What,
 }
 
-/// What a request asks.
+/// The kind of a request.
 pub(crate) enum What {
-    /// To commit this command.
+    /// Commits this command.
     Command(Bytes),
-    /// To read, and what must be seen at least.
+    /// Reads, and must see at least this index.
     Read(u64),
-    /// Something that is not compared.
+    /// A request whose outcome is not checked.
     Other,
 }
 
 impl Requests {
-    /// The next request, to this start of `node`.
+    /// Records the next request, sent to this start of `node`.
     pub(crate) fn ask(&mut self, (node, start): (u64, u64), at: Micros, what: What) {
         self.next += 1;
         let asked = Asked {
@@ -52,32 +52,32 @@ impl Requests {
         self.open.insert(self.next, asked);
     }
 
-    /// A read that begins now: what it must see at least.
+    /// A read that begins now, with the lowest index that it must see.
     pub(crate) fn read(&self) -> What {
         What::Read(self.floor)
     }
 
-    /// The request that will be asked next.
+    /// The ID of the next request.
     pub(crate) fn next(&self) -> RequestId {
         RequestId(self.next + 1)
     }
 
-    /// How many are open.
+    /// The number of pending requests.
     pub(crate) fn open(&self) -> usize {
         self.open.len()
     }
 
-    /// Whether `request` is open.
+    /// Whether `request` is pending.
     pub(crate) fn is_open(&self, request: RequestId) -> bool {
         self.open.contains_key(&request.0)
     }
 
-    /// The node has ended: whoever asked it will never know.
+    /// Drops the requests of a stopped node, whose callers never learn the outcome.
     pub(crate) fn ended(&mut self, node: u64) {
         self.open.retain(|_, asked| asked.node != node);
     }
 
-    /// `node`, whose state is of `epoch`, answers.
+    /// Checks a response of `node`, whose state is at `epoch`.
     pub(crate) fn resolved(
         &mut self,
         (node, start): (u64, u64),
@@ -92,7 +92,7 @@ impl Requests {
             .filter(|asked| (asked.node, asked.start) == (node, start));
         let Some(asked) = asked else {
             let told = format!(
-                "node {node} answers request {} once more: {outcome:?}",
+                "node {node} resolves request {} twice: {outcome:?}",
                 request.0
             );
             return Err(Violation::new(Promise::OneOutcome, told));
@@ -107,7 +107,7 @@ impl Requests {
                 let is_new = *index >= floor && log.epoch(floor).is_none_or(|least| epoch >= least);
                 ensure(is_new, Promise::ReadsAreLinearizable, || {
                     format!(
-                        "node {node} answers a read with index {index}, epoch {epoch}, and {floor} was seen before it began"
+                        "node {node} serves a read at index {index}, epoch {epoch}, but {floor} was seen earlier"
                     )
                 })
             }
@@ -119,15 +119,15 @@ impl Requests {
         }
     }
 
-    /// At the end: a request that one of these nodes never answered. Leaders go on asking for leases, so
-    /// the latest are not owed yet.
+    /// Final check: fails if one of these nodes never resolved a request. Leaders keep sending requests for leases, so
+    /// the most recent ones are exempt.
     pub(crate) fn owed(&self, now: Micros, by: impl Fn(u64) -> bool) -> Checked {
         let is_owed = |asked: &Asked| by(asked.node) && asked.at + ANSWERED_WITHIN <= now;
         let mut open = self.open.iter().filter(|(_, asked)| is_owed(asked));
         let Some((request, asked)) = open.next() else {
             return Ok(());
         };
-        let told = format!("node {} never answers request {request}", asked.node);
+        let told = format!("node {} never resolves request {request}", asked.node);
         Err(Violation::new(Promise::OneOutcome, told))
     }
 }

@@ -1,4 +1,4 @@
-//! Nothing leaves before the sync that it depends on, and a snapshot is the state at its index.
+//! No message is sent before the sync that it depends on, and a snapshot is the state at its index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ const HASH: usize = 8;
 /// The kind of an entry that changes the quorum.
 const CHANGE: i32 = 2;
 
-/// What was sent.
+/// The messages sent so far.
 #[derive(Default)]
 pub(crate) struct Sends {
     /// By term and index: the hash of the entry. No two may share both.
@@ -30,7 +30,7 @@ pub(crate) struct Sends {
 }
 
 impl Sends {
-    /// `message` leaves while the disk of its sender is as it is now.
+    /// Checks `message` against its sender's disk at the moment it is sent.
     pub(crate) fn leaves(&mut self, disk: &SimDisk, message: &Message) -> Checked {
         match message.kind {
             kind::APPEND => self.append(message),
@@ -56,7 +56,7 @@ impl Sends {
                 .or_insert(hash);
             ensure(known == hash, Promise::SameEntries, || {
                 format!(
-                    "node {} sends another entry {} of term {}",
+                    "node {} sends a different entry {} of term {}",
                     message.from, entry.index, entry.term
                 )
             })?;
@@ -71,7 +71,7 @@ impl Sends {
         let pending = own.map_or(0, |own| own.range(message.commit + 1..).count());
         ensure(pending <= 1, Promise::QuorumIsKept, || {
             format!(
-                "node {} has {pending} changes of the quorum under way",
+                "node {} has {pending} quorum changes in progress",
                 message.from
             )
         })
@@ -89,8 +89,8 @@ impl Sends {
         let term = self.terms.get(&(message.term, message.index)).copied();
         let is_synced = disk.synced(|rows| {
             let synced = disk::hard(rows).term;
-            // What the leader of a later term took back in the same write was accepted before that, as
-            // if each had been written alone.
+            // An entry that a later term's leader truncated in the same write counts as accepted before that, as if the
+            // two had been separate writes.
             let is_past = synced > message.term;
             let is_held = is_past || disk::holds(rows, message.index, term);
             message.index == 0 || synced >= message.term && is_held
@@ -103,7 +103,7 @@ impl Sends {
         })
     }
 
-    /// After a turn: the snapshots that were sent are compared with the state at their index.
+    /// After a turn, compares each sent snapshot with the state at its index.
     pub(crate) fn verify(&mut self, log: &Committed) -> Checked {
         for (sender, index, hash) in self.snapshots.drain(..) {
             ensure(

@@ -1,5 +1,5 @@
-//! What strangers say is refused: another cluster, a removed member, an earlier start of a member, whoever
-//! means another node, and whatever no node says.
+//! Invalid messages are rejected: those from another cluster, a removed member or an earlier incarnation, those
+//! addressed to another node, and malformed ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,26 +11,26 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::node::{CLUSTER, Node, Timed};
 use crate::violation::{Checked, Promise, ensure};
 
-/// What was heard, and what has to be refused.
+/// The senders seen so far, and the messages that must be rejected.
 #[derive(Default)]
 pub(crate) struct Strangers {
-    /// By node: its start, and by sender the newest start that this one has heard.
+    /// By node: its start, and the newest incarnation of each sender that this start has seen.
     heard: BTreeMap<u64, (u64, BTreeMap<u64, Incarnation>)>,
-    /// The hashes of messages that were damaged on their way.
+    /// The hashes of messages that were corrupted in transit.
     damaged: BTreeSet<u64>,
-    /// What the node that turns now must refuse.
+    /// The messages that the node must reject in the current turn.
     due: Vec<Sender>,
-    /// What it may hear of members: the sender and its start.
+    /// The member messages that it may accept, as (sender, incarnation).
     new: Vec<(u64, Incarnation)>,
 }
 
 impl Strangers {
-    /// This message is not as any node made it.
+    /// Records that this message is corrupt.
     pub(crate) fn damaged(&mut self, envelope: &Envelope) {
         self.damaged.insert(print(envelope));
     }
 
-    /// `node` is about to turn on its inbox.
+    /// Classifies the inbox of `node` before its turn.
     pub(crate) fn begins(&mut self, node: &Node) {
         self.due.clear();
         self.new.clear();
@@ -54,7 +54,7 @@ impl Strangers {
     }
 
     fn is_strange(&self, node: &Node, envelope: &Envelope, newest: Option<Incarnation>) -> bool {
-        let driver = node.driver.as_ref().expect("only a node that runs turns");
+        let driver = node.driver.as_ref().expect("the node is running");
         let (state, from) = (driver.state(), envelope.from);
         let known = state.member(from).map(|member| member.incarnation);
         envelope.cluster != CLUSTER
@@ -64,7 +64,7 @@ impl Strangers {
             || !self.damaged.is_empty() && self.damaged.contains(&print(envelope))
     }
 
-    /// `node` has turned, and goes on.
+    /// Checks `node` after a turn that it survived.
     pub(crate) fn turned(&mut self, node: &Node, effects: &[Timed]) -> Checked {
         for (from, incarnation) in self.new.drain(..) {
             let heard = self.heard.entry(node.id).or_default();
@@ -81,12 +81,12 @@ impl Strangers {
             }
         }
         ensure(self.due.is_empty(), Promise::StrangersAreRefused, || {
-            format!("node {} does not refuse {:?}", node.id, self.due)
+            format!("node {} does not reject {:?}", node.id, self.due)
         })
     }
 }
 
-/// The hash of a message and of its two ends: the same bytes may be right between two others.
+/// The hash of a message and its endpoints: the same bytes may be valid between two other nodes.
 fn print(envelope: &Envelope) -> u64 {
     let ends = envelope.from.0 << 32 | envelope.to.0;
     xxh3_64_with_seed(&envelope.message, ends)

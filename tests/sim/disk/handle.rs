@@ -1,10 +1,10 @@
-//! The side of the simulator's disk that a driver writes through.
+//! The handle through which a driver writes to the simulated disk.
 
 use gcache::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 
 use super::{SimDisk, apply};
 
-/// What one start of a node writes through.
+/// The disk handle of one start of a node.
 pub(crate) struct Handle {
     pub(super) disk: SimDisk,
     pub(super) start: u64,
@@ -12,14 +12,14 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Makes it a log that writes entries and leaves what stood after them: the mistake of
-    /// `SuffixNotTruncated`, at the one place below all of the log's own checks.
+    /// Injects `SuffixNotTruncated`: writing entries keeps the old entries after them. It is injected here, below all
+    /// of the log's own checks.
     pub(crate) fn keep_suffixes(mut self) -> Self {
         self.keeps_suffixes = true;
         self
     }
 
-    /// What is written of `batch`.
+    /// `batch` as altered by the injected bug, if that applies.
     fn mistaken(&self, batch: &Batch) -> Option<Batch> {
         let puts_entries = |write: &Write| {
             matches!(

@@ -1,4 +1,4 @@
-//! The simulator's disk keeps what a disk keeps, and no more.
+//! The simulated disk is as durable as a real one, and no more.
 
 use gcache::raft::disk::Disk as _;
 
@@ -85,7 +85,7 @@ impl gcache::raft::log::conformance::Machine for SimDisk {
     }
 }
 
-/// What the log is on RocksDB, it is on this disk too.
+/// The log behaves on this disk as it does on RocksDB.
 #[cfg(feature = "simulation")]
 #[test]
 fn a_log_on_it_is_raft_s_own() {

@@ -1,9 +1,9 @@
-//! A service of tasks, as ECS runs one: tasks are started, replaced and stopped by SIGTERM in any order and at
-//! any gap, and none comes back under its name.
+//! A service of tasks, as ECS runs one: tasks are started, replaced and stopped by SIGTERM in any order and at any
+//! interval, and no name is reused.
 //!
-//! How a task joins, announces itself, leaves and ends, and whether it is ready, is decided by the product's
-//! `membership`; what a leader makes of it by the product's leader. `service` is what starts and stops tasks,
-//! `task` the life of one, `outliving` that of one without a log, `seeds` the runs.
+//! The production `membership` module decides how a task joins, announces itself, leaves and exits, and whether it is
+//! ready. The production leader reacts to it. `service` starts and stops tasks, `task` is the lifecycle of one,
+//! `outliving` is degraded mode without a log, and `seeds` has the runs.
 
 mod outliving;
 mod seeds;
@@ -22,41 +22,41 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::{Checked, Promise, Violation};
 use crate::world::{Happening, World};
 
-/// Rollouts of a batch, where nobody says how many.
+/// The default number of rollouts in a batch.
 const ROLLOUTS: u64 = 48;
 
-/// Seeds for each rollout, where somebody says how many seeds: a rollout takes ten times as long as other runs.
+/// The seeds that one rollout counts as when their number is set: it takes ten times as long as other runs.
 const SEEDS_PER_ROLLOUT: u64 = 10;
 
-/// The longest that a rollout takes until nothing more is to be done.
+/// The time limit for a rollout to complete.
 const OVER_WITHIN: Micros = 200 * SECOND;
 
-/// How long the members have after that to settle who votes.
+/// The time after that for the members to settle the voter set.
 const SETTLES_WITHIN: Micros = 30 * SECOND;
 
-/// How long after its log failed a process may still run, once its disk is well and others could take over.
+/// How long a process may keep running after its log failed, once its disk has recovered and others could take over.
 const ENDS_WITHIN: Micros = 120 * SECOND;
 
-/// How long a member may be known after its task has gone for good: silence alone counts after two minutes.
+/// How long a member may remain after its task is permanently gone. Silence alone suffices after two minutes.
 const FORGOTTEN_WITHIN: Micros = 160 * SECOND;
 
-/// With fewer voters than this one that is gone keeps its vote, until a new task takes it.
+/// With fewer voters than this, a lost voter keeps its vote until a new task takes it.
 const VOTERS: usize = 3;
 
-/// Between two looks of the service.
+/// The polling interval of the service.
 const LOOK_EVERY: Micros = 500 * MILLISECOND;
 
 /// A service and its tasks.
 pub(crate) struct Rollout {
     pub(crate) operation: Operation,
-    /// How many tasks there are at first.
+    /// The initial number of tasks.
     founders: u64,
     /// Whether a task that is stopped never comes back under its name.
     pub(crate) leaves_on_term: bool,
-    /// What is still to be done, by time.
+    /// The remaining actions, ordered by time.
     plan: VecDeque<(Micros, Do)>,
     tasks: BTreeMap<u64, Task>,
-    /// Joins under way: which task each is of.
+    /// The task of each join in progress.
     joining: BTreeMap<RequestId, u64>,
     /// How long each task that is restarted is down.
     down: Micros,
@@ -65,24 +65,24 @@ pub(crate) struct Rollout {
     old: Vec<u64>,
 }
 
-/// What tasks do, so that a batch in which nothing happens is no proof.
+/// Task events, which are counted so that a batch in which nothing happens does not pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Deed {
-    /// One was admitted.
+    /// A task was admitted.
     Joined,
-    /// One was not.
+    /// A task was rejected.
     Refused,
-    /// One left before it stopped.
+    /// A task left the cluster before it stopped.
     Left,
-    /// One stopped without having left.
+    /// A task stopped without having left.
     GaveUp,
-    /// One came back under its name.
+    /// A task restarted under its name.
     Restarted,
-    /// One without a log ended, since others had taken over.
+    /// A task without a log exited, because others had taken over.
     Relieved,
-    /// One without a log opened it again, since nobody had taken over.
+    /// A task reopened its log, because no other had taken over.
     Reopened,
-    /// One that is gone for good is no member any more.
+    /// A permanently lost task was removed from the members.
     Forgotten,
 }
 
@@ -99,16 +99,16 @@ impl Deed {
     ];
 }
 
-/// How often each was done.
+/// The count of each event.
 pub(crate) type Deeds = BTreeMap<Deed, u64>;
 
 impl World {
-    /// A task has done this.
+    /// Counts a task event.
     fn did(&mut self, deed: Deed) {
         *self.rollout().deeds.entry(deed).or_default() += 1;
     }
 
-    /// The whole of a rollout, until nothing more is to be done and the members have settled.
+    /// Runs a whole rollout, until it is complete and the members have settled.
     pub(crate) fn roll_out(&mut self) -> Checked {
         self.begin_rollout();
         let until = self.queue.now() + OVER_WITHIN;
@@ -125,7 +125,7 @@ impl World {
         self.gone_are_forgotten()
     }
 
-    /// Whoever is gone for good is no member after a while, where enough others vote.
+    /// Checks that permanently lost members are eventually removed, if enough other voters remain.
     fn gone_are_forgotten(&mut self) -> Checked {
         let until = self.queue.now() + FORGOTTEN_WITHIN;
         let gone = self.gone_members();
@@ -137,7 +137,7 @@ impl World {
         }
         while let Some(id) = self.gone_members().first() {
             if self.queue.now() > until {
-                let told = format!("node {id} is gone for good and a member for ever");
+                let told = format!("node {id} is permanently lost but never removed");
                 return Err(Violation::new(Promise::Progress, told));
             }
             self.pass(SECOND)?;
@@ -145,19 +145,19 @@ impl World {
         Ok(())
     }
 
-    /// Members whose tasks are gone for good.
+    /// The members whose tasks are permanently gone.
     fn gone_members(&self) -> Vec<NodeId> {
         let members = self.checks.log.state().members().map(|member| member.id);
         let is_gone = |id: &NodeId| self.nodes.get(&id.0).is_some_and(|node| node.is_gone);
         members.filter(is_gone).collect()
     }
 
-    /// A process without a log ends sooner or later.
+    /// Checks that a process without a log eventually exits.
     fn processes_end(&mut self) -> Checked {
         let until = self.queue.now() + ENDS_WITHIN;
         while let Some(task) = self.without_log() {
             if self.queue.now() > until {
-                let told = format!("task {task} has no log and runs for ever");
+                let told = format!("task {task} has no log but never exits");
                 return Err(Violation::new(Promise::ProcessesEnd, told));
             }
             self.pass(SECOND)?;
@@ -165,7 +165,7 @@ impl World {
         Ok(())
     }
 
-    /// A task looks after itself again after this long.
+    /// Schedules a task's next tick.
     fn look_again(&mut self, task: u64, after: Micros) {
         self.queue.push(after, Happening::Task(task));
     }

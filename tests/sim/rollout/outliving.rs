@@ -1,4 +1,4 @@
-//! The life of a task whose log has failed, until it ends or opens its log again.
+//! Degraded mode: a task whose log has failed, until it exits or reopens the log.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::world::{Happening, World};
 pub(super) struct Without {
     /// The member that it was.
     pub(super) node: u64,
-    /// The state that it knew last.
+    /// Its last known state.
     known: Arc<Topology>,
     outliving: Outliving,
 }
 
 impl World {
-    /// A task without a log ends, or opens its log again.
+    /// Runs one tick of a task without a log, which may exit or reopen the log.
     pub(super) fn outlive_further(&mut self, number: u64, without: Box<Without>) {
         let Without {
             node,
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// The log of a member has failed. True if its process lives on or ends as a task.
+    /// Handles the failure of a member's log. Returns true in a rollout, where its task keeps serving or exits.
     pub(crate) fn log_failed(&mut self, id: u64) -> bool {
         if self.rollout.is_none() {
             return false;

@@ -1,4 +1,4 @@
-//! Rollouts from their seeds: none breaks a promise.
+//! Runs rollouts from their seeds. None may violate an invariant.
 
 use super::{Deed, ROLLOUTS, SEEDS_PER_ROLLOUT};
 use crate::run::{self, Kind};

@@ -1,4 +1,4 @@
-//! What a service does to its tasks: it starts new ones, asks whether they are ready, and stops old ones.
+//! The service scheduler: starts new tasks, checks their readiness and stops old ones.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::Checked;
 use crate::world::World;
 
-/// When something happens to the service first: everybody has a lease by then.
+/// The time of the service's first action. All members have a lease by then.
 const FIRST: Micros = 6 * SECOND;
 
 /// How many tasks a service has.
@@ -21,14 +21,14 @@ const FOUNDERS: std::ops::Range<u64> = 3..8;
 /// The longest gap between two tasks that are stopped.
 const GAP_MAX: Micros = 5 * SECOND;
 
-/// How often, in a thousand, the ring is paused meanwhile, and for how long.
+/// The probability, per mille, that the ring is paused during the rollout, and for how long.
 const PAUSED: u32 = 150;
 const RESUMED_AFTER: Micros = 20 * SECOND;
 
 /// How long a task that is restarted is down.
 const DOWN: std::ops::Range<Micros> = SECOND / 5..8 * SECOND;
 
-/// How long a service waits for tasks that are refused.
+/// How long a service waits for rejected tasks.
 const REFUSED_FOR: Micros = 30 * SECOND;
 
 /// How long the disks of failed logs stay broken.
@@ -41,7 +41,7 @@ pub(crate) enum Operation {
     ScaleIn,
     /// As many new tasks are started as there are; when these are ready, the old ones are stopped.
     Deploy,
-    /// The same with new tasks that the cluster refuses.
+    /// The same with new tasks that the cluster rejects.
     RefusedDeploy,
     /// Tasks are stopped one by one, each with a new one in its place, as when Spot capacity is reclaimed.
     Reclaim,
@@ -68,7 +68,7 @@ impl Operation {
     ];
 }
 
-/// One thing that the service does.
+/// One action of the service.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Do {
     /// It starts a task of this number.
@@ -79,14 +79,14 @@ pub(crate) enum Do {
     Lose(u64),
     /// The task's disk fails.
     FailDisk(u64),
-    /// The task's disk is well again.
+    /// The task's disk recovers.
     CureDisk(u64),
     /// An operator pauses the ring, or resumes it.
     Pause(bool),
 }
 
 impl Rollout {
-    /// What happens to a service, by `seed`.
+    /// Draws the operation and plan for `seed`.
     pub(crate) fn draw(seed: u64, dice: &mut Dice) -> Self {
         let members = dice.within(FOUNDERS);
         let operation = Operation::ALL[(seed % Operation::ALL.len() as u64) as usize];
@@ -154,12 +154,12 @@ impl Rollout {
         }
     }
 
-    /// How many tasks there are at first.
+    /// The initial number of tasks.
     pub(crate) fn founders(&self) -> u64 {
         self.founders
     }
 
-    /// Plans something for this moment.
+    /// Schedules an action at this time.
     fn plan(&mut self, at: Micros, what: Do) {
         let place = self.plan.partition_point(|(other, _)| *other <= at);
         self.plan.insert(place, (at, what));
@@ -167,7 +167,7 @@ impl Rollout {
 }
 
 impl World {
-    /// All tasks look after themselves from now on.
+    /// Schedules the first tick of every task.
     pub(super) fn begin_rollout(&mut self) {
         let tasks: Vec<u64> = self.rollout().tasks.keys().copied().collect();
         for task in tasks {
@@ -179,23 +179,23 @@ impl World {
         self.rollout.as_mut().expect("only in a rollout")
     }
 
-    /// Whether nothing more is to be done; or what is: a task joins that may, or leaves.
+    /// Checks that the rollout is complete, or returns what remains, such as a task that has yet to join or leave.
     pub(super) fn is_rolled_out(&self) -> Result<(), String> {
         let Some(rollout) = &self.rollout else {
             return Ok(());
         };
-        // Tasks that are refused must never be ready: then the old ones stay.
+        // Rejected tasks must never become ready, so the old ones stay.
         let is_refused = rollout.operation == Operation::RefusedDeploy;
         if !rollout.plan.is_empty() || rollout.old.is_empty() == is_refused {
             return Err("the service is not done".into());
         }
         if is_refused && self.queue.now() < FIRST + REFUSED_FOR {
-            return Err("the service waits for tasks that are refused".into());
+            return Err("the service waits for rejected tasks".into());
         }
         for (number, task) in &rollout.tasks {
             match task.state {
                 State::Joining if !is_refused => {
-                    return Err(format!("task {number} is no member yet"));
+                    return Err(format!("task {number} is not a member yet"));
                 }
                 State::Leaving(..) => return Err(format!("task {number} has not stopped yet")),
                 State::Joining | State::Member(_) | State::WithoutLog(..) | State::Over => {}
@@ -213,7 +213,7 @@ impl World {
         without.next().map(|(number, _)| *number)
     }
 
-    /// The service does what is due.
+    /// Executes the service's due actions.
     pub(super) fn look_at_service(&mut self) -> Checked {
         let now = self.queue.now();
         while let Some((_, what)) = self.rollout().plan.pop_front_if(|(at, _)| *at <= now) {
@@ -250,7 +250,7 @@ impl World {
         Ok(())
     }
 
-    /// Another task takes the place of one that has ended by itself.
+    /// Replaces a task that exited on its own.
     pub(super) fn replace_task(&mut self) {
         let at = self.queue.now() + SECOND;
         let rollout = self.rollout();
@@ -315,7 +315,7 @@ impl Do {
 }
 
 impl World {
-    /// A task looks after itself, if it still runs.
+    /// Runs a task's tick, if it is still running.
     pub(crate) fn task(&mut self, number: u64) -> Checked {
         let task = self.rollout().tasks.get(&number);
         let Some(after) = task.and_then(|task| task.state.looks_every()) else {

@@ -1,4 +1,4 @@
-//! The life of one task: it joins, is a member, leaves when it is stopped, and ends.
+//! The lifecycle of one task: it joins, serves as a member, leaves when it is stopped, and exits.
 
 use std::sync::Arc;
 
@@ -25,13 +25,13 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::Checked;
 use crate::world::{Happening, World};
 
-/// How long a task that is stopped may take to leave: the product's default.
+/// The timeout for a stopped task to leave: the production default.
 const LEAVE_TIMEOUT_MS: u64 = 90_000;
 
-/// How long a leader that stops waits for its heir.
+/// How long a stopping leader waits for its successor.
 const HAND_OVER: Micros = SECOND;
 
-/// Between two attempts to join.
+/// The interval between join attempts.
 const JOIN_EVERY: Micros = 500 * MILLISECOND;
 
 /// The number of the data directory that all tasks share.
@@ -40,37 +40,37 @@ const ROOT: u128 = 7;
 /// A task.
 pub(super) struct Task {
     pub(super) state: State,
-    /// Why it is no member yet.
+    /// Why it is not a member yet.
     waits: Option<String>,
     /// Whether it was up since it started.
     has_been_up: bool,
 }
 
-/// What a task does.
+/// The lifecycle state of a task.
 pub(super) enum State {
     /// It has no log yet.
     Joining,
     /// It is this member.
     Member(u64),
-    /// It is this member, and stops.
+    /// It is this member, and is stopping.
     Leaving(u64, Box<Leaver>),
-    /// It was a member, and has no log any more.
+    /// It was a member, and its log has failed.
     WithoutLog(Box<Without>),
     /// Its process has ended.
     Over,
 }
 
-/// A task that stops.
+/// A stopping task.
 pub(super) struct Leaver {
     leaving: Leaving,
     stopping: Stopping,
     stage: Stage,
-    /// It stops at this moment at the latest, and hands its leadership over before.
+    /// The deadline for its exit. It transfers leadership first.
     stops_by: Option<Micros>,
 }
 
 impl State {
-    /// How often a task in this state looks after itself; never once it is over.
+    /// The tick interval of a task in this state, or `None` once it has exited.
     pub(super) fn looks_every(&self) -> Option<Micros> {
         match self {
             Self::Joining | Self::Member(_) => Some(JOIN_EVERY),
@@ -102,7 +102,7 @@ impl Task {
 }
 
 impl World {
-    /// The member that a task is, if it is one that runs.
+    /// The task's member ID, if it is a running member.
     pub(super) fn node_of(&mut self, task: u64) -> Option<u64> {
         match self.rollout().tasks.get(&task)?.state {
             State::Member(node) | State::Leaving(node, _) => Some(node),
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// A task does what is next.
+    /// Advances a task by one step.
     pub(super) fn live_on(&mut self, number: u64) -> Checked {
         let Some(task) = self.rollout().tasks.get_mut(&number) else {
             return Ok(());
@@ -127,7 +127,7 @@ impl World {
                 self.join_further(number)
             }
             State::Member(node) => {
-                // One that was removed ends here; on a real node it joins anew.
+                // A removed member exits here; a real node would rejoin.
                 let is_gone = self.nodes.get(&node).is_none_or(|node| node.is_gone);
                 if !is_gone {
                     self.set(number, State::Member(node));
@@ -143,12 +143,12 @@ impl World {
         }
     }
 
-    /// What a right clock shows.
+    /// The reading of an accurate clock.
     pub(crate) fn millis(&self) -> Millis {
         Millis(self.queue.now() / MILLISECOND)
     }
 
-    /// The states that nodes show which run.
+    /// The states of all running nodes.
     pub(crate) fn shown(&self) -> Vec<Arc<Topology>> {
         let up = self.nodes.values().filter(|node| node.is_up());
         up.filter_map(|node| node.state.clone()).collect()
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// A task asks the leader to let it in.
+    /// Sends a task's join request to the leader.
     fn enter(&mut self, number: u64) -> Checked {
         let leaders = self.up(|node| node.role.is_leader);
         let Some(leader) = self.dice.pick(&leaders) else {
@@ -224,7 +224,7 @@ impl World {
                 Ok(())
             }
             Admission::Propose(join) => {
-                // Known before the answer, which may come at once.
+                // Record the request first: the response may be immediate.
                 let request = self.checks.requests.next();
                 self.rollout().joining.insert(request, number);
                 self.propose(leader, join.encode()).map(|_| ())
@@ -232,7 +232,7 @@ impl World {
         }
     }
 
-    /// A request has an outcome; maybe it is a join.
+    /// Handles the outcome of a request, if it is a join.
     pub(crate) fn entered(&mut self, request: RequestId, outcome: &Outcome) -> Checked {
         let Some(rollout) = &mut self.rollout else {
             return Ok(());
@@ -312,7 +312,7 @@ impl World {
             return;
         };
         let State::Member(id) = task.state else {
-            // What is no member, or stops already, has nothing to leave.
+            // A task that is not a member, or is already stopping, has nothing to leave.
             if matches!(task.state, State::Joining | State::WithoutLog(..)) {
                 task.state = State::Over;
             }
@@ -338,7 +338,7 @@ impl World {
         self.look_again(number, 0);
     }
 
-    /// A task that was stopped gives away what it has, and ends.
+    /// Advances a stopping task, which hands over its partitions and roles and then exits.
     fn leave_further(&mut self, number: u64, id: u64, mut leaver: Box<Leaver>) -> Checked {
         let now = self.queue.now();
         let Some(node) = self.nodes.get(&id).filter(|node| node.is_up()) else {
@@ -396,7 +396,7 @@ impl World {
         }
     }
 
-    /// A leader that stops hands its leadership over.
+    /// Transfers a stopping leader's leadership.
     fn hand_over(&mut self, id: u64, state: &Topology) -> Checked {
         let driver = self.nodes.get(&id).and_then(|node| node.driver.as_ref());
         let standing = driver.map(|driver| driver.standing().leading());
@@ -428,7 +428,7 @@ impl World {
         self.queue.push(down, Happening::Restart(id));
     }
 
-    /// The process of a member ends, and never comes back.
+    /// Ends a member's process permanently.
     pub(super) fn end_task(&mut self, id: u64) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.stop();
@@ -446,7 +446,7 @@ impl World {
     }
 }
 
-/// Settings that no cluster of ours agrees with.
+/// Settings that are incompatible with every simulated cluster.
 fn other_settings(own: &Joiner) -> Agreed {
     let mut settings = own.settings.clone();
     settings.partitions += 1;

@@ -1,4 +1,4 @@
-//! Disks that hang, that are damaged, and of which an old copy is put back; and who has their lock.
+//! Disk faults: hangs, corruption, restores from an old copy, and directory locking.
 
 use gcache::ids::NodeId;
 use gcache::membership::ending::{LOOK_EVERY_MS, Next, Outliving, is_relieved};
@@ -13,29 +13,29 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::{Checked, Promise, ensure};
 use crate::world::{Happening, World};
 
-/// A turn that takes longer is given up.
+/// The watchdog's timeout for a turn.
 const GIVEN_UP_AFTER: Micros = STALL_MAX.as_micros() as Micros;
 
-/// A write that takes this long hangs.
+/// A write that takes this long counts as a hang.
 const HANGS: Micros = SECOND;
 
-/// How long a write takes that returns before its node is given up.
+/// The duration of a write that returns before the watchdog's timeout.
 const HANG: std::ops::Range<Micros> = HANGS..GIVEN_UP_AFTER - SECOND;
 
-/// How long one takes that does not.
+/// The duration of a write that does not.
 const STALL: std::ops::Range<Micros> = GIVEN_UP_AFTER + SECOND..4 * GIVEN_UP_AFTER;
 
-/// How often, in a thousand, all disks hang at once: they are one file system.
+/// The probability, per mille, that all disks hang at once, as on a shared file system.
 const ALL_AT_ONCE: u32 = 300;
 
-/// Between two copies of directories.
+/// The interval between directory copies.
 const COPY_EVERY: std::ops::Range<Micros> = SECOND / 2..4 * SECOND;
 
-/// The number of a second process of a node, above the node's own.
+/// The offset from a node's ID to that of its second process.
 const TWIN: u64 = 1_000;
 
 impl World {
-    /// The next write of one node, or of all, takes long.
+    /// Makes the next write of one node, or of all, hang.
     pub(super) fn hang(&mut self, fault: Fault) {
         let all = self.up(|_| true);
         let victims = if self.dice.chance(ALL_AT_ONCE) {
@@ -52,8 +52,7 @@ impl World {
         }
     }
 
-    /// The turn of a node has taken this long. Gives after how long it is given up: nothing that it wants done
-    /// later is.
+    /// Given a turn that took `busy`, returns when the watchdog aborts it. Later effects are dropped.
     pub(crate) fn given_up_after(&mut self, node: u64, start: u64, busy: Micros) -> Micros {
         if self.wild.is_none() || busy < HANGS {
             return Micros::MAX;
@@ -72,7 +71,7 @@ impl World {
         GIVEN_UP_AFTER
     }
 
-    /// The watchdog gives a node up: its process serves on without a log.
+    /// The watchdog aborts a node's driver. Its process keeps serving without a log.
     pub(super) fn give_up(&mut self, id: u64, start: u64, well_at: Micros) {
         let outliving = Outliving::new(self.millis());
         let is_same = |node: &&mut Node| node.start == start && node.is_up();
@@ -92,8 +91,7 @@ impl World {
         self.queue.push(LOOK_EVERY_MS * MILLISECOND, look);
     }
 
-    /// A process without a log looks whether it may stop. Until then leaders take it down, as they do with
-    /// whatever is silent.
+    /// A process without a log checks whether it may stop. Meanwhile a leader marks it down, like any silent member.
     pub(super) fn seek_relief(&mut self, id: u64) -> Checked {
         let Some(node) = self.nodes.get(&id) else {
             return Ok(());
@@ -107,7 +105,7 @@ impl World {
         let others = self.nodes.values().filter(|node| node.is_up());
         let shown = others.filter_map(|node| node.state.as_deref());
         let is_relieved = is_relieved(&known, NodeId(id), shown);
-        // One that stops is started again, and one that opens its log again has it as one that is started.
+        // A process that stops is restarted, and reopening the log is equivalent to a restart.
         let starts = match outliving.next(self.millis(), is_relieved) {
             Next::Stops => true,
             Next::Probes => self.queue.now() >= well_at,
@@ -129,7 +127,7 @@ impl World {
         self.propose(leader, down.encode()).map(|_| ())
     }
 
-    /// A node loses its power, and its disk is damaged. Only where the others can do without it.
+    /// Cuts a node's power and corrupts its disk, if the cluster can tolerate the loss.
     pub(super) fn damage(&mut self, fault: Fault) {
         if !self.can_lose_a_voter() {
             return;
@@ -145,7 +143,7 @@ impl World {
         }
     }
 
-    /// A node is about to start on its disk.
+    /// Applies any pending corruption before a node starts.
     pub(crate) fn before_start(&mut self, id: u64) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
@@ -159,7 +157,7 @@ impl World {
         }
     }
 
-    /// A node has started on its disk.
+    /// Checks a node that has just started on its disk.
     pub(crate) fn after_start(&mut self, id: u64) -> Checked {
         if self.wild.is_some() {
             self.network.reconnect(id);
@@ -175,7 +173,7 @@ impl World {
         }
     }
 
-    /// A node's directory is set aside: it never returns under this id.
+    /// Quarantines a node's directory. It never returns under this ID.
     pub(super) fn set_aside(&mut self, id: u64) {
         let now = self.queue.now();
         let Some(node) = self.nodes.get_mut(&id) else {
@@ -187,10 +185,10 @@ impl World {
         self.checks.disks.forget(id);
         self.checks.log.lost.insert(id);
         self.checks.requests.ended(id);
-        self.trace.tell(now, format_args!("node {id} is set aside"));
+        self.trace.tell(now, format_args!("node {id} quarantined"));
     }
 
-    /// A directory is copied.
+    /// Takes a copy of a directory.
     pub(super) fn copy(&mut self) {
         if self.is_healed {
             return;
@@ -212,7 +210,7 @@ impl World {
         }
     }
 
-    /// An old copy of a node's directory is put back. Only where the others can do without the node.
+    /// Restores a node's directory from an old copy, if the cluster can tolerate losing the node.
     pub(super) fn put_back(&mut self, fault: Fault) {
         let copies = self.wild.iter().flat_map(|wild| wild.copies.keys());
         let ids: Vec<u64> = copies.copied().collect();
@@ -259,7 +257,7 @@ impl World {
         has_heir
     }
 
-    /// A second process starts on a directory, whose lock was lost.
+    /// Starts a second process on a directory whose lock was lost.
     pub(super) fn run_twice(&mut self) -> Checked {
         let id = self.victim();
         let is_twin = self.nodes.keys().any(|id| *id > TWIN);
@@ -286,7 +284,7 @@ impl World {
         }
     }
 
-    /// Second processes end.
+    /// Stops all second processes.
     pub(super) fn end_twins(&mut self) {
         for (_, twin) in self.nodes.range_mut(TWIN..) {
             twin.stop();

@@ -1,9 +1,9 @@
-//! Wild runs: what may happen to a cluster once in years, besides all that happens in plain ones.
+//! Wild runs: faults that hit a cluster once in years, on top of those of plain runs.
 //!
-//! A wild run has one kind of fault for certain, by its seed, so that what it breaks has a cause; and some of
-//! those that must break nothing. `strangers` sends what nobody sent, `disks` hangs and damages them and puts
-//! old copies back, `stops` ends processes, `versions` mixes executables, and `trial` makes one node's state
-//! another. `witnesses` asks those who can be reached whether a log is an old copy. What may break is in `expected`.
+//! The seed of a wild run selects one main fault, so that a violation has a known cause, and some faults that must be
+//! harmless. `strangers` injects stray messages, `disks` hangs, corrupts and restores disks, `stops` ends processes,
+//! `versions` mixes executables, and `trial` makes one node's state diverge. `witnesses` asks reachable peers whether a
+//! log is an old copy. `expected` lists the allowed violations.
 
 mod disks;
 mod stops;
@@ -25,10 +25,10 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::{Checked, Promise, Violation};
 use crate::world::{Happening, World};
 
-/// Between two strikes.
+/// The interval between wild faults.
 const PAUSE: std::ops::Range<Micros> = 300 * MILLISECOND..2_000 * MILLISECOND;
 
-/// The kinds that must break nothing, beside others.
+/// The kinds that must cause no violation, and may accompany the main fault.
 const HARMLESS: [Fault; 9] = [
     Fault::Stray,
     Fault::Replay,
@@ -41,49 +41,50 @@ const HARMLESS: [Fault; 9] = [
     Fault::Torn,
 ];
 
-/// How often, in a thousand, one of them is in a run.
+/// The probability, per mille, that a run includes each of them.
 const SHARE: u32 = 150;
 
-/// How long a run takes at least whose fault does: until a write is given up, or until the founder has company.
+/// The minimum length of a run with a slow fault: enough for a write to time out, or for other nodes to join the
+/// bootstrap node.
 const LONG: Micros = 40 * SECOND;
 
-/// What a wild run keeps.
+/// The state of a wild run.
 pub(crate) struct Wild {
-    /// The kinds of this run: the one that it has for certain is the last.
+    /// The fault kinds of this run. The main one is last.
     kinds: Vec<Fault>,
     seed: u64,
-    /// All nodes make a mistake: nothing may happen that breaks a promise without it.
+    /// A bug is injected into all nodes, so no fault may occur that causes a violation by itself.
     is_flawed: bool,
     /// Copies of directories, by node.
     copies: BTreeMap<u64, Rows>,
-    /// Somebody has reported that a node's state is another.
+    /// A node has reported a divergent state.
     is_reported: bool,
 }
 
-/// What happens in a wild run only.
+/// An event of wild runs only.
 pub(crate) enum Step {
-    /// Something breaks.
+    /// A fault is injected.
     Strike,
     /// A directory is copied.
     Copy,
-    /// A message arrives that nobody sent just now.
+    /// A stray or replayed message arrives.
     Deliver { to: u64, envelope: Envelope },
-    /// The watchdog gives a node up, whose disk is well again at a later moment.
+    /// The watchdog aborts a node's driver. Its disk recovers at `well_at`.
     GiveUp {
         node: u64,
         start: u64,
         well_at: Micros,
     },
-    /// A process without a log looks whether it may stop.
+    /// A process without a log checks whether it may stop.
     SeekRelief(u64),
     /// A process is asked to stop.
     Stop(u64),
-    /// Machines that were suspended go on.
+    /// Suspended machines resume.
     Resumed,
 }
 
 impl Wild {
-    /// What happens in the run of this seed.
+    /// Draws the faults for this seed's run.
     pub(crate) fn draw(seed: u64, is_flawed: bool, dice: &mut Dice) -> Self {
         let main = main_of(seed);
         let mut kinds: Vec<_> = HARMLESS
@@ -91,7 +92,7 @@ impl Wild {
             .filter(|kind| dice.chance(SHARE) && *kind != main)
             .collect();
         if suspends_holders(seed) {
-            // Nothing else, so that what breaks has one cause.
+            // No other faults, so that a violation has a single cause.
             kinds.clear();
         }
         let guarded = [Fault::OldVersion, Fault::Rollback];
@@ -107,8 +108,8 @@ impl Wild {
         }
     }
 
-    /// Whether members have leases and a leader. In some of the runs in which machines are suspended: a lease runs
-    /// out meanwhile.
+    /// Whether members have leases and a leader. They do in some of the runs that suspend machines, so that a lease
+    /// expires during the suspension.
     pub(crate) fn has_leases(&self) -> bool {
         self.has(Fault::Freeze) && self.kinds.len() == 1 && has_leases(self.seed)
     }
@@ -131,19 +132,19 @@ impl Wild {
         }
     }
 
-    /// How many members found the cluster, where `members` would.
+    /// The number of bootstrap members, given `members` for a plain run.
     pub(crate) fn founders(&self, members: u64) -> u64 {
         let is_alone = self.has(Fault::FounderCopy);
         if is_alone { 1 } else { members.max(3) }
     }
 }
 
-/// Whether nothing happens in the wild run of this seed but that machines with leases are suspended.
+/// Whether the only wild fault of this seed is the suspension of lease holders.
 pub(crate) fn suspends_holders(seed: u64) -> bool {
     main_of(seed) == Fault::Freeze && has_leases(seed)
 }
 
-/// What the wild run of this seed is about.
+/// The main fault of this seed's wild run.
 fn main_of(seed: u64) -> Fault {
     Fault::WILD[(seed % Fault::WILD.len() as u64) as usize]
 }
@@ -159,12 +160,12 @@ impl World {
         self.wild.as_ref().is_some_and(|wild| wild.has(fault))
     }
 
-    /// A wild run begins.
+    /// Schedules the first events of a wild run.
     pub(crate) fn run_wild(&mut self) {
         if self.wild.is_none() {
             return;
         }
-        // Whoever is lost has to be replaced.
+        // Lost nodes must be replaced.
         for fault in [Fault::Join, Fault::Swap] {
             if !self.faults.contains(&fault) {
                 self.faults.push(fault);
@@ -176,7 +177,7 @@ impl World {
         }
     }
 
-    /// Something happens that does in a wild run only.
+    /// Handles an event of a wild run.
     pub(crate) fn happens(&mut self, step: Step) -> Checked {
         match step {
             Step::Strike => self.strike_wildly(),
@@ -233,7 +234,7 @@ impl World {
         Ok(())
     }
 
-    /// A node refuses to start on its disk.
+    /// Handles a node that rejects its disk at startup.
     pub(crate) fn refused(&mut self, id: u64, refused: &Refused) -> Checked {
         let text = &refused.reason;
         if self.nodes.get(&id).is_some_and(|node| node.is_damaged) {
@@ -246,18 +247,18 @@ impl World {
             return Ok(());
         }
         let told = if sets_aside {
-            format!("node {id} sets a log aside that nothing is wrong with: {text}")
+            format!("node {id} quarantines an intact log: {text}")
         } else {
-            format!("node {id} refuses its disk: {text}")
+            format!("node {id} rejects its disk: {text}")
         };
         Err(Violation::new(Promise::DriversLive, told))
     }
 
-    /// A driver has ended although its disk has not failed.
+    /// Handles a driver that stopped although its disk did not fail.
     pub(crate) fn ended(&mut self, id: u64, told: &str) -> Checked {
         let is_stale = self.nodes.get(&id).is_some_and(|node| node.is_stale);
         if is_stale {
-            // It has found out that its log is an old one.
+            // It detected that its log is an old copy.
             self.set_aside(id);
             return Ok(());
         }
@@ -269,7 +270,7 @@ impl World {
         Err(Violation::new(Promise::DriversLive, told))
     }
 
-    /// All is healed: what hangs is started anew, and everybody runs the newest executable.
+    /// Heals the wild faults: restarts hung nodes, and returns rolled-back nodes to the newest executable.
     pub(crate) fn heal_wildly(&mut self) {
         if self.wild.is_none() {
             return;

@@ -1,30 +1,30 @@
-//! Processes that are stopped, suspended, or that never come back.
+//! Processes that are stopped, suspended or permanently lost.
 
 use super::Step;
 use crate::faults::Fault;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::world::{Happening, World};
 
-/// Between two nodes that are stopped together.
+/// The interval between the stops of nodes that are stopped together.
 const GAP: std::ops::Range<Micros> = 0..5 * SECOND;
 
-/// After how long a node is started that was stopped.
+/// The time until a stopped node restarts.
 const STOPPED: std::ops::Range<Micros> = 100 * MILLISECOND..10 * SECOND;
 
 /// How long a process is suspended.
 const FROZEN: std::ops::Range<Micros> = 500 * MILLISECOND..15 * SECOND;
 
-/// The same where members have leases: long enough that others take over, and short enough to see it end.
+/// The same with leases: long enough for a failover, and short enough to end within the run.
 const FROZEN_WITH_LEASES: std::ops::Range<Micros> = 3_500 * MILLISECOND..7 * SECOND;
 
-/// How often, in a thousand, all are suspended at once: they are on one machine.
+/// The probability, per mille, that all are suspended at once, as on a shared machine.
 const ALL_AT_ONCE: u32 = 300;
 
-/// Longer than anything of a plain run keeps a node.
+/// Longer than any plain fault keeps a node busy.
 const HANGS: Micros = 5 * SECOND;
 
 impl World {
-    /// Any number of nodes are asked to stop, in any order and at any gap.
+    /// Stops any number of nodes, in any order and at any interval.
     pub(super) fn terminate_some(&mut self) {
         let mut all = self.up(|_| true);
         self.dice.shuffle(&mut all);
@@ -36,8 +36,7 @@ impl World {
         }
     }
 
-    /// A process is asked to stop, and ends at once: what a node does before that, so that others take over, is
-    /// the business of its member. Nothing that it wrote is lost.
+    /// Stops a process immediately, without losing writes. The graceful handover before that is its member's job.
     pub(super) fn terminate(&mut self, id: u64) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_up()) else {
             return;
@@ -53,7 +52,7 @@ impl World {
         self.queue.push(after, Happening::Restart(id));
     }
 
-    /// One process is suspended, or all of them.
+    /// Suspends one process or all of them.
     pub(super) fn freeze(&mut self) {
         let all = self.up(|_| true);
         let victims = if self.dice.chance(ALL_AT_ONCE) {
@@ -68,7 +67,7 @@ impl World {
             FROZEN
         };
         let until = now + self.dice.within(frozen);
-        // They go on, and have not heard yet what happened meanwhile.
+        // They resume without knowing what happened meanwhile.
         let resumed = Happening::Wild(Step::Resumed);
         self.queue.push(until - now, resumed);
         for id in victims {
@@ -90,7 +89,7 @@ impl World {
         node.is_some_and(|node| node.frozen_until > self.queue.now())
     }
 
-    /// Whoever is suspended goes on, and whoever hangs is started anew.
+    /// Resumes suspended nodes and restarts hung ones.
     pub(super) fn wake_all(&mut self) {
         let now = self.queue.now();
         let hanging = self.up(|node| node.busy_until > now + HANGS);
@@ -109,7 +108,7 @@ impl World {
         }
     }
 
-    /// A node never comes back. Only where the others can do without it.
+    /// Loses a node permanently, if the cluster can tolerate that.
     pub(super) fn never_back(&mut self) {
         if self.can_lose_a_voter() {
             let id = self.victim();
@@ -118,7 +117,7 @@ impl World {
         }
     }
 
-    /// Most voters never come back.
+    /// Loses a majority of the voters permanently.
     pub(super) fn lose_majority(&mut self) {
         if !self.can_lose_a_voter() {
             return;

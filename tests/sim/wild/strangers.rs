@@ -1,4 +1,4 @@
-//! Messages that nobody sent just now: of another cluster, for another node, damaged, or from long ago.
+//! Stray messages: from another cluster, for another node, corrupt, or replayed much later.
 
 use std::sync::LazyLock;
 
@@ -20,29 +20,29 @@ use crate::world::{Happening, World};
 /// Another cluster, whose nodes had our nodes' addresses.
 const OTHER: ClusterId = ClusterId(0x52);
 
-/// How often, in a thousand, a message has a stranger after it.
+/// The probability, per mille, that a stray message follows a message.
 const STRAYS: u32 = 30;
 
-/// How often, in a thousand, a damaged message is too large.
+/// The probability, per mille, that a corrupt message is oversized.
 const TOO_LARGE: u32 = 5;
 
-/// How often, in a thousand, a message comes once more, long after.
+/// The probability, per mille, that a message is replayed much later.
 const REPLAYS: u32 = 20;
 
-/// After how long a stranger arrives.
+/// The delay of a stray message.
 const SOON: std::ops::Range<Micros> = MILLISECOND..3 * SECOND;
 
-/// After how long a message comes once more.
+/// The delay of a replay.
 const LONG_AFTER: std::ops::Range<Micros> = SECOND..30 * SECOND;
 
-/// A message of too many bytes.
+/// An oversized message.
 static LARGE: LazyLock<Bytes> = LazyLock::new(|| vec![0; MAX_MESSAGE_BYTES + 1].into());
 
-/// Kinds that no node sends to another, and one that is none.
+/// Message kinds that nodes never send to each other, and an invalid one.
 const NEVER_SENT: [i32; 10] = [0, 1, 2, 10, 11, 12, 13, 15, 16, 99];
 
 impl World {
-    /// This message was sent: maybe something like it comes as well, or it comes once more.
+    /// May schedule a stray variant or a replay of a message that was just sent.
     pub(crate) fn echo(&mut self, envelope: &Envelope) {
         if self.is_healed {
             return;
@@ -68,7 +68,7 @@ impl World {
         self.queue.push(after, Happening::Wild(step));
     }
 
-    /// A node of another cluster says what ours might say, in a later term and about other entries.
+    /// A plausible message from another cluster, in a later term and with different entries.
     fn of_another_cluster(&mut self, envelope: &Envelope) -> (u64, Envelope) {
         let mut message = wire::message(&envelope.message);
         message.term += self.dice.within(0..4);
@@ -83,7 +83,7 @@ impl World {
         (envelope.to.0, stray)
     }
 
-    /// A message reaches another node than it is for: that one has its address now.
+    /// A message that reaches the wrong node, which now has the recipient's address.
     fn for_another_node(&mut self, envelope: &Envelope) -> (u64, Envelope) {
         let ends = [envelope.from.0, envelope.to.0];
         let others = self.up(|node| !ends.contains(&node.id));
@@ -91,7 +91,7 @@ impl World {
         (to, envelope.clone())
     }
 
-    /// A message that is not as it was sent.
+    /// A corrupted message.
     fn damaged(&mut self, envelope: &Envelope) -> (u64, Envelope) {
         let message = if self.dice.chance(TOO_LARGE) {
             LARGE.clone()
@@ -120,7 +120,7 @@ impl World {
         message.encode_to_vec()
     }
 
-    /// Something arrives that nobody sent just now.
+    /// Delivers a stray or replayed message.
     pub(super) fn deliver(&mut self, to: u64, envelope: Envelope) -> Checked {
         let there = self.nodes.get(&to).filter(|node| node.is_up());
         let Some(start) = there.map(|node| node.start) else {
@@ -137,7 +137,7 @@ impl World {
     }
 }
 
-/// Makes it entries of which one is missing.
+/// Turns the message into an append with a gap in its entries.
 fn hole(message: &mut Message) {
     message.kind = kind::APPEND;
     message.entries = vec![Entry {
@@ -147,7 +147,7 @@ fn hole(message: &mut Message) {
     }];
 }
 
-/// Makes it an entry of a term that has not begun.
+/// Turns the message into an append with an entry from a future term.
 fn early(message: &mut Message) {
     message.kind = kind::APPEND;
     message.entries = vec![Entry {

@@ -1,4 +1,4 @@
-//! At the end of a wild run: one node's state is made another, and somebody must report that.
+//! At the end of a wild run, one node's state is made to diverge, and some node must report it.
 
 use gcache::topology::commands::Command;
 
@@ -8,15 +8,15 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::violation::{Checked, Promise, Violation};
 use crate::world::World;
 
-/// Within this long it is reported: hashes are compared after so many entries, and at the next message.
+/// The time limit for the report. Hashes are compared every so many entries, with the next message.
 const REPORTED_WITHIN: Micros = 20 * SECOND;
 
-/// How often entries are proposed until then, and how many.
+/// The interval and number of proposals until then.
 const PROPOSE_EVERY: Micros = 250 * MILLISECOND;
 const PROPOSALS: usize = 16;
 
 impl World {
-    /// All agree: one is made to differ.
+    /// Makes one node of a converged cluster diverge.
     pub(crate) fn try_divergence(&mut self) -> Checked {
         if !self.is_wild(Fault::Diverge) {
             return Ok(());
@@ -34,10 +34,10 @@ impl World {
         let until = self.queue.now() + REPORTED_WITHIN;
         while !self.is_reported() && !self.is_replaced(id) {
             if self.queue.now() > until {
-                let told = format!("node {id} has another state, and nobody says so");
+                let told = format!("node {id} has diverged, and no node reports it");
                 return Err(Violation::new(Promise::DivergenceIsReported, told));
             }
-            // Another may lead by now.
+            // The leader may have changed.
             let leaders = self.up(|node| node.role.is_leader);
             for leader in leaders.iter().copied().cycle().take(PROPOSALS) {
                 self.propose(leader, cluster::probe().encode())?;
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Whether a node has the state of all again: a snapshot took the place of its own.
+    /// Whether a snapshot has replaced the node's divergent state.
     fn is_replaced(&self, id: u64) -> bool {
         let (log, node) = (&self.checks.log, self.nodes.get(&id));
         let driver = node.and_then(|node| node.driver.as_ref());
@@ -77,7 +77,7 @@ impl World {
         !is_diverged || self.wild.as_ref().is_some_and(|wild| wild.is_reported)
     }
 
-    /// A node has found another's state to differ. Gives whether one does.
+    /// Records a reported divergence. Returns whether a node really has diverged.
     pub(crate) fn reported(&mut self) -> bool {
         if let Some(wild) = &mut self.wild {
             wild.is_reported = true;

@@ -1,4 +1,4 @@
-//! Executables of two versions in one cluster: members that know less, upgrades, and one that is rolled back.
+//! Mixed-version clusters: members on the older version, upgrades and a rollback.
 
 use gcache::ids::{Incarnation, NodeId};
 use gcache::topology::commands::{COMMAND_VERSION, Command, Finalize, Joiner, Resume};
@@ -11,20 +11,20 @@ use crate::queue::MILLISECOND;
 use crate::violation::Checked;
 use crate::world::{Happening, World};
 
-/// The version before ours.
+/// The previous version.
 const OLDER: u32 = COMMAND_VERSION - 1;
 
-/// How often, in a thousand, a client asks for something that only the newer version knows: where members are
-/// upgraded; while a node joins, which may be one of the older version; and where one is rolled back.
+/// The probabilities, per mille, that a client proposes a command that only the newer version supports: during an
+/// upgrade, while a possibly older node joins, and in a run with a rollback.
 const NEWER: u32 = 10;
 const NEWER_THAN_A_JOINER: u32 = 800;
 const NEWER_BEFORE_A_ROLLBACK: u32 = 300;
 
-/// How often, in a thousand, a member runs the older version at first.
+/// The probability, per mille, that a member starts on the older version.
 const OLD: u64 = 500;
 
 impl super::Wild {
-    /// The version that is in use at first: nobody has finalized an upgrade.
+    /// The initial cluster version, before any upgrade is finalized.
     pub(crate) fn version_in_use(&self) -> u32 {
         if self.has(Fault::OldVersion) || self.has(Fault::Rollback) {
             OLDER
@@ -51,7 +51,7 @@ impl World {
         wild.map_or(COMMAND_VERSION, |wild| wild.version(number))
     }
 
-    /// What the node of this number says of itself when it joins.
+    /// The join request of the node with this number.
     pub(crate) fn joiner(&mut self, number: u64) -> Joiner {
         let is_flawed = self.wild.as_ref().is_some_and(|wild| wild.is_flawed);
         let version = if is_flawed {
@@ -68,7 +68,7 @@ impl World {
         }
     }
 
-    /// A command that the older version does not know, now and then.
+    /// Occasionally returns a command that the older version does not support.
     pub(crate) fn newer_command(&mut self, state: &State) -> Option<Command> {
         if state.version() == COMMAND_VERSION {
             return None;
@@ -87,7 +87,7 @@ impl World {
         })
     }
 
-    /// A node starts with the newer version, and one that did so before says so.
+    /// Restarts a node on the newer version, or makes an upgraded node announce its version.
     pub(super) fn upgrade(&mut self) -> Checked {
         let state = self.checks.log.state();
         if state.known_version() < COMMAND_VERSION {
@@ -111,7 +111,7 @@ impl World {
         Ok(())
     }
 
-    /// A member says which version it runs now.
+    /// Makes a member announce the version that it now runs.
     fn resume(&mut self, id: NodeId) -> Checked {
         let leaders = self.up(|node| node.role.is_leader);
         let state = self.checks.log.state();
@@ -130,7 +130,7 @@ impl World {
         self.propose(leader, resume.encode()).map(|_| ())
     }
 
-    /// A member that has applied what only the newer version knows is started with the older one.
+    /// Restarts a member on the older version after it has applied a command of the newer one.
     pub(super) fn roll_back(&mut self) {
         let is_newer = |state: &State| state.version() == COMMAND_VERSION;
         let knows = self.up(|node| {
@@ -142,7 +142,7 @@ impl World {
             return;
         };
         let snapshot = self.nodes[&id].disk.synced(snapshot_state);
-        // Such a log is refused at once, which is a fault of its own.
+        // Such a log is rejected at startup, which is a separate fault.
         if is_flawed && snapshot.as_ref().is_none_or(is_newer) {
             return;
         }
@@ -159,7 +159,7 @@ impl World {
         self.is_wild(Fault::Rollback) && node.is_some_and(|node| node.version < COMMAND_VERSION)
     }
 
-    /// A node that was rolled back is started with the newer version again.
+    /// Restarts a rolled-back node on the newer version.
     pub(super) fn roll_forward(&mut self, id: u64) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;

@@ -1,5 +1,5 @@
-//! Whether a log that a node starts on is an old copy, by what others remember who can be reached: the product's rule,
-//! with what the product asks the seeds for.
+//! Detects that a node starts on an old copy of its log, from what reachable peers remember. Uses the production rule,
+//! with the data that production requests from the seeds.
 
 use gcache::ids::{Incarnation, NodeId};
 use gcache::membership::promises::{Witness, stale};
@@ -10,25 +10,25 @@ use crate::violation::{Checked, Promise, Violation};
 use crate::world::World;
 
 impl World {
-    /// A node that has started asks whether its log is an old copy, and sets it aside if it is. A log that is none
-    /// must never be refused.
+    /// Checks whether a started node's log is an old copy, and quarantines it if so. A current log must never be
+    /// rejected.
     pub(super) fn ask_witnesses(&mut self, id: u64) -> Checked {
         let Some(why) = self.fate_of_log(id) else {
             return Ok(());
         };
         let is_stale = self.nodes.get(&id).is_some_and(|node| node.is_stale);
-        // Of two processes on one disk, the one has promised what the other overwrites.
+        // With two processes on one disk, one overwrites what the other has acknowledged.
         if is_stale || self.is_wild(Fault::LostLock) {
             self.set_aside(id);
             return Ok(());
         }
-        let told = format!("node {id} sets a log aside that nothing is wrong with: {why}");
+        let told = format!("node {id} quarantines an intact log: {why}");
         Err(Violation::new(Promise::DriversLive, told))
     }
 
-    /// What others who can be reached know against the log of a node.
+    /// The evidence from reachable peers that a node's log is stale.
     fn fate_of_log(&self, id: u64) -> Option<String> {
-        // Here whoever has joined has started once by the state, and by its disk not yet.
+        // Here the state counts one start for a node that has joined, before its disk does.
         let node = self.nodes.get(&id).filter(|node| node.incarnation > 1)?;
         let own = node.driver.as_ref()?.own_log().ok()?;
         let now = self.queue.now();
