@@ -1,4 +1,4 @@
-//! What the cache really allocates: nothing stays behind, and what it charges covers what it takes.
+//! The cache's real allocations: it leaks nothing, and the bytes that it charges cover what it allocates.
 //!
 //! One test, because the allocator counts for the whole process.
 
@@ -21,11 +21,11 @@ const GROUP: GroupId = GroupId(1);
 /// samples, never per entry.
 const SENTINEL_BYTES: usize = (SHARDS + 5) * 2 * 2 * 24;
 
-/// What a shard needs whether it has one entry or a thousand: its group sums, its flight table, the
-/// first places of its order. Not charged to anyone; a quarter of a MiB in all.
+/// A shard's fixed overhead, whatever its number of entries: its group totals, its flight table and the first slots of
+/// its eviction order. It is not charged, and is a quarter of a MiB in total.
 const FIXED_BYTES: usize = SHARDS * 1_024;
 
-/// The part of the budget that the samples take beside it, by which `gcache sizing` and `gcache hotkeys` go: 4 %.
+/// The samples for `gcache sizing` and `gcache hotkeys` take this fraction of the budget on top of it: 4%.
 const SAMPLES_PART: usize = 25;
 
 fn cache(memory_bytes: u64) -> Cache {
@@ -87,14 +87,14 @@ fn key(index: usize) -> [u8; 16] {
     key
 }
 
-/// Bytes allocated beyond those at the start of `body`, after it.
+/// The net bytes that `body` leaves allocated.
 fn kept_by<T>(body: impl FnOnce() -> T) -> (T, isize) {
     let before = ALLOCATOR.allocated() as isize;
     let result = body();
     (result, ALLOCATOR.allocated() as isize - before)
 }
 
-/// Fills, overwrites, deletes, expires, resets and evicts, again and again.
+/// Repeatedly fills, overwrites, deletes, expires, resets and evicts.
 fn churn(cache: &Cache, rounds: u32) {
     for round in 1..=rounds {
         let now = u64::from(round) * 10_000;
@@ -127,7 +127,7 @@ fn churn(cache: &Cache, rounds: u32) {
 
 fn nothing_stays_behind_when_a_cache_is_dropped() {
     for memory_bytes in [100_000, 64 << 20] {
-        // The harness's own thread allocates at times; a leak would show in each of the runs.
+        // The harness's own thread sometimes allocates; a leak would show in every run.
         let run = || kept_by(|| churn(&cache(memory_bytes), 6)).1;
         let kept = run().min(run()).min(run());
         assert_eq!(
@@ -145,7 +145,7 @@ fn an_emptied_cache_gives_back_all_entries_however_often_it_was_filled() {
         assert_eq!(cache.stats().entries, 0);
     };
     emptied(4);
-    // What stays are tables that have grown; they do not grow on.
+    // Only tables that have grown remain, and their growth is bounded.
     let run = || kept_by(|| emptied(10)).1;
     let kept = run().min(run()).min(run());
     assert!(kept <= 0, "{kept} bytes more after thirty more rounds");

@@ -1,4 +1,4 @@
-//! The files of the image that grow old.
+//! The files of the container image that expire.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-/// Whoever builds an image has so long to follow AWS.
+/// The notice period for updating the image to a new AWS CA bundle.
 const YEAR_MS: u128 = 366 * 24 * 3600 * 1000;
 
 #[test]
@@ -34,11 +34,11 @@ fn the_authorities_of_rds_are_the_ones_that_were_checked_and_end_in_years() {
         let end = about.validity.not_after.to_unix_duration().as_millis();
         assert!(
             end > u128::from(unix_ms()) + YEAR_MS,
-            "{} ends within a year",
+            "{} expires within a year",
             about.subject
         );
         count += 1;
     }
     // Three for each region.
-    assert!(count > 75, "{count} authorities");
+    assert!(count > 75, "{count} CAs");
 }

@@ -155,8 +155,7 @@ const IMPURE: [&str; 13] = [
     "tokio::time",
 ];
 
-/// The types by which a look-up can be sent, each with the one file of a node that may name it, to begin a
-/// transfer.
+/// The types that can send a lookup, each with the only node file that may name it, to start a transfer.
 const LOOK_UPS: [(&str, &str); 2] = [
     ("Pipeline", ""),
     ("CacheClient", "src/node/moves/stream.rs"),
@@ -284,8 +283,8 @@ pub(crate) fn crates_stay_where_they_belong(files: &[File]) -> Vec<String> {
     violations
 }
 
-/// Pure code does no I/O, asks for no time and spawns nothing: the pure layer, and every file whose header
-/// says that it is pure.
+/// Pure code performs no I/O, reads no clock and spawns nothing. This covers the pure layer and every file whose header
+/// declares it pure.
 pub(crate) fn pure_code_is_pure(files: &[File]) -> Vec<String> {
     let in_pure_layer = |file: &File| module(file).is_some_and(|name| layer(name) == Some(0));
     let mut violations = Vec::new();
@@ -310,9 +309,9 @@ fn says_it_is_pure(file: &File) -> bool {
     header.any(|line| find_words(line, "Pure").next().is_some())
 }
 
-/// A node never forwards a look-up to another node, so that no request can go round in circles: it names no
-/// type to send one with. The streams between owners about moving partitions carry no look-ups: their
-/// questions are answered from memory, and cause no further requests.
+/// A node never forwards a lookup to another node, so requests cannot loop: it names no type that can send one. The
+/// streams between the owners of moving partitions carry no lookups. Their requests are served from memory and cause no
+/// further requests.
 pub(crate) fn nodes_look_nothing_up_at_nodes(files: &[File]) -> Vec<String> {
     let mut violations = Vec::new();
     for file in files.iter().filter(|file| module(file) == Some("node")) {

@@ -1,4 +1,4 @@
-//! The house rules that a machine can check, applied to the text of the source tree.
+//! The project conventions that can be checked automatically, applied to the text of the source tree.
 //!
 //! `source` parses Rust well enough to separate code from comments and strings. `layers`, `shape` and `names`
 //! each have one family of rules; each rule is a function from files to violations. `pages` has the rules for

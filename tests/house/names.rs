@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::source::{File, Literal, find_words};
 
-/// The prefix of every metric of ours.
+/// The prefix of every gcache metric.
 const PREFIX: &str = "gcache_";
 
 /// The components that have metrics. A component that is missing here is new to operators too: add it
@@ -60,7 +60,7 @@ pub(crate) fn metrics_are_well_named(files: &[File]) -> Vec<String> {
     violations
 }
 
-/// A component that no metric has allows the next one to be misspelled as it.
+/// Every listed component has a metric. An unused entry could let a misspelled name pass.
 pub(crate) fn metrics_use_every_component(files: &[File]) -> Vec<String> {
     let is_unused = |component: &&str| {
         let opening = format!("{PREFIX}{component}_");
@@ -77,7 +77,7 @@ pub(crate) fn metrics_use_every_component(files: &[File]) -> Vec<String> {
 /// Where metrics are declared.
 const CATALOGUE: &str = "src/metrics/catalogue/";
 
-/// What reads the metrics of other processes, by the names that Prometheus' text has.
+/// The code that reads other processes' metrics, by their names in the Prometheus text format.
 const READERS: [&str; 4] = [
     "src/cli/doctor/",
     "src/cli/top/",
@@ -89,7 +89,7 @@ fn is_reader(file: &File) -> bool {
     READERS.iter().any(|folder| file.path.starts_with(folder))
 }
 
-/// What is read is declared.
+/// Every metric that is read is declared in the catalogue.
 pub(crate) fn read_metrics_are_declared(files: &[File]) -> Vec<String> {
     let is_name = |literal: &&Literal| literal.text.starts_with(PREFIX);
     let named = |file: &'_ File| {
@@ -121,7 +121,7 @@ pub(crate) fn read_metrics_are_declared(files: &[File]) -> Vec<String> {
         .collect()
 }
 
-/// A metric is declared in the catalogue, and counted at one place.
+/// A metric is declared in the catalogue, and recorded in exactly one place.
 pub(crate) fn metrics_are_counted_once(files: &[File]) -> Vec<String> {
     let mut places: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
     for (file, literal) in metrics(files) {

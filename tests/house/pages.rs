@@ -18,7 +18,7 @@ impl Page {
     }
 }
 
-/// The beginnings of paths in the repository.
+/// The top-level prefixes of repository paths.
 const ROOTS: [&str; 9] = [
     "src/", "tests/", "bench/", "config/", "proto/", "docs/", "testkit/", ".ci/", "clients/",
 ];
@@ -46,12 +46,12 @@ pub(crate) fn links_lead_somewhere(pages: &[Page]) -> Vec<String> {
     violations
 }
 
-/// A path that a page names is that of something in the repository: code moves, and pages stay.
+/// Every path that a page names exists in the repository, so that pages stay current when code moves.
 pub(crate) fn named_paths_are_there(pages: &[Page]) -> Vec<String> {
     let mut violations = Vec::new();
     for page in pages {
         for (number, line) in prose(page) {
-            // What stands between every second pair of backticks.
+            // The text of each inline code span.
             let quoted = line.split('`').skip(1).step_by(2);
             let paths = quoted.filter(|text| ROOTS.iter().any(|root| text.starts_with(root)));
             for path in paths.filter(|path| !is_pattern(path) && !exists(path)) {
@@ -101,12 +101,12 @@ fn exists(path: &str) -> bool {
     root().join(path).exists()
 }
 
-/// Whether a path stands for several, or for one that a reader makes.
+/// Whether a path is a glob or a placeholder.
 fn is_pattern(path: &str) -> bool {
     path.contains(|c: char| "*{}…".contains(c) || c.is_ascii_uppercase()) && !path.contains(".md")
 }
 
-/// The lines outside of blocks of code, with their numbers.
+/// The lines outside code blocks, with their numbers.
 fn prose(page: &Page) -> impl Iterator<Item = (usize, &str)> {
     let mut is_code = false;
     let lines = page.text.lines().zip(1..);

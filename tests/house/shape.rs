@@ -2,7 +2,7 @@
 
 use crate::source::File;
 
-/// The most lines of a file, not counting its inline tests.
+/// The maximum number of lines in a file, not counting its inline tests.
 const MAX_FILE_LINES: usize = 500;
 
 /// The attributes that disable a test.

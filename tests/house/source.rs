@@ -111,7 +111,7 @@ fn test_modules(code: &str) -> Vec<Range<usize>> {
         .collect()
 }
 
-/// Blanks everything but the ends of lines.
+/// Blanks everything except newlines.
 fn blank(bytes: &mut [u8]) {
     for byte in bytes.iter_mut().filter(|byte| **byte != b'\n') {
         *byte = b' ';
@@ -246,7 +246,7 @@ fn string_len(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
     Some((open, bytes.len()))
 }
 
-/// The length of the character literal that begins `rest`; a lifetime is none.
+/// The length of the character literal that begins `rest`, or `None` for a lifetime.
 fn character_len(rest: &[u8]) -> Option<usize> {
     if rest.first() != Some(&b'\'') {
         return None;
