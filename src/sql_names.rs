@@ -111,6 +111,21 @@ pub(crate) fn spelling(name: &str) -> String {
     }
 }
 
+/// The schemas of a `search_path` as PostgreSQL reads them, each with whether it was quoted.
+pub(crate) fn split_search_path(path: &str) -> impl Iterator<Item = (String, bool)> {
+    let mut is_quoted = false;
+    let entries = path.split(move |c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    });
+    entries.map(str::trim).map(|entry| {
+        match entry.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
+            Some(quoted) => (quoted.replace("\"\"", "\""), true),
+            None => (entry.to_ascii_lowercase(), false),
+        }
+    })
+}
+
 /// Parses a column name. A dot needs no quotes, because it cannot be a separator here.
 pub(crate) fn parse_column(text: &str) -> Option<String> {
     if text.starts_with('"') {

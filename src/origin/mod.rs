@@ -200,15 +200,28 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Compares what the named learning groups can read with the application's privileges. Cancel-safe; the caller
+    /// Checks the publication, and the named learning groups against it and the application's privileges. Cancel-safe;
+    /// the caller applies the timeout.
+    ///
+    /// # Errors
+    /// The origin is unavailable.
+    fn audit<'a>(
+        &'a self,
+        _: &'a [(&'a str, &'a Learning)],
+    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Those of the named tables that the group's application is known to have no access to. Cancel-safe; the caller
     /// applies the timeout.
     ///
     /// # Errors
     /// The origin is unavailable.
-    fn audit_access<'a>(
+    fn unreadable_tables<'a>(
         &'a self,
-        _: &'a [(&'a str, &'a Learning)],
-    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+        _group: &'a str,
+        _names: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<String>, LoadError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 

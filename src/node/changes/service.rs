@@ -18,6 +18,7 @@ use crate::clock::Clock;
 use crate::ids::{GroupId, NodeId};
 use crate::net::{AllowedRoles, Gate, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
+use crate::node::diagnostics::audit::omit_unreadable_tables;
 use crate::node::diagnostics::inspect::Inspector;
 use crate::origin::Timelines;
 use crate::rpc::changes::wire::changes_server::Changes;
@@ -237,7 +238,11 @@ impl Changes for Service {
             Arc::clone(&self.views.borrow()),
             GroupId(request.get_ref().group),
         );
-        let response = self.hub.learners().refusals(&view, group, self.clock.now());
+        let mut response = self.hub.learners().refusals(&view, group, self.clock.now());
+        if let Some(group) = view.cache_group(group) {
+            let origin = &**self.inspector.origin();
+            omit_unreadable_tables(origin, &group.name, &mut response.statements).await;
+        }
         Ok(Response::new(response))
     }
 

@@ -1,12 +1,20 @@
-//! Audits the database for `gcache doctor`: unwritable tables, and tokens that read more than the application.
+//! Audits the database for `gcache doctor` and `gcache group report`: the publication, and the application's privileges.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::cache::LoadError;
 use crate::origin::{Backend, Finding};
-use crate::rpc::changes::wire::Audit;
+use crate::rpc::changes::wire::{Audit, RefusedStatement};
 use crate::topology::view::View;
 
 /// The maximum number of messages of one kind in a response, or in the log for one change.
 const MAX_MESSAGES: usize = 20;
+
+/// How long a report waits for the application's privileges.
+const PRIVILEGES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Audits the publication and the view's learning groups. Cancel-safe; the caller applies the timeout.
 pub(super) async fn audit(origin: &dyn Backend, view: &View) -> Result<Audit, LoadError> {
@@ -15,9 +23,9 @@ pub(super) async fn audit(origin: &dyn Backend, view: &View) -> Result<Audit, Lo
         .cache_groups()
         .filter_map(|group| Some((&*group.name, &**group.definition.learning()?)))
         .collect();
-    let findings = origin.audit_access(&groups).await.unwrap_or_else(|error| {
+    let findings = origin.audit(&groups).await.unwrap_or_else(|error| {
         vec![Finding::warning(format!(
-            "cannot compare the learning groups with the application's privileges: {}",
+            "cannot check the publication and the application's privileges: {}",
             error.message
         ))]
     });
@@ -30,6 +38,33 @@ pub(super) async fn audit(origin: &dyn Backend, view: &View) -> Result<Audit, Lo
         access_errors: texts(true),
         warnings: texts(false),
     })
+}
+
+/// Keeps a report from suggesting tables that `gcache setup` would refuse. Does nothing if the origin fails.
+pub(in crate::node) async fn omit_unreadable_tables(
+    origin: &dyn Backend,
+    group: &str,
+    refused: &mut [RefusedStatement],
+) {
+    let missing = refused.iter().flat_map(|it| it.missing_tables.clone());
+    let missing = Vec::from_iter(missing.collect::<BTreeSet<_>>());
+    if missing.is_empty() {
+        return;
+    }
+    let unreadable = timeout(
+        PRIVILEGES_TIMEOUT,
+        origin.unreadable_tables(group, &missing),
+    );
+    let Ok(Ok(unreadable)) = unreadable.await else {
+        return;
+    };
+    for statement in refused {
+        if let Some(table) = (statement.missing_tables.iter()).find(|it| unreadable.contains(it)) {
+            statement.reason =
+                format!("it reads {table}, which the application's role cannot read");
+            statement.missing_tables.clear();
+        }
+    }
 }
 
 /// Replaces the messages beyond [`MAX_MESSAGES`] with their number.

@@ -302,11 +302,19 @@ impl Backend for Postgres {
         Box::pin(self.shared.unwritable_tables().err_into())
     }
 
-    fn audit_access<'a>(
+    fn audit<'a>(
         &'a self,
         groups: &'a [(&'a str, &'a Learning)],
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        Box::pin(self.shared.audit_access(groups).err_into())
+        Box::pin(self.shared.audit(groups).err_into())
+    }
+
+    fn unreadable_tables<'a>(
+        &'a self,
+        group: &'a str,
+        names: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<String>, LoadError>> {
+        Box::pin(self.shared.unreadable_tables(group, names).err_into())
     }
 
     fn derive<'a>(

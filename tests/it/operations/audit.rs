@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use nix::sys::signal::Signal::SIGHUP;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{diagnosed, healthy};
@@ -23,6 +24,7 @@ const SQL: &str = "create role web login; create table tags (id int primary key,
     insert into tags values (1, 'old'); insert into orders values (1, 7); grant all on tags, orders to web";
 
 const DROP_KEY: &str = "alter table tags drop constraint tags_pkey";
+const IS_18: &str = "select current_setting('server_version_num')::int >= 180000";
 const UNWRITABLE: &str = "a published table is unwritable";
 
 /// The default.
@@ -66,6 +68,24 @@ impl Deployment {
         self.cluster.nodes[0] = Some(process);
     }
 
+    async fn connect(&self) -> Application {
+        let token = std::fs::read_to_string(self.cluster.folder().join("app.token")).unwrap();
+        Application::connect((self.cluster.hosts[0], RESP).into(), token.trim()).await
+    }
+
+    /// Waits until `doctor` passes with a warning of the audit that has all `words`.
+    async fn until_warned(&self, words: &[&str]) {
+        until(&format!("doctor warns of {words:?}"), async || {
+            let ended = self.cluster.operate(&["doctor"]).await;
+            let mut warnings = ended.stdout.split("[audit]").skip(1);
+            let is_warned = warnings.any(|text| words.iter().all(|it| text.contains(it)));
+            (is_warned && ended.code == Some(0))
+                .then_some(())
+                .ok_or(ended)
+        })
+        .await;
+    }
+
     async fn until_unwritable(&self, count: f64) {
         let gauge = "gcache_changes_unwritable_tables";
         let read = async || sum(&self.cluster.node_metrics(0).await, gauge, &[]);
@@ -94,8 +114,7 @@ async fn a_migration_that_breaks_an_unused_table_is_reported_until_its_repair() 
     d.serve();
     healthy(&d.cluster).await;
     let mut migrations = vec![("tags", DROP_KEY)];
-    let is_18 = "select current_setting('server_version_num')::int >= 180000";
-    if d.postgres.sql(is_18) == "t" {
+    if d.postgres.sql(IS_18) == "t" {
         let add = "alter table orders add gross int generated always as (total * 2)";
         migrations.push(("orders", add));
     }
@@ -205,6 +224,45 @@ async fn a_table_that_the_guard_unpublishes_is_withdrawn_within_max_staleness() 
     d.set_up(&[]).await;
     app.until_hit(NAME, &["1"], r#"[["10"]]"#).await;
     assert_eq!(d.errors().len(), 0);
+}
+
+#[tokio::test]
+async fn doctor_warns_of_writes_that_would_fail_after_an_upgrade_to_version_18() {
+    let mut d = Deployment::new(&[]).await;
+    d.serve();
+    healthy(&d.cluster).await;
+    d.postgres
+        .sql("alter table orders add gross int generated always as (total * 2) stored");
+    if d.postgres.sql(IS_18) == "f" {
+        d.until_warned(&["orders", "PostgreSQL 18"]).await;
+        d.set_up(&[]).await;
+    }
+    healthy(&d.cluster).await;
+}
+
+#[tokio::test]
+async fn the_report_suggests_only_tables_that_the_application_can_read() {
+    let mut d = Deployment::new(&[]).await;
+    d.postgres.sql(
+        "create table later (id int primary key); grant select on later to web; \
+         create table salaries (id int primary key)",
+    );
+    d.serve();
+    healthy(&d.cluster).await;
+    let mut app = d.connect().await;
+    let report = until("both statements are refused", async || {
+        for sql in ["SELECT id FROM later", "SELECT id FROM salaries"] {
+            app.read(sql, &[]).await.unwrap_err();
+        }
+        let report = d.cluster.must(&["group", "report", "app", "--json"]).await;
+        let report = serde_json::from_str::<Value>(&report).unwrap()["learning"].take();
+        let is_refused = report["refused"].as_array().is_some_and(|it| it.len() == 2);
+        is_refused.then(|| report.clone()).ok_or(report)
+    })
+    .await;
+    assert_eq!(report["missing_tables"], json!(["later"]));
+    let refused = report["refused"].to_string();
+    assert!(refused.contains("salaries, which the application's role cannot read"));
 }
 
 #[tokio::test]

@@ -7,7 +7,9 @@ use crate::origin::finding::Finding;
 use crate::origin::postgres::analysis::follow::inspect::{findings, server_warnings};
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::analysis::follow::widening::Stage;
-use crate::origin::postgres::analysis::follow::{application, setup, unwritable, wal_report};
+use crate::origin::postgres::analysis::follow::{
+    application, audit, setup, unwritable, wal_report,
+};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::load::OriginState;
 use crate::origin::postgres::load::inspect::INSPECTIONS;
@@ -109,20 +111,32 @@ impl OriginState {
         discard_on_cancel(&slot, problems).await
     }
 
-    /// Implements `Backend::audit_access`.
-    pub(in crate::origin::postgres) async fn audit_access(
+    /// Implements `Backend::audit`.
+    pub(in crate::origin::postgres) async fn audit(
         &self,
         groups: &[(&str, &Learning)],
     ) -> Result<Vec<Finding>, PgError> {
-        if groups.is_empty() {
-            return Ok(Vec::new());
-        }
         let _guard = self.inspecting.lock().await;
         let slot = self
             .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
             .await?;
-        let audit = application::audit(Session::Load(&slot), &self.changes.publication, groups);
+        let audit = audit::audit(Session::Load(&slot), &self.changes.publication, groups);
         discard_on_cancel(&slot, boxed(audit)).await
+    }
+
+    /// Implements `Backend::unreadable_tables`.
+    pub(in crate::origin::postgres) async fn unreadable_tables(
+        &self,
+        group: &str,
+        names: &[String],
+    ) -> Result<Vec<String>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let (session, publication) = (Session::Load(&slot), &self.changes.publication);
+        let names = application::unreadable(session, publication, group, names);
+        discard_on_cancel(&slot, boxed(names)).await
     }
 
     /// Connects as the reader does, which also checks `changes.url`.

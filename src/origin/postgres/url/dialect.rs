@@ -5,7 +5,7 @@ use super::error::UrlError;
 use super::parts::Parts;
 use super::tls::SslMode;
 use crate::config::connection::{self, Dialect, IGNORED_PARAMETERS};
-use crate::sql_names::quote_identifier;
+use crate::sql_names::{quote_identifier, split_search_path};
 
 /// JDBC's names for parameters with the same values.
 const ALIASES: [(&str, &str); 7] = [
@@ -207,18 +207,11 @@ pub(super) fn search_path(parts: &mut Parts) -> Result<Option<String>, UrlError>
     let Some(list) = parts.take_set("search_path")? else {
         return Ok(None);
     };
-    let mut is_quoted = false;
-    let schemas = list.split(|c| {
-        is_quoted ^= c == '"';
-        c == ',' && !is_quoted
-    });
-    let quote = |schema: &str| {
-        let quoted = schema.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
-        let name = quoted.map_or(schema.to_ascii_lowercase(), |it| it.replace("\"\"", "\""));
-        let is_valid = !name.is_empty() && (quoted.is_some() || !name.contains('"'));
+    let quote = |(name, is_quoted): (String, bool)| {
+        let is_valid = !name.is_empty() && (is_quoted || !name.contains('"'));
         is_valid.then(|| quote_identifier(&name))
     };
-    let schemas: Option<Vec<_>> = schemas.map(str::trim).map(quote).collect();
+    let schemas: Option<Vec<_>> = split_search_path(&list).map(quote).collect();
     let schemas = schemas.ok_or(UrlError::Value {
         name: "currentSchema or search_path",
         expects: "a comma-separated list of schemas",

@@ -15,7 +15,7 @@ use super::statements::advice::name_list;
 use crate::origin::finding::Finding;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
-use crate::sql_names::spelling;
+use crate::sql_names::{TableName, spelling, split_search_path};
 use crate::statements::learning::Learning;
 
 const NAME_THE_ROLE: &str = "repeat `gcache setup` or `gcache changes sql` with --app-role";
@@ -48,14 +48,8 @@ impl ApplicationRole {
 
 /// What `current_schemas(false)` returns for this `search_path`.
 fn resolve_path(path: &str, user: &str, usable: &BTreeSet<String>) -> Vec<String> {
-    let (mut schemas, mut is_quoted) = (Vec::new(), false);
-    let entries = path.split(|c| {
-        is_quoted ^= c == '"';
-        c == ',' && !is_quoted
-    });
-    for entry in entries.map(str::trim) {
-        let quoted = entry.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
-        let name = quoted.map_or_else(|| entry.to_ascii_lowercase(), |it| it.replace("\"\"", "\""));
+    let mut schemas = Vec::new();
+    for (name, _) in split_search_path(path) {
         let name = if name == "$user" {
             user.to_owned()
         } else {
@@ -239,21 +233,36 @@ impl Roles {
     }
 }
 
-/// Checks learning groups against their applications' roles, in a session of gcache's role. An error means that a token
-/// reads more than its application.
-pub(in crate::origin::postgres) async fn audit(
+/// Checks a learning group against its application's roles, in a session of gcache's role.
+pub(super) async fn audit(
+    session: Session<'_>,
+    roles: &Roles,
+    group: &str,
+    learning: &Learning,
+) -> Result<Vec<Finding>, PgError> {
+    let mut tables = learned_tables(session, learning).await?;
+    tables.retain(|it| roles.is_granted(it));
+    Ok(roles.audit(group, &tables, &roles.recorded(group, true)))
+}
+
+/// Those of the table `names` that the recorded roles of the group's application cannot all read.
+pub(in crate::origin::postgres) async fn unreadable(
     session: Session<'_>,
     publication: &str,
-    groups: &[(&str, &Learning)],
-) -> Result<Vec<Finding>, PgError> {
+    group: &str,
+    names: &[String],
+) -> Result<Vec<String>, PgError> {
     let server = Server::read(session, publication, None).await?;
-    let (roles, mut findings) = (Roles::read(session, &server, &[]).await?, Vec::new());
-    for &(group, learning) in groups {
-        let mut tables = learned_tables(session, learning).await?;
-        tables.retain(|it| roles.is_granted(it));
-        findings.extend(roles.audit(group, &tables, &roles.recorded(group, true)));
-    }
-    Ok(findings)
+    let roles = Roles::read(session, &server, &[]).await?;
+    let parsed = Vec::from_iter(names.iter().map(|it| TableName::parse_or_literal(it)));
+    let (relations, known) = (
+        Relations::read(session, &[], &parsed).await?,
+        roles.recorded(group, true),
+    );
+    let is_denied = |table: &Relation| known.iter().any(|it| !it.readable.contains(&table.oid));
+    let names = names.iter().enumerate();
+    let denied = names.filter(|(position, _)| relations.named(*position).is_some_and(is_denied));
+    Ok(denied.map(|(_, name)| name.clone()).collect())
 }
 
 /// Checks a group that is yet to be set up against the `known` roles, which may be none.

@@ -135,28 +135,11 @@ impl Inspection<'_> {
         self.warnings
             .extend(function_warnings(session, &batch).await?);
         let learned = LearnedTables::read(session, self.server, listed.learning().map(|it| &**it));
-        self.check_learned(boxed(learned).await?);
+        let learned = boxed(learned).await?;
+        let setup_warning = learned.setup_warning(self.server);
+        self.warnings
+            .extend(learned.warnings.into_iter().chain(setup_warning));
         Ok(())
-    }
-
-    fn check_learned(&mut self, tables: LearnedTables) {
-        let unready = tables.wanted.iter().filter(|it| {
-            let need = RequiredTable {
-                table: it.table,
-                columns: Vec::new(),
-            };
-            !Missing::is_ready(self.server, &tables.relations, need)
-        });
-        let unready =
-            unready.filter_map(|it| Some(tables.relations.get(it.table)?.table.to_string()));
-        let names = advice::name_list(unready.collect());
-        self.warnings.extend(tables.warnings);
-        if !names.is_empty() {
-            self.warnings.push(format!(
-                "these tables of learn are not set up, so their statements are refused: {names}; run `gcache setup` \
-                 again, or the script of `gcache changes sql`"
-            ));
-        }
     }
 
     async fn check_tables(

@@ -9,6 +9,7 @@ use super::repair::Repairs;
 use super::safety::full_hazard;
 use super::server::Server;
 use super::session::Session;
+use super::statements::advice::name_list;
 use super::statements::{check_followable, value_type};
 use super::widening::LoggedColumns;
 use crate::origin::postgres::error::PgError;
@@ -88,6 +89,26 @@ impl LearnedTables {
         Ok(Self {
             relations,
             ..tables
+        })
+    }
+
+    /// Names the wanted tables that are unpublished, or lack a replica identity.
+    pub(super) fn setup_warning(&self, server: &Server) -> Option<String> {
+        let unready = self.wanted.iter().filter(|it| {
+            let need = RequiredTable {
+                table: it.table,
+                columns: Vec::new(),
+            };
+            !Missing::is_ready(server, &self.relations, need)
+        });
+        let unready =
+            unready.filter_map(|it| Some(self.relations.get(it.table)?.table.to_string()));
+        let names = name_list(unready.collect());
+        (!names.is_empty()).then(|| {
+            format!(
+                "these tables of learn are not set up, so their statements are refused: {names}; run `gcache setup` \
+                 again, or the script of `gcache changes sql`"
+            )
         })
     }
 

@@ -6,6 +6,7 @@
 
 mod analyze;
 pub(in crate::origin::postgres) mod application;
+pub(in crate::origin::postgres) mod audit;
 mod catalog;
 mod dependencies;
 mod error;
