@@ -4,7 +4,7 @@
 //! skips the columns that were not requested.
 
 use super::error::DecodeError;
-use super::message::{self, Fields, Message, TRUNCATED};
+use super::message::{self, Fields, MIGRATION_HEADER_BYTES, Message, TRUNCATED};
 use super::row::{Operation, Row, Tuple, Value};
 
 /// Maximum size of a captured column. Keys are much shorter, but padded values and mapping inputs can be longer.
@@ -35,6 +35,8 @@ enum State {
     WalHeader,
     /// The whole body of a `pgoutput` message of this type.
     Control(u8),
+    /// The start of a logical decoding message, whose content is skipped.
+    LogicalHeader,
     RowHeader(Operation),
     /// The caller has seen [`Message::RowStart`], and may have requested columns.
     RowBody,
@@ -123,6 +125,7 @@ impl Decoder {
             }
             State::SkipFrame | State::Control(_) => self.frame_bytes,
             State::Error => self.frame_bytes.min(MAX_ERROR_BYTES),
+            State::LogicalHeader => self.frame_bytes.min(xid + MIGRATION_HEADER_BYTES),
             State::RowBody | State::TruncateRelations(0) => 0,
             State::CopyType | State::ColumnType => 1,
             State::TupleHeader => 3,
@@ -165,6 +168,7 @@ impl Decoder {
                 }
                 return Ok(Some(message));
             }
+            State::LogicalHeader => return Ok(message::migration(fields.skip(xid)?.0)),
             State::RowHeader(operation) => {
                 self.row.start(operation);
                 self.captured.clear();
@@ -288,8 +292,9 @@ fn body_state(tag: u8) -> State {
         b'U' => State::RowHeader(Operation::Update),
         b'D' => State::RowHeader(Operation::Delete),
         b'T' => State::TruncateHeader,
-        // Origin, Type and logical decoding messages.
-        b'O' | b'Y' | b'M' => State::SkipFrame,
+        b'M' => State::LogicalHeader,
+        // Origin and Type.
+        b'O' | b'Y' => State::SkipFrame,
         tag => State::Control(tag),
     }
 }

@@ -7,6 +7,12 @@ use crate::changes::Lsn;
 
 pub(super) const TRUNCATED: DecodeError = DecodeError::Malformed("a message is too short");
 
+/// The prefix of the logical decoding message with which the guard announces a migration.
+pub(crate) const MIGRATION_PREFIX: &str = "gcache.guard";
+
+/// The size of that message's flags, LSN and terminated prefix.
+pub(super) const MIGRATION_HEADER_BYTES: usize = 9 + MIGRATION_PREFIX.len() + 1;
+
 /// A message, or a part of one.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Message {
@@ -45,6 +51,8 @@ pub(super) enum Message {
     Truncate {
         relation: u32,
     },
+    /// The guard's announcement that the current transaction has DDL.
+    Migration,
 }
 
 /// A table description, which applies to all subsequent rows of the table.
@@ -140,6 +148,14 @@ pub(super) fn control(
         b'R' => Message::Relation(relation(fields.skip(if is_streaming { 4 } else { 0 })?)?),
         other => return Err(DecodeError::UnknownMessage(other)),
     })
+}
+
+/// Recognizes the guard's announcement by the first [`MIGRATION_HEADER_BYTES`] of a logical decoding message.
+pub(super) fn migration(header: &[u8]) -> Option<Message> {
+    const TRANSACTIONAL: u8 = 1;
+    let prefix = header.get(9..)?.strip_suffix(&[0])?;
+    (header[0] & TRANSACTIONAL != 0 && prefix == MIGRATION_PREFIX.as_bytes())
+        .then_some(Message::Migration)
 }
 
 fn relation(fields: &mut Fields<'_>) -> Result<Relation, DecodeError> {

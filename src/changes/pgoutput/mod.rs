@@ -27,6 +27,7 @@ use bytes::Bytes;
 use self::decoder::Decoder;
 pub(crate) use self::encoding::Encoding;
 pub(crate) use self::error::DecodeError;
+pub(crate) use self::message::MIGRATION_PREFIX;
 use self::message::Message;
 use self::relations::{Plan, Relations, ResetScope, Target};
 use super::row_log::RowLogs;
@@ -49,6 +50,8 @@ pub(crate) struct Extractor {
     row_logs: RowLogs,
     /// The top-level transaction whose changes are arriving.
     xid: Option<u32>,
+    /// Whether it has had only logical decoding messages that gcache ignores, such as a flush.
+    is_empty: bool,
     /// The plan for the row that is being read, if a group follows its table.
     plan: Option<Arc<Plan>>,
     /// What the current transaction, or streamed block of one, has already reset.
@@ -58,6 +61,7 @@ pub(crate) struct Extractor {
     /// The highest position of a commit or keepalive.
     position: Lsn,
     ignored_updates: u64,
+    migrations: Vec<u32>,
     is_started: bool,
     is_reply_requested: bool,
 }
@@ -108,6 +112,12 @@ impl Extractor {
         std::mem::take(&mut self.ignored_updates)
     }
 
+    /// The transactions in which the guard has announced a migration since the last call. They may be among the events
+    /// since then, or still open.
+    pub(crate) fn take_migrations(&mut self) -> Vec<u32> {
+        std::mem::take(&mut self.migrations)
+    }
+
     /// Consumes the next bytes of the stream, which may be split anywhere, and appends their events.
     ///
     /// # Errors
@@ -126,6 +136,10 @@ impl Extractor {
     fn handle(&mut self, message: Message, events: &mut Vec<Event>) -> Result<(), DecodeError> {
         const NO_TRANSACTION: DecodeError =
             DecodeError::Malformed("a change or commit outside a transaction");
+        self.is_empty &= !matches!(
+            message,
+            Message::RowEnd | Message::Truncate { .. } | Message::Migration
+        );
         match message {
             Message::Started => self.is_started = true,
             Message::Keepalive {
@@ -139,14 +153,14 @@ impl Extractor {
             }
             Message::Begin { xid } | Message::StreamStart { xid } => {
                 self.expect_no_transaction()?;
-                self.xid = Some(xid);
+                (self.xid, self.is_empty) = (Some(xid), true);
                 self.row_logs.begin(xid);
                 self.reset.clear();
                 self.widened.clear();
             }
             Message::Commit { end } => {
                 let xid = self.xid.take().ok_or(NO_TRANSACTION)?;
-                events.push(self.commit(xid, end));
+                events.push(self.commit_unless_empty(xid, end));
             }
             Message::StreamStop => self.xid = None,
             Message::StreamCommit { xid, end } => {
@@ -186,6 +200,7 @@ impl Extractor {
                     events.extend(self.reset_once(xid, scope, ResetReason::Truncate));
                 }
             }
+            Message::Migration => self.migrations.push(self.xid.ok_or(NO_TRANSACTION)?),
         }
         Ok(())
     }
@@ -201,6 +216,15 @@ impl Extractor {
         self.advance(end);
         self.row_logs.commit(xid, end);
         Event::Commit { xid, end }
+    }
+
+    fn commit_unless_empty(&mut self, xid: u32, end: Lsn) -> Event {
+        let (commit, position) = (self.commit(xid, end), self.position);
+        if self.is_empty {
+            Event::Keepalive { position }
+        } else {
+            commit
+        }
     }
 
     fn advance(&mut self, position: Lsn) -> Lsn {

@@ -257,6 +257,7 @@ fn keepalives_never_go_back_and_other_messages_are_skipped() {
     writer.frame(b'N', b"Mnotice\0\0").frame(b'W', &[0; 3]);
     writer.keepalive(50, true).keepalive(10, false).begin(7);
     writer.message(b'O', &[b"origin"]).message(b'Y', &[b"type"]);
+    writer.relation(TABLE, &["*k"]).truncate(&[TABLE]);
     assert_eq!(
         feed(&mut extractor, writer.commit(60).keepalive(55, false)),
         [
@@ -338,5 +339,34 @@ fn an_unknown_table_with_the_columns_of_a_partitioned_one_yields_keys() {
         writer.begin(7).relation(99, columns);
         let events = feed(&mut extractor, writer.row(b'I', 99, &[(b'N', &row)]));
         assert_eq!(events, expected, "{columns:?}");
+    }
+}
+
+#[test]
+fn only_a_transactional_message_of_the_guard_announces_a_migration() {
+    let logical = |writer: &mut Writer, xid: &[u8], flags: u8, prefix: &str| {
+        let content = vec![b'x'; 1 << 20];
+        let length = (content.len() as u32).to_be_bytes();
+        let header = [&[flags][..], &[1; 8], prefix.as_bytes(), &[0]].concat();
+        writer.message(b'M', &[xid, &header, &length, &content]);
+    };
+    let mut writer = Writer::default();
+    logical(&mut writer, &[], 0, MIGRATION_PREFIX);
+    for prefix in ["", "gcache", "gcache.guard2"] {
+        logical(writer.begin(6), &[], 1, prefix);
+        writer.commit(60);
+    }
+    logical(writer.begin(7), &[], 1, MIGRATION_PREFIX);
+    writer.commit(70).stream_start(8);
+    logical(&mut writer, &9_u32.to_be_bytes(), 1, MIGRATION_PREFIX);
+    writer.stream_stop();
+    for read_bytes in [7, usize::MAX] {
+        let (mut extractor, mut events) = (Extractor::new(), Vec::new());
+        for bytes in writer.bytes.chunks(read_bytes) {
+            extractor.feed(bytes, &mut events).unwrap();
+        }
+        assert_eq!(extractor.take_migrations(), [7, 8]);
+        let commits = events.iter().map(|it| matches!(it, Event::Commit { .. }));
+        assert!(commits.eq([false, false, false, true]), "{events:?}");
     }
 }

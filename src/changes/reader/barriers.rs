@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::groups::Groups;
 use super::interface::{Action, Output, ReaderSettings};
+use super::migrations::Migrations;
 use super::pending_work::PendingWork;
 use super::requests::{RequestBatch, Requests};
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
@@ -39,6 +40,7 @@ pub(super) struct Probe {
 pub(super) struct Context<'a> {
     pub(super) settings: &'a ReaderSettings,
     pub(super) groups: &'a Groups,
+    pub(super) migrations: &'a Migrations,
     pub(super) pending_work: &'a PendingWork,
     /// The stream has delivered every commit up to this LSN.
     pub(super) received: Lsn,
@@ -73,6 +75,8 @@ struct Part {
     /// The work before this probe's position must be finished.
     horizon: Probe,
     extensions: u16,
+    /// The last migration when the stream reached the horizon. Later ones must not delay the barrier indefinitely.
+    migration: Option<u64>,
     /// The number of the first probe that can extend the horizon, while the part waits for it.
     awaits_probe: Option<u64>,
     /// Whether the horizon is final, and all required mapping queries have run.
@@ -89,6 +93,7 @@ enum Blocker {
     Mapping,
     Probe(u64),
     Reset,
+    FingerprintCheck,
 }
 
 /// The unfinished rounds, oldest first.
@@ -140,6 +145,7 @@ impl Barriers {
                 groups: groups.covered().filter(is_verified).collect(),
                 horizon: Probe { position, ..probe },
                 extensions: 0,
+                migration: None,
                 awaits_probe: None,
                 is_mapped: false,
                 partial_at: None,
@@ -279,6 +285,7 @@ impl Part {
         output: &mut Output,
     ) -> Option<PartitionSet> {
         let (now, horizon) = (context.now, self.horizon.position);
+        self.migration.get_or_insert(context.migrations.last());
         let has_keys = context.pending_work.has_keys_before(horizon);
         if has_keys && self.partial_at.is_some_and(|at| !output.is_due(at, now)) {
             return None;
@@ -314,7 +321,7 @@ impl Part {
             match blocker {
                 Blocker::Mapping => {}
                 Blocker::Probe(number) => self.awaits_probe = Some(number),
-                Blocker::Reset => self.is_mapped = true,
+                Blocker::Reset | Blocker::FingerprintCheck => self.is_mapped = true,
             }
             self.groups = groups;
             return false;
@@ -338,7 +345,10 @@ impl Part {
                 return Some(Blocker::Probe(group.probe_after_mapping));
             }
         }
-        let has_resets = context.pending_work.has_resets_before(start.group, horizon);
-        has_resets.then_some(Blocker::Reset)
+        if context.pending_work.has_resets_before(start.group, horizon) {
+            return Some(Blocker::Reset);
+        }
+        let is_verified = context.migrations.is_verified(start.group, self.migration?);
+        (!is_verified).then_some(Blocker::FingerprintCheck)
     }
 }

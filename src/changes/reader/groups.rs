@@ -60,6 +60,10 @@ impl Groups {
         self.groups.get_mut(&group)
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.keys().copied()
+    }
+
     pub(super) fn epoch(&self) -> Epoch {
         self.epoch
     }

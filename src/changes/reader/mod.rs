@@ -16,6 +16,7 @@ mod delivery;
 mod groups;
 mod interface;
 mod mappings;
+mod migrations;
 mod overload;
 mod pending_work;
 mod requests;
@@ -33,6 +34,7 @@ pub(crate) use self::interface::MappingFailure;
 use self::interface::Output;
 pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
 use self::mappings::Mappings;
+use self::migrations::Migrations;
 use self::overload::Backlog;
 use self::pending_work::{Key, PendingWork};
 use self::requests::RequestQueue;
@@ -58,6 +60,7 @@ pub struct Reader {
     mappings: Mappings,
     /// Resets of dependencies. They block their group's barriers, so they must not wait for another group's query.
     withdrawals: Mappings,
+    migrations: Migrations,
     delivery: Delivery,
     pending_work: PendingWork,
     backlog: Backlog,
@@ -81,6 +84,7 @@ impl Reader {
             transactions: Transactions::default(),
             mappings: Mappings::default(),
             withdrawals: Mappings::default(),
+            migrations: Migrations::default(),
             delivery: Delivery::new(first_id),
             pending_work: PendingWork::new(),
             backlog: Backlog::default(),
@@ -122,6 +126,7 @@ impl Reader {
         self.last_start += 1;
         let start = self.last_start;
         self.groups.insert(GroupStart { group, start }, mappings);
+        self.rules_added(group);
         start
     }
 
@@ -151,6 +156,7 @@ impl Reader {
         self.delivery
             .discard(|it| it.group == group, &mut self.pending_work);
         self.backlog.remove_group(group);
+        self.migrations.forget(group);
         self.pending_work.remove_group(group);
         self.groups.remove(group);
     }
@@ -159,6 +165,19 @@ impl Reader {
     #[must_use]
     pub fn is_covered(&self, group: GroupId) -> bool {
         self.groups.covered_start(group).is_some()
+    }
+
+    /// Marks a transaction as a migration, before its commit event. Later barriers wait for a fingerprint check.
+    pub(crate) fn announce_migration(&mut self, xid: u32) {
+        self.migrations.announce(xid);
+    }
+
+    /// Declares that a group has new rules. They need a check too, because their analysis may precede a migration.
+    pub(crate) fn rules_added(&mut self, group: GroupId) {
+        if self.migrations.last() > 0 {
+            self.migrations.forget(group);
+            self.requests.require_early_check();
+        }
     }
 
     /// Processes the next event of the stream.
@@ -175,14 +194,18 @@ impl Reader {
             Event::Commit { xid, end } => {
                 let resume_lsn = self.wal.received;
                 self.wal.received = resume_lsn.max(end);
+                let migration = self.migrations.commit(xid, resume_lsn);
                 if let Some(visible) =
                     self.transactions
-                        .commit(xid, resume_lsn, &mut self.pending_work)
+                        .commit(xid, resume_lsn, migration, &mut self.pending_work)
                 {
                     self.release(visible);
                 }
             }
-            Event::Abort { xid } => self.transactions.abort(xid),
+            Event::Abort { xid } => {
+                self.transactions.abort(xid);
+                self.migrations.abort(xid);
+            }
             // A stream that starts from a slot copy first reports positions below the slot's confirmed position.
             Event::Keepalive { position } => self.wal.received = self.wal.received.max(position),
         }
@@ -190,6 +213,10 @@ impl Reader {
 
     /// Queues the work of a visible transaction.
     fn release(&mut self, committed: CommittedTransaction) {
+        if let Some(number) = committed.migration {
+            self.migrations.release(number);
+            self.requests.require_early_check();
+        }
         let resume_lsn = committed.resume_lsn;
         for change_set in committed.change_sets {
             for key in change_set.keys {
@@ -309,6 +336,7 @@ impl Reader {
     /// Completes [`Action::CheckFingerprints`], with the groups that are known to be unchanged.
     pub fn fingerprints_checked(&mut self, unchanged: &[GroupId]) {
         self.requests.fingerprints_checked(unchanged);
+        self.migrations.check_finished(unchanged);
     }
 
     /// Completes [`Action::Flush`].
@@ -390,6 +418,7 @@ impl Reader {
         let context = Context {
             settings: &self.settings,
             groups: &self.groups,
+            migrations: &self.migrations,
             pending_work: &self.pending_work,
             received: self.wal.received,
             flushed: self.wal.flushed,
@@ -410,7 +439,9 @@ impl Reader {
                 output.actions.push(Action::Probe);
             }
         }
-        self.requests.poll(now, &mut output);
+        if self.requests.poll(now, &mut output) {
+            self.migrations.check_started(self.groups.ids());
+        }
         if required.flush {
             self.wal.flush(now, &mut output);
         }
@@ -430,7 +461,12 @@ impl Reader {
     /// The LSN to confirm to the server, or 0 if there is none yet. A successor needs no commit before this LSN.
     pub fn confirmed(&mut self) -> Lsn {
         if self.groups.covers_all_started() {
-            let finished = self.pending_work.oldest().unwrap_or(self.wal.received);
+            let unfinished = [
+                self.pending_work.oldest(),
+                self.migrations.oldest_invisible(),
+            ];
+            let finished = unfinished.into_iter().flatten().min();
+            let finished = finished.unwrap_or(self.wal.received);
             self.wal.confirmed = self.wal.confirmed.max(finished);
         }
         self.wal.confirmed

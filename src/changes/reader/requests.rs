@@ -11,6 +11,9 @@ use crate::ids::{GroupId, Millis, NodeId};
 /// The shortest time between two fingerprint checks.
 const CHECK_INTERVAL_MS: u64 = 250;
 
+/// The same after a migration, while barriers wait for the check.
+const EARLY_CHECK_INTERVAL_MS: u64 = 50;
+
 /// Nodes align their periodic requests. A check waits this long for those of the other nodes.
 const GATHER_MS: u64 = 10;
 
@@ -45,6 +48,7 @@ pub(super) struct RequestQueue {
     gathering_since: Option<Millis>,
     /// Whether a fingerprint check is due even without a request.
     needs_check: bool,
+    needs_early_check: bool,
     checking: Option<Requests>,
     checked: Option<RequestBatch>,
     next_check_at: Millis,
@@ -76,6 +80,10 @@ impl RequestQueue {
         self.needs_check = true;
     }
 
+    pub(super) fn require_early_check(&mut self) {
+        (self.needs_check, self.needs_early_check) = (true, true);
+    }
+
     pub(super) fn remove_node(&mut self, node: NodeId) {
         self.immediate.remove(&node);
         self.recent.remove(&node);
@@ -83,20 +91,27 @@ impl RequestQueue {
         self.senders.remove(&node);
     }
 
-    pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
-        if (self.needs_check || !self.periodic.is_empty())
+    /// Returns whether a fingerprint check starts.
+    pub(super) fn poll(&mut self, now: Millis, output: &mut Output) -> bool {
+        let starts = (self.needs_check || !self.periodic.is_empty())
             && self.checking.is_none()
             && self.checked.is_none()
-            && output.is_due(self.check_at(now), now)
-        {
-            (self.needs_check, self.gathering_since) = (false, None);
+            && output.is_due(self.check_at(now), now);
+        if starts {
+            (self.needs_check, self.needs_early_check) = (false, false);
+            self.gathering_since = None;
             self.checking = Some(mem::take(&mut self.periodic));
             self.next_check_at = now.plus(CHECK_INTERVAL_MS);
             output.actions.push(Action::CheckFingerprints);
         }
+        starts
     }
 
     fn check_at(&mut self, now: Millis) -> Millis {
+        if self.needs_early_check {
+            let lead_ms = CHECK_INTERVAL_MS - EARLY_CHECK_INTERVAL_MS;
+            return Millis(self.next_check_at.0.saturating_sub(lead_ms));
+        }
         if self.needs_check || self.periodic.len() == self.senders.len() {
             return self.next_check_at;
         }

@@ -48,6 +48,8 @@ pub(super) struct CommittedTransaction {
     merged_xids: Vec<u32>,
     pub(super) resume_lsn: Lsn,
     pub(super) change_sets: Vec<ChangeSet>,
+    /// Its number among the announced migrations.
+    pub(super) migration: Option<u64>,
 }
 
 /// The transactions that are open, or committed and not yet known to be visible.
@@ -212,10 +214,11 @@ impl Transactions {
         &mut self,
         xid: u32,
         resume_lsn: Lsn,
+        migration: Option<u64>,
         pending_work: &mut PendingWork,
     ) -> Option<CommittedTransaction> {
         let mut change_sets = self.close(xid);
-        if change_sets.is_empty() {
+        if change_sets.is_empty() && migration.is_none() {
             return None;
         }
         for change_set in &mut change_sets {
@@ -236,6 +239,7 @@ impl Transactions {
             merged_xids: Vec::new(),
             resume_lsn,
             change_sets,
+            migration,
         };
         if self
             .snapshot
@@ -369,6 +373,7 @@ impl Transactions {
                 .collect(),
             resume_lsn,
             change_sets: vec![resets],
+            migration: None,
         };
         self.invisible.insert(first, merged);
     }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use nix::sys::signal::Signal::SIGHUP;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio_postgres::NoTls;
 
 use super::{diagnosed, healthy};
 use crate::harness::control::logs;
@@ -188,41 +189,44 @@ async fn checks_pause_on_an_idle_database_and_log_a_table_once() {
 }
 
 #[tokio::test]
-async fn a_table_that_the_guard_unpublishes_is_withdrawn_within_max_staleness() {
+async fn with_the_guard_no_read_misses_a_write_after_a_migration() {
     const NAME: &str = "SELECT name FROM tags WHERE id = $1";
     const TOTAL: &str = "SELECT total FROM orders WHERE id = $1";
     let mut d = Deployment::new(&["--guard"]).await;
     d.serve();
     healthy(&d.cluster).await;
-    let token = std::fs::read_to_string(d.cluster.folder().join("app.token")).unwrap();
-    let mut app = Application::connect((d.cluster.hosts[0], RESP).into(), token.trim()).await;
+    let mut app = d.connect().await;
     app.until_hit(TOTAL, &["1"], r#"[["7"]]"#).await;
-    app.until_hit(NAME, &["1"], r#"[["old"]]"#).await;
-    d.postgres
-        .sql(&format!("{DROP_KEY}; update tags set name = '0'"));
-    // Only `max_staleness` covers DDL, even for a read with `AFTER now`.
-    let migrated_at = Instant::now();
-    until("the old result is withdrawn", async || {
-        let age = migrated_at.elapsed();
-        match app.read(NAME, &["1"]).await {
-            Ok((rows, _)) if rows.contains("old") => {
-                assert!(age < MAX_STALENESS);
-                Err(rows)
+    let mut rows = r#"[["old"]]"#.to_owned();
+    for (index, migration) in [
+        DROP_KEY,
+        "alter publication gcache drop table tags",
+        "drop table tags; create table tags as select 1 as id, 'new' as name; grant all on tags to web, gcache",
+        "create table next (like tags including all); insert into next table tags; grant all on next to web, gcache; \
+         alter table tags rename to former; alter table next rename to tags",
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        app.until_hit(NAME, &["1"], &rows).await;
+        // Unlike psql, an open connection leaves no time for a periodic check before the read.
+        let (client, connection) = tokio_postgres::connect(d.postgres.url(), NoTls).await.unwrap();
+        tokio::spawn(connection);
+        client.batch_execute(migration).await.unwrap();
+        for round in 0..10 {
+            let update = format!("update tags set name = '{index}.{round}'");
+            client.batch_execute(&update).await.unwrap();
+            rows = format!(r#"[["{index}.{round}"]]"#);
+            if let Ok((found, _)) = app.read(NAME, &["1"]).await {
+                assert_eq!(found, rows, "{migration}");
             }
-            _ => Ok(()),
         }
-    })
-    .await;
-    for round in 0..10 {
-        if let Ok((rows, _)) = app.read(NAME, &["1"]).await {
-            assert_eq!(rows, format!(r#"[["{round}"]]"#));
-        }
-        d.postgres.sql("update tags set name = name::int + 1");
+        app.until_hit(TOTAL, &["1"], r#"[["7"]]"#).await;
+        d.until_warned(&["tags", "gcache setup"]).await;
+        d.set_up(&[]).await;
     }
-    app.until_hit(TOTAL, &["1"], r#"[["7"]]"#).await;
-    d.postgres.sql("alter table tags add primary key (id)");
-    d.set_up(&[]).await;
-    app.until_hit(NAME, &["1"], r#"[["10"]]"#).await;
+    app.until_hit(NAME, &["1"], &rows).await;
+    healthy(&d.cluster).await;
     assert_eq!(d.errors().len(), 0);
 }
 

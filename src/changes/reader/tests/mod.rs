@@ -2,6 +2,7 @@
 
 mod dependencies;
 mod mappings;
+mod migrations;
 mod positions;
 mod probes;
 

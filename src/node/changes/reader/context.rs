@@ -37,6 +37,8 @@ pub(super) type NodePositions = BTreeMap<NodeId, Option<Position>>;
 
 /// A request to the driver, which owns the extractor.
 pub(super) enum Request {
+    /// Compare the group with the catalog, if its new analyses may precede an announced migration.
+    Verify(GroupId),
     /// Start extracting keys from the group's changes.
     Begin {
         group: GroupId,

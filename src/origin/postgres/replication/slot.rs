@@ -243,7 +243,7 @@ impl Slot {
         connection.stop_driver();
         let transport = handover.take().expect("only `start` takes the transport");
         let command = format!(
-            "START_REPLICATION SLOT {} LOGICAL 0/0 (proto_version '2', streaming 'on', publication_names {})",
+            "START_REPLICATION SLOT {} LOGICAL 0/0 (proto_version '2', streaming 'on', messages 'true', publication_names {})",
             quote_identifier(&self.name),
             literal(&quote_identifier(publication))
         );

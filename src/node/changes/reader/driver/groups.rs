@@ -94,6 +94,7 @@ impl Driver {
         match request {
             Request::End(group) => drop(self.remove_rules(group)),
             Request::Distrust => _ = self.distrusted_at.get_or_insert_with(Instant::now),
+            Request::Verify(group) => self.machine.rules_added(group),
             Request::ReplaceSender => return Err(ReaderError::OutdatedSender),
             Request::Revise {
                 start,

@@ -304,6 +304,9 @@ impl Driver {
     fn handle_stream_events(&mut self, events: &mut Vec<Event>) {
         let before = self.machine.received();
         self.pacing.record_events(events.len());
+        for xid in self.stream.extractor().take_migrations() {
+            self.machine.announce_migration(xid);
+        }
         for event in events.drain(..) {
             if let Event::Commit { end, .. } = &event {
                 self.commits.start(*end);

@@ -223,6 +223,7 @@ impl<'a> AdmissionTask<'a> {
         state.send_modify(|it| accepted = it.record(texts, outcomes, self.now()));
         // First, so that the others can share their dependencies.
         self.resume(&accepted).await?;
+        let has_new_analyses = !accepted.is_empty();
         state.send_modify(|state| {
             for (name, resolved) in accepted {
                 if state.is_listed(&name, texts) && state.roster.get(&name).is_none() {
@@ -230,6 +231,9 @@ impl<'a> AdmissionTask<'a> {
                 }
             }
         });
+        if has_new_analyses {
+            self.shared.send(Request::Verify(self.start.group)).await;
+        }
         self.install(None).await
     }
 

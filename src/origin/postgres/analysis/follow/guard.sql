@@ -1,8 +1,24 @@
 DECLARE target regclass; can_repair bool;
 BEGIN
-  -- Any DROP can cascade to a column. Temporary tables are never published.
-  IF tg_tag !~ '^(DROP |ALTER (TABLE|TYPE)$|CREATE TABLE$)' OR tg_tag = 'DROP TABLE'
-    OR (SELECT bool_and(schema_name = 'pg_temp') FROM pg_event_trigger_ddl_commands()) THEN
+  -- Temporary objects are never published. Only the event sql_drop shows which tables were dropped.
+  IF tg_event = 'sql_drop' THEN
+    PERFORM FROM pg_event_trigger_dropped_objects() WHERE object_type = 'table' AND NOT is_temporary;
+    IF NOT FOUND THEN
+      RETURN;
+    END IF;
+  ELSIF tg_tag = 'DROP TABLE' OR (SELECT bool_and(schema_name IS NOT DISTINCT FROM 'pg_temp') FROM pg_event_trigger_ddl_commands()) THEN
+    RETURN;
+  END IF;
+  -- Logical replication reports no DDL. After this message, gcache checks the catalog before it serves later reads.
+  -- An exception handler would use a subtransaction for each statement.
+  IF (SELECT bool_and(has_function_privilege(oid, 'EXECUTE')) FROM pg_proc
+    WHERE proname = 'pg_logical_emit_message' AND pronamespace = 'pg_catalog'::regnamespace) THEN
+    PERFORM pg_logical_emit_message(true, $PREFIX, ''::text);
+  ELSE
+    RAISE WARNING 'gcache notices this migration only within max_staleness, because % may not call pg_logical_emit_message', current_user;
+  END IF;
+  -- Any DROP can cascade to a column.
+  IF tg_tag !~ '^(DROP |ALTER (TABLE|TYPE)$|CREATE TABLE$)' OR tg_tag = 'DROP TABLE' THEN
     RETURN;
   END IF;
   FOR target, can_repair IN SELECT DISTINCT coalesce(min(u.listed), u.oid), bool_and(u.pubname = $1::name AND u.listed IS NOT NULL) FROM (

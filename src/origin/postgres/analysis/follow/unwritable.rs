@@ -7,6 +7,7 @@ use super::catalog::QualifiedName;
 use super::identity::Identity;
 use super::quote::{identifier, literal};
 use super::session::Session;
+use crate::changes::pgoutput::MIGRATION_PREFIX;
 use crate::origin::postgres::error::PgError;
 
 const TABLES: &str = include_str!("unwritable.sql");
@@ -116,11 +117,17 @@ pub(super) fn guard_name(publication: &str) -> String {
     format!("{publication}_guard")
 }
 
+/// The quoted names of that trigger and of the one for `DROP TABLE`. A prefix survives the truncation of a long name.
+fn trigger_names(publication: &str) -> [String; 2] {
+    ["", "drop_"].map(|prefix| identifier(&format!("{prefix}{}", guard_name(publication))))
+}
+
 /// The statements that create the guard. They fail if the schema exists, because another role could own it.
 pub(super) fn create_guard(publication: &str) -> Vec<String> {
-    let (name, publication) = (identifier(&guard_name(publication)), literal(publication));
+    let ([name, on_drop], publication) = (trigger_names(publication), literal(publication));
     let body = include_str!("guard.sql")
         .replace("$TABLES", TABLES)
+        .replace("$PREFIX", &literal(MIGRATION_PREFIX))
         .replace("$1", &publication);
     vec![
         format!(
@@ -135,12 +142,17 @@ pub(super) fn create_guard(publication: &str) -> Vec<String> {
             "CREATE EVENT TRIGGER {name} ON ddl_command_end EXECUTE FUNCTION {name}.unpublish();"
         ),
         format!("ALTER EVENT TRIGGER {name} ENABLE ALWAYS;"),
+        format!(
+            "CREATE EVENT TRIGGER {on_drop} ON sql_drop WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION {name}.unpublish();"
+        ),
+        format!("ALTER EVENT TRIGGER {on_drop} ENABLE ALWAYS;"),
     ]
 }
 
 pub(super) fn drop_guard(publication: &str) -> Vec<String> {
-    let name = identifier(&guard_name(publication));
+    let [name, on_drop] = trigger_names(publication);
     vec![
+        format!("DROP EVENT TRIGGER IF EXISTS {on_drop};"),
         format!("DROP EVENT TRIGGER IF EXISTS {name};"),
         format!("DROP FUNCTION IF EXISTS {name}.unpublish();"),
         format!("DROP SCHEMA IF EXISTS {name};"),
