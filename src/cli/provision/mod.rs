@@ -155,13 +155,13 @@ fn report_progress() -> impl FnMut(Progress<'_>) {
     let mut printed = Instant::now();
     move |progress: Progress<'_>| match progress {
         Progress::Blocked(cause) => warn(&format!("{cause}; trying again")),
-        Progress::Tables { done, total }
+        Progress::Steps { done, total }
             if done == total || printed.elapsed() >= PROGRESS_INTERVAL =>
         {
             printed = Instant::now();
-            complain(&format!("gcache: {done} of {}", summary::tables(total)));
+            complain(&format!("gcache: finished step {done} of {total}"));
         }
-        Progress::Tables { .. } => {}
+        Progress::Steps { .. } => {}
     }
 }
 

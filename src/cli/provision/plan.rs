@@ -244,7 +244,7 @@ impl Plan<'_> {
             access.push(if self.includes_secrets {
                 "That includes secrets, such as password hashes.".to_owned()
             } else {
-                "It reads no secrets, such as password hashes, unless you pass --include-secrets."
+                "Columns whose names suggest secrets are refused, unless you pass --include-secrets."
                     .to_owned()
             });
         }
@@ -276,6 +276,9 @@ impl Plan<'_> {
                 summary.names(&names(&self.served))
             )],
         );
+        if context.files.learning().is_some() && !effects.published.is_empty() {
+            summary.row("Publishes", vec![summary.names(&effects.published)]);
+        }
         self.describe_left_out(&mut summary);
         self.describe_access(&mut summary);
         describe_wal(&mut summary, effects);
@@ -301,21 +304,7 @@ impl Plan<'_> {
                 .map(|(names, text)| format!("{}: {text}", summary.names(names)))
                 .collect(),
         );
-        let role = &self.login.reader.name;
-        let mut backups = vec![format!(
-            "A restore on a server without the role {role} needs --no-acl."
-        )];
-        let migrations = if let Some(guard) = &effects.guard {
-            backups.push(format!(
-                "A restore needs a superuser, or pg_restore -L without the entries of {guard}."
-            ));
-            "The guard unpublishes a table that a migration would leave unwritable. Then repeat the setup."
-        } else {
-            "Dropping a primary key, or adding a virtual generated column, can make a published table's UPDATE and \
-             DELETE fail until you repeat the setup. --guard prevents that."
-        };
-        summary.row("Backups", backups);
-        summary.row("Warning", vec![migrations.to_owned()]);
+        describe_migrations(&mut summary, effects, &self.login.reader.name);
         summary.warn(warnings);
         summary
     }
@@ -384,4 +373,25 @@ fn describe_wal(summary: &mut Summary, effects: &Effects) {
         )
     });
     summary.row("WAL", [added].into_iter().chain(widened).collect());
+}
+
+fn describe_migrations(summary: &mut Summary, effects: &Effects, role: &str) {
+    let mut backups = vec![format!(
+        "A restore on a server without the role {role} needs --no-acl."
+    )];
+    backups.extend(effects.guard.iter().map(|guard| {
+        format!("A restore needs a superuser, or pg_restore -L without the entries of {guard}.")
+    }));
+    summary.row("Backups", backups);
+    if let Some(guard) = &effects.guard {
+        let text = format!(
+            "The event trigger {guard} runs after any role's DDL, with the privileges of its creator. It unpublishes \
+             a table that a migration would leave unwritable. Then repeat the setup."
+        );
+        summary.row("Guard", vec![text]);
+    } else {
+        let text = "Dropping a primary key, or adding a virtual generated column, can make a published table's UPDATE \
+            and DELETE fail until you repeat the setup. --guard prevents that.";
+        summary.row("Warning", vec![text.to_owned()]);
+    }
 }

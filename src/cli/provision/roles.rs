@@ -17,6 +17,9 @@ const DEFAULT_ROLE: &str = "gcache";
 /// The maximum number of candidates that a message lists.
 const MAX_LISTED_ROLES: usize = 12;
 
+/// How often the user is asked for the application's role.
+const MAX_QUESTIONS: usize = 3;
+
 /// What all the application's roles can do.
 pub(super) struct Application {
     pub(super) logins: Vec<String>,
@@ -199,11 +202,16 @@ fn determine<'r>(
         Vec::from_iter(listed).join(", ")
     );
     if !context.args.yes && !context.args.dry_run && std::io::stdin().is_terminal() {
-        let reply = ask(&format!(
-            "The token must read no more than the application, and {problem}.\nWhich role does it use? "
-        ))?;
-        if let Some(role) = candidates.into_iter().find(|it| it.login == reply) {
-            return Ok(vec![role]);
+        let mut introduction =
+            format!("The token must read no more than the application, and {problem}.");
+        for _ in 0..MAX_QUESTIONS {
+            let reply = ask(&format!("{introduction}\nWhich role does it use? "))?;
+            if reply.is_empty() {
+                break;
+            } else if let Some(role) = candidates.iter().find(|it| it.login == reply) {
+                return Ok(vec![role]);
+            }
+            introduction = format!("{reply:?} is not one of these roles.");
         }
     }
     Err(Failure::Usage(format!(

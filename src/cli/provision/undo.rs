@@ -50,7 +50,7 @@ pub(super) async fn run(
     let access = if !has_role {
         "does not exist"
     } else if login.is_existing {
-        "stays, and loses what the setup granted"
+        "stays, and loses what the setup granted. If it could replicate before, it still can"
     } else if script.other_databases.is_empty() {
         script.sql += &administrator.removal_of(role).await.map_err(failed)?;
         "is dropped"
@@ -60,8 +60,9 @@ pub(super) async fn run(
             summary.names(&script.other_databases),
         );
         script.warnings.push(format!(
-            "the role {role} is kept, because other databases use it: {others}; if they do not need it, run DROP OWNED \
-             BY {role} in each, and then DROP ROLE {role}"
+            "the role {role} is kept, because other databases use it: {others}; it can still read this database's \
+             changes through replication; if they do not need it, run DROP OWNED BY {role} in each, and then DROP ROLE \
+             {role}"
         ));
         "stays, and loses its grants in this database"
     };

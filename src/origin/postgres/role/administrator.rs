@@ -44,8 +44,8 @@ const MISSING_GRANTS: &str = "SELECT format('GRANT CONNECT ON DATABASE %I TO %I;
 
 /// An event while a script runs.
 pub(crate) enum Progress<'a> {
-    /// So many of the transactions on tables have committed.
-    Tables { done: usize, total: usize },
+    /// So many of the transactions on tables have committed. A table can have several.
+    Steps { done: usize, total: usize },
     /// A table is busy, and will be tried again. The text names the blocker.
     Blocked(&'a str),
 }
@@ -309,7 +309,7 @@ impl Administrator {
             self.run_with_retries(text, &mut report).await?;
             if text.contains(LOCK_CALL) {
                 done += 1;
-                report(Progress::Tables { done, total });
+                report(Progress::Steps { done, total });
             }
         }
         Ok(())

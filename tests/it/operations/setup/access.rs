@@ -1,6 +1,7 @@
 //! The token reads no more than the application can.
 
 use super::site::{MAIN, Site, assert_ended};
+use crate::testkit::process::{GCACHE, Start};
 
 /// Checks the tables that the group learns, that gcache's role can read, and that are published.
 #[track_caller]
@@ -66,6 +67,26 @@ async fn only_the_tables_of_the_application_role_are_cached() {
     assert_cached(&site, "tags years");
     site.setup(&["--undo"]).await;
     assert_eq!(site.full(), "");
+}
+
+#[tokio::test]
+async fn a_terminal_user_is_asked_for_the_role_again_after_a_typo() {
+    const TYPIST: &str = "import os, pty, subprocess, sys; keyboard, terminal = pty.openpty(); \
+        os.write(keyboard, b'wbe\\nweb\\ny\\n'); sys.exit(subprocess.call(sys.argv[1:], stdin=terminal))";
+    let site = Site::start("");
+    site.add_role("web", "");
+    site.sql("grant all on orders to web");
+    let args = [
+        "-c",
+        TYPIST,
+        *GCACHE,
+        "setup",
+        "--origin",
+        site.postgres.url(),
+    ];
+    let setup = Start::new("setup", site.folder()).program("/usr/bin/python3", &args);
+    assert_ended(&setup.ended().await, 0, &["\"wbe\" is not one"]);
+    assert_cached(&site, "orders");
 }
 
 #[tokio::test]

@@ -61,7 +61,11 @@ async fn undo_keeps_a_role_that_another_database_uses() {
     assert_eq!(site.state(), prepared);
 
     site.add_database("preview", MAIN);
-    assert_ended(&site.setup(&["--undo"]).await, 0, &["preview"]);
+    assert_ended(
+        &site.setup(&["--undo"]).await,
+        0,
+        &["preview", "through replication"],
+    );
     assert_eq!(site.schema(MAIN), initial);
     assert_eq!(site.sql(REPLICATING), "gcache");
 }

@@ -55,7 +55,8 @@ async fn the_script_repairs_unwritable_tables() {
 #[tokio::test]
 async fn the_guard_unpublishes_a_table_within_the_migration() {
     let site = Site::start("");
-    site.setup(&["--guard"]).await;
+    let ended = site.setup(&["--guard"]).await;
+    assert_ended(&ended, 0, &["event trigger gcache_guard"]);
     site.as_owner("alter table tags add note text").unwrap();
     assert_eq!(site.published(), "orders tags users");
     for (table, change) in migrations(&site) {
@@ -68,7 +69,7 @@ async fn the_guard_unpublishes_a_table_within_the_migration() {
                 .any(|it| it.contains("WARNING") && it.contains(table))
         );
     }
-    site.setup(&[]).await;
+    assert_ended(&site.setup(&[]).await, 0, &["Publishes "]);
     assert_eq!(site.published(), "orders tags users");
     site.sql(WRITE_ALL);
 

@@ -60,6 +60,8 @@ pub(crate) struct Effects {
     pub(crate) unusable: BTreeMap<u32, String>,
     /// What following a table of `learn` endangers.
     pub(crate) risky: BTreeMap<u32, String>,
+    /// The tables that are added to the publication.
+    pub(crate) published: Vec<String>,
     /// The tables that get `REPLICA IDENTITY FULL`.
     pub(crate) full: Vec<String>,
     /// The WAL that this adds.
@@ -302,7 +304,9 @@ impl Draft {
     fn effects(&self, transactions: &[Transaction], options: &SetupOptions) -> Effects {
         let (survey, missing) = (&self.survey, &self.survey.missing);
         let full = missing.identity_changes().filter(|it| it.is_full());
+        let published = missing.steps.iter().filter(|it| it.publish.is_some());
         Effects {
+            published: published.map(|it| it.table.to_string()).collect(),
             unusable: survey
                 .learned
                 .iter()
