@@ -7,7 +7,7 @@ set positional-arguments
 shared := "--features simulation --examples"
 
 # One optimized library for process tests, simulations and instruction counts. Line tables would only slow its build.
-optimized := "--locked --features simulation --config profile.release.package.gcache.debug=false"
+optimized := "--locked --features counts --config profile.release.package.gcache.debug=false"
 
 target_directory := absolute_path(env("CARGO_TARGET_DIR", "target"))
 
@@ -60,7 +60,7 @@ fmt:
 [group("everyday")]
 lint: lint-scripts
     @# A pattern, because --benches omits the targets with `bench = false`.
-    cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
+    cargo clippy --locked --lib --bins --tests --examples --bench '*' --features counts,fuzz -- -D warnings
     @# The only check of the library with exactly the features of a release.
     cargo rustc --locked --profile check --lib -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings

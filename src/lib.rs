@@ -199,3 +199,7 @@ mod compat;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+
+#[cfg(all(feature = "counts", not(test)))]
+#[path = "../bench/micro/counts/fixtures.rs"]
+pub mod counts;

@@ -1,4 +1,4 @@
-//! The paths inside the cache engine and the view: calls of the library, nothing between.
+//! The paths inside the cache engine and the view, called directly.
 
 use std::hint::black_box;
 
@@ -11,13 +11,12 @@ use gcache::topology::{Member, MemberStatus, View, Zone, place};
 use crate::measure::Meter;
 use crate::requests::{Key, VALUE_BYTES, cache, fill, key, request};
 
-/// Entries of a cache that keys are looked up in: more than the processor's caches hold, which does not
-/// count here, and few enough that filling it takes no time.
+/// The number of cached entries. CPU caches do not affect the counts, so a quickly filled cache is enough.
 const ENTRIES: usize = 10_000;
 
 const VALUE: [u8; VALUE_BYTES] = [7; VALUE_BYTES];
 
-/// Distinct keys; made beforehand, because making them is no part of any path.
+/// Distinct keys, built in advance so that no path counts their construction.
 fn keys(count: usize) -> Vec<Key> {
     (0..count).map(|index| key(index as u32)).collect()
 }
@@ -91,7 +90,7 @@ pub(crate) fn insert(operations: usize, meter: &Meter) {
 pub(crate) fn insert_evicting(operations: usize, meter: &Meter) {
     let keys = keys(3 * ENTRIES + operations);
     let (before, new) = keys.split_at(3 * ENTRIES);
-    // Room for half of what is there before, so that every shard has its usual size.
+    // The budget holds half of the initial entries, so that every shard has its usual size.
     let cache = filled(4 << 20, before);
     let evicted = cache.stats().counts.evicted;
     let span = meter.begin();

@@ -1,19 +1,19 @@
-//! Instructions and allocations per operation of the hot paths, compared with what is kept in
-//! `bench/results/counts.toml`: counts, which are the same on a busy machine, and not times.
+//! Counts the instructions and allocations per operation of the hot paths, and compares them with the baseline in
+//! `bench/results/counts.toml`. Unlike times, counts do not change on a busy machine.
 //!
-//! `just counts` compares, `just counts --bless` keeps what was counted. Each path runs in a process of its
-//! own, and is counted once it is warm. valgrind's callgrind counts instructions, the allocator counts what it
-//! is asked for. Elsewhere than on x86-64 Linux only allocations are compared.
+//! Each path runs in its own process, and is counted after a warm-up. Callgrind counts the instructions, but only on
+//! x86-64 Linux.
 
 #![expect(clippy::print_stdout, reason = "the counts are the result")]
 
-mod beside;
+mod baseline;
+mod changes;
 mod engine;
-mod kept;
 #[path = "../loopback.rs"]
 mod loopback;
 mod measure;
 mod paths;
+mod peer;
 mod relay;
 #[path = "../requests.rs"]
 mod requests;
@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use clap::Parser;
 
-use crate::kept::{Finding, Kept};
+use crate::baseline::{Baseline, Finding};
 use crate::paths::PATHS;
 
 /// As in the `gcache` executable, and counted.
@@ -35,25 +35,24 @@ use crate::paths::PATHS;
 static ALLOCATOR: alloc_tracker::Allocator<tikv_jemallocator::Jemalloc> =
     alloc_tracker::Allocator::new(tikv_jemallocator::Jemalloc);
 
-/// What is kept.
-const KEPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/results/counts.toml");
+const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/results/counts.toml");
 
-/// Count what the hot paths cost and compare it with what is kept
+/// Count the cost of the hot paths, and compare it with the baseline
 #[derive(Debug, Parser)]
 struct Args {
     /// Paths to count [default: all]
     #[arg(value_name = "PATH")]
     only: Vec<String>,
-    /// Keep what was counted
+    /// Store the counts as the baseline
     #[arg(long)]
     bless: bool,
-    /// Run a path, counted, and print what was allocated
+    /// Run one path, and print its allocations
     #[arg(long, hide = true, value_name = "PATH")]
     run: Option<String>,
-    /// Ask a node on this port for keys, or be a node and ask a frontend
+    /// Run as the peer of a counted process
     #[arg(long, hide = true, num_args = 1..)]
-    beside: Option<Vec<String>>,
-    /// What cargo calls every benchmark with
+    peer: Option<Vec<String>>,
+    /// Passed by Cargo to every benchmark
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -64,25 +63,25 @@ fn main() -> anyhow::Result<ExitCode> {
         measure::run(paths::find(run)?);
         return Ok(ExitCode::SUCCESS);
     }
-    if let Some(words) = &args.beside {
-        beside::serve(words)?;
+    if let Some(words) = &args.peer {
+        peer::serve(words)?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut counted = BTreeMap::new();
     let known = read()?;
-    println!("{}", kept::HEADER);
+    println!("{}", baseline::HEADER);
     for path in wanted(&args.only)? {
         let count = measure::count(path)?;
         println!(
             "{}",
-            kept::row(path.name, known.paths.get(path.name), &count)
+            baseline::row(path.name, known.paths.get(path.name), &count)
         );
         counted.insert(path.name.to_owned(), count);
     }
     if args.bless {
         return bless(known, counted, args.only.is_empty());
     }
-    let findings = kept::compare(&known, &counted, args.only.is_empty());
+    let findings = baseline::compare(&known, &counted, args.only.is_empty());
     Ok(report(&known, &findings))
 }
 
@@ -93,18 +92,18 @@ fn wanted(only: &[String]) -> anyhow::Result<Vec<&'static paths::Path>> {
     only.iter().map(|name| paths::find(name)).collect()
 }
 
-/// What is kept; nothing before the first time.
-fn read() -> anyhow::Result<Kept> {
-    if !Path::new(KEPT).exists() {
-        return Ok(Kept::default());
+/// The baseline, which is empty if its file does not exist.
+fn read() -> anyhow::Result<Baseline> {
+    if !Path::new(BASELINE).exists() {
+        return Ok(Baseline::default());
     }
-    let text = std::fs::read_to_string(KEPT)?;
-    Kept::read(&text).with_context(|| format!("{KEPT} is not what `--bless` writes"))
+    let text = std::fs::read_to_string(BASELINE)?;
+    Baseline::read(&text).with_context(|| format!("{BASELINE} is not a valid baseline"))
 }
 
 fn bless(
-    mut kept: Kept,
-    counted: BTreeMap<String, kept::Count>,
+    mut baseline: Baseline,
+    counted: BTreeMap<String, baseline::Count>,
     is_all: bool,
 ) -> anyhow::Result<ExitCode> {
     ensure!(
@@ -112,17 +111,17 @@ fn bless(
         "a baseline needs complete counts: use valgrind on x86-64 Linux"
     );
     if is_all {
-        kept.paths.clear();
+        baseline.paths.clear();
     }
-    kept.paths.extend(counted);
-    kept.counted_with = measure::tools();
-    std::fs::write(KEPT, kept.write())?;
-    println!("kept in {KEPT}");
+    baseline.paths.extend(counted);
+    baseline.counted_with = measure::tools();
+    std::fs::write(BASELINE, baseline.write())?;
+    println!("stored in {BASELINE}");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says what was found; a failure if anything costs more than it may.
-fn report(kept: &Kept, findings: &[Finding]) -> ExitCode {
+/// Prints the findings, and fails if any is a failure.
+fn report(baseline: &Baseline, findings: &[Finding]) -> ExitCode {
     for finding in findings {
         println!("{finding}");
     }
@@ -130,8 +129,11 @@ fn report(kept: &Kept, findings: &[Finding]) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let now = measure::tools();
-    if now != kept.counted_with {
-        println!("kept with {}; this is {now}", kept.counted_with);
+    if now != baseline.counted_with {
+        println!(
+            "the baseline is from {}; this is {now}",
+            baseline.counted_with
+        );
     }
     println!(
         "inspect the profile with callgrind_annotate {}/PATH.callgrind.1-01; accept the counts with ./justw counts --bless",

@@ -1,4 +1,4 @@
-//! Runs a path in processes of its own and counts.
+//! Runs a path in its own process, and counts its instructions and allocations.
 
 use std::path::Path as FilePath;
 use std::process::{Command, Stdio};
@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 use alloc_tracker::{Operation, Session, ThreadSpan};
 use anyhow::{Context, ensure};
 
-use crate::kept::Count;
+use crate::baseline::Count;
 use crate::paths::Path;
 
-/// Where callgrind's profiles are left.
+/// The directory of callgrind's profiles.
 pub(crate) const PROFILES: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/counts");
 
-/// What every random number here begins with.
+/// The seed of the thread's random numbers.
 const SEED: u64 = 1;
 
 /// Turns off jemalloc's thread cache collection and page decay. Both follow the wall clock, so they would add
@@ -20,36 +20,36 @@ const SEED: u64 = 1;
 const ALLOCATOR_OPTIONS: &str =
     "abort_conf:true,tcache_gc_incr_bytes:1099511627776,dirty_decay_ms:-1";
 
-/// Whether this is what the kept instructions were counted on.
+/// Whether this is the platform of the baseline's instruction counts.
 const IS_COUNTABLE: bool = cfg!(all(target_os = "linux", target_arch = "x86_64"));
 
-/// Begins and ends what is counted. callgrind knows both by their names.
+/// Delimits the counted code. Callgrind finds both methods by name.
 pub(crate) struct Meter {
     operation: Operation,
 }
 
 impl Meter {
-    /// Everything before this is set-up.
+    /// Ends the setup.
     #[inline(never)]
     pub(crate) fn begin(&self) -> ThreadSpan {
         self.operation.measure_thread()
     }
 
-    /// Everything after this is tearing down.
+    /// Begins the teardown.
     #[inline(never)]
     pub(crate) fn end(&self, span: ThreadSpan) {
         drop(span.iterations(1));
     }
 }
 
-/// Takes a path, and prints what this thread allocated meanwhile, as `ALLOCATIONS BYTES`.
+/// Runs a path, and prints this thread's allocations as `ALLOCATIONS BYTES`.
 pub(crate) fn run(path: &Path) {
     fastrand::seed(SEED);
     let session = Session::new().no_stdout().no_file();
     let meter = Meter {
         operation: session.operation(path.name),
     };
-    (path.take)(path.operations, &meter);
+    (path.run)(path.operations, &meter);
     let report = session.to_report();
     let (_, total) = report.operations().next().expect("it was measured");
     println!(
@@ -59,20 +59,20 @@ pub(crate) fn run(path: &Path) {
     );
 }
 
-/// What one operation of a path costs, counted in a process of its own.
+/// Counts the cost of one operation in a child process.
 pub(crate) fn count(path: &Path) -> anyhow::Result<Count> {
     let executable = std::env::current_exe()?;
     let profile = format!("{PROFILES}/{}.callgrind", path.name);
     let mut command = if IS_COUNTABLE {
-        // Not one of an earlier run in place of one that was not left.
-        let _none_yet = std::fs::remove_file(left(&profile));
+        // An earlier run's profile must not hide a missing one.
+        let _may_not_exist = std::fs::remove_file(profile_path(&profile));
         std::fs::create_dir_all(PROFILES)?;
         callgrind(&executable, &profile)
     } else {
         Command::new(&executable)
     };
     command.args(["--run", path.name]);
-    // Where the stack begins depends on the environment's size, and so do a few instructions.
+    // The environment's size shifts the stack, which changes the count slightly.
     let output = command
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -96,8 +96,7 @@ pub(crate) fn count(path: &Path) -> anyhow::Result<Count> {
     })
 }
 
-/// What callgrind calls the functions of [`Meter`]. A compiler that writes names in another way leaves no
-/// profile, which is an error.
+/// The symbols of [`Meter`]'s methods. If a compiler names them differently, the missing profile is an error.
 const BEGIN: &str = "counts::measure::Meter::begin";
 const END: &str = "counts::measure::Meter::end";
 
@@ -115,24 +114,24 @@ fn callgrind(executable: &FilePath, profile: &str) -> Command {
 }
 
 /// The main thread's profile, which callgrind writes at [`END`]. Later instructions go to another file.
-fn left(profile: &str) -> String {
+fn profile_path(profile: &str) -> String {
     format!("{profile}.1-01")
 }
 
-/// The instructions between the two, from the profile that was left at the second of them.
+/// The number of instructions between [`BEGIN`] and [`END`].
 fn collected(profile: &str) -> anyhow::Result<u64> {
-    let text = std::fs::read_to_string(left(profile))
+    let text = std::fs::read_to_string(profile_path(profile))
         .with_context(|| format!("callgrind left no profile at {END}"))?;
     ensure!(
         text.contains("Trigger: --dump-before"),
         "the profile is not of {END}"
     );
     let line = text.lines().find_map(|line| line.strip_prefix("summary: "));
-    let number = line.context("a profile says what it sums up to")?;
+    let number = line.context("the profile has no summary")?;
     Ok(number.trim().parse()?)
 }
 
-/// The compiler and valgrind, as they call themselves.
+/// The versions of the compiler and valgrind.
 pub(crate) fn tools() -> String {
     ["rustc", "valgrind"].map(version).join(", ")
 }

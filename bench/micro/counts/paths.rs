@@ -3,32 +3,32 @@
 use anyhow::Context;
 
 use crate::measure::Meter;
-use crate::{engine, trace, wire};
+use crate::{changes, engine, trace, wire};
 
-/// A path, and how often it is taken: enough that what happens once does not show in what one operation costs.
+/// A path, with enough operations that one-time costs are negligible.
 #[derive(Debug)]
 pub(crate) struct Path {
-    /// As it is kept.
+    /// Its name in the baseline.
     pub(crate) name: &'static str,
     /// Operations of a run.
     pub(crate) operations: usize,
-    /// Takes it so often, between [`Meter::begin`] and [`Meter::end`].
-    pub(crate) take: fn(usize, &Meter),
+    /// Runs that many, between [`Meter::begin`] and [`Meter::end`].
+    pub(crate) run: fn(usize, &Meter),
 }
 
 /// Every path.
-pub(crate) const PATHS: [Path; 19] = [
-    // A key to its owner's place among the members.
+pub(crate) const PATHS: [Path; 22] = [
+    // Routing a key to its owner.
     path("view.look_up", 50_000, engine::look_up),
     // A fresh entry.
     path("engine.get", 50_000, engine::get),
-    // A miss that leads, lands and is stored.
+    // A miss whose load completes and is stored.
     path("engine.insert", 20_000, engine::insert),
-    // The same where something has to make room.
+    // The same with an eviction.
     path("engine.insert_evicting", 20_000, engine::insert_evicting),
     // A caller that joins a flight, and leaves it.
     path("flight.join", 50_000, engine::join),
-    // A flight from its lead to its landing, with one that waits, and the delete of what it stored.
+    // A whole flight with one waiter, and the invalidation of its entry.
     path("flight.land", 20_000, engine::land),
     // A call for a cached key over its own message.
     path("node.hit", 2_000, wire::node_hit),
@@ -64,21 +64,27 @@ pub(crate) const PATHS: [Path; 19] = [
         16_000,
         wire::frontend_resp_local_hit_of_16,
     ),
-    // Whether a request is traced, at a frontend and at a node, where nothing is.
+    // `GCACHE.QUERY` with two dependencies, in a process that has a frontend and its node.
+    path("statement.hit", 2_000, wire::statement_hit),
+    // The same with a new argument, and an origin that responds at once.
+    path("statement.miss", 2_000, wire::statement_miss),
+    // A commit of one updated row, in the reader.
+    path("statement.changed_row", 16_000, changes::changed_row),
+    // The sampling decision of a frontend and a node, with tracing off.
     path("trace.off", 50_000, trace::off),
     // The same with a collector, for a request that is not traced.
     path("trace.not_sampled", 50_000, trace::not_sampled),
 ];
 
-const fn path(name: &'static str, operations: usize, take: fn(usize, &Meter)) -> Path {
+const fn path(name: &'static str, operations: usize, run: fn(usize, &Meter)) -> Path {
     Path {
         name,
         operations,
-        take,
+        run,
     }
 }
 
-/// The path called so.
+/// Finds a path by its name.
 pub(crate) fn find(name: &str) -> anyhow::Result<&'static Path> {
     let found = PATHS.iter().find(|path| path.name == name);
     found.with_context(|| {

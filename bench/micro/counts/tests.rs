@@ -1,12 +1,11 @@
-//! The pure part of the counts, for its tests: `cargo nextest run -E 'binary(counts)'`. What counts needs
-//! valgrind and is in `main`.
+//! Tests of the comparison with the baseline, which need no valgrind.
 #![expect(dead_code, reason = "main uses all of it")]
 
-mod kept;
+mod baseline;
 
 use std::collections::BTreeMap;
 
-use kept::{Count, Finding, Kept, compare};
+use baseline::{Baseline, Count, Finding, compare};
 
 const COUNT: Count = Count {
     instructions: Some(10_000.0),
@@ -14,17 +13,17 @@ const COUNT: Count = Count {
     bytes: 400.0,
 };
 
-fn kept() -> Kept {
-    Kept {
+fn baseline() -> Baseline {
+    Baseline {
         counted_with: "rustc 1.0, \"valgrind\"".to_owned(),
         paths: BTreeMap::from([("node.hit".to_owned(), COUNT)]),
     }
 }
 
-/// What is found when `node.hit` costs `now`.
+/// The findings if `node.hit` costs `now`.
 fn found(now: Count) -> Vec<Finding> {
     compare(
-        &kept(),
+        &baseline(),
         &BTreeMap::from([("node.hit".to_owned(), now)]),
         true,
     )
@@ -36,7 +35,7 @@ fn the_same_counts_again_are_no_finding() {
 }
 
 #[test]
-fn a_count_above_its_tolerance_fails_and_one_below_only_hints() {
+fn only_more_instructions_or_allocations_fail() {
     let instructions = |n| Count {
         instructions: Some(n),
         ..COUNT
@@ -46,33 +45,24 @@ fn a_count_above_its_tolerance_fails_and_one_below_only_hints() {
         ..COUNT
     };
     let bytes = |bytes| Count { bytes, ..COUNT };
-    for (same, worse, better) in [
-        (
-            instructions(10_290.0),
-            instructions(10_310.0),
-            instructions(9_690.0),
-        ),
-        (allocations(3.01), allocations(3.02), allocations(2.0)),
-        (bytes(411.0), bytes(413.0), bytes(380.0)),
+    for (count, failures) in [
+        (instructions(10_990.0), &[][..]),
+        (instructions(11_010.0), &[true]),
+        (instructions(8_990.0), &[false]),
+        (allocations(3.01), &[]),
+        (allocations(3.02), &[true]),
+        (allocations(2.0), &[false]),
+        (bytes(411.0), &[]),
+        (bytes(800.0), &[false]),
+        (bytes(380.0), &[false]),
     ] {
-        assert_eq!(found(same), [], "{same:?}");
-        let findings = found(worse);
-        assert!(
-            matches!(&findings[..], [Finding::Worse(_)]),
-            "{worse:?}: {findings:?}"
-        );
-        assert!(findings[0].is_failure());
-        let findings = found(better);
-        assert!(
-            matches!(&findings[..], [Finding::Better(_)]),
-            "{better:?}: {findings:?}"
-        );
-        assert!(!findings[0].is_failure());
+        let findings = Vec::from_iter(found(count).iter().map(Finding::is_failure));
+        assert_eq!(findings, failures, "{count:?}");
     }
 }
 
 #[test]
-fn each_of_the_three_is_judged() {
+fn all_three_counts_are_compared() {
     let findings = found(Count {
         instructions: Some(20_000.0),
         allocations: 6.0,
@@ -82,47 +72,53 @@ fn each_of_the_three_is_judged() {
 }
 
 #[test]
-fn a_path_that_is_not_kept_or_not_counted_fails() {
+fn a_path_without_a_baseline_or_a_count_fails() {
     let other = BTreeMap::from([("node.batch".to_owned(), COUNT)]);
-    let findings = compare(&kept(), &other, true);
+    let findings = compare(&baseline(), &other, true);
     assert_eq!(findings.len(), 2, "{findings:?}");
     assert!(findings.iter().all(Finding::is_failure));
-    // Only what was asked for.
-    assert_eq!(compare(&kept(), &other, false).len(), 1);
+    // A run of selected paths may omit others.
+    assert_eq!(compare(&baseline(), &other, false).len(), 1);
 }
 
 #[test]
-fn where_instructions_cannot_be_counted_the_rest_is_judged() {
+fn allocations_are_compared_without_instruction_counts() {
     let findings = found(Count {
         instructions: None,
         allocations: 4.0,
         ..COUNT
     });
-    assert!(matches!(&findings[..], [Finding::Worse(_)]), "{findings:?}");
+    assert!(
+        matches!(&findings[..], [Finding::Regression(_)]),
+        "{findings:?}"
+    );
 }
 
 #[test]
-fn a_handful_of_instructions_more_is_none() {
+fn a_very_short_path_has_an_absolute_tolerance() {
     let few = |instructions| Count {
         instructions: Some(instructions),
         ..COUNT
     };
-    let mut kept = kept();
-    kept.paths.insert("node.hit".to_owned(), few(50.0));
+    let mut baseline = baseline();
+    baseline.paths.insert("node.hit".to_owned(), few(30.0));
     let found = |n| {
         compare(
-            &kept,
+            &baseline,
             &BTreeMap::from([("node.hit".to_owned(), few(n))]),
             true,
         )
     };
-    assert_eq!(found(55.0), []);
-    assert_eq!(found(56.0).len(), 1);
+    assert_eq!(found(35.0), []);
+    assert_eq!(found(36.0).len(), 1);
 }
 
 #[test]
-fn what_is_kept_reads_back_as_it_was() {
-    assert_eq!(Kept::read(&kept().write()).unwrap(), kept());
-    let text = kept().write().replace("bytes", "octets");
-    assert!(Kept::read(&text).is_err(), "a mistyped name is not skipped");
+fn a_baseline_round_trips() {
+    assert_eq!(Baseline::read(&baseline().write()).unwrap(), baseline());
+    let text = baseline().write().replace("bytes", "octets");
+    assert!(
+        Baseline::read(&text).is_err(),
+        "a mistyped name is not skipped"
+    );
 }

@@ -1,4 +1,4 @@
-//! What a request pays for traces that it is not part of.
+//! The tracing overhead of a request that is not traced.
 
 use std::hint::black_box;
 
@@ -8,7 +8,7 @@ use gcache::trace::Tracer;
 
 use crate::measure::Meter;
 
-/// The question at a frontend, and the one at a node.
+/// The sampling decisions of a frontend and of a node.
 fn ask(tracer: &Tracer, operations: usize, meter: &Meter) {
     let span = meter.begin();
     for _ in 0..operations {
@@ -24,7 +24,7 @@ pub(crate) fn off(operations: usize, meter: &Meter) {
     ask(&Tracer::default(), operations, meter);
 }
 
-/// With a collector, where the lot never falls on a request.
+/// With a collector, but no sampled request.
 pub(crate) fn not_sampled(operations: usize, meter: &Meter) {
     let mut config: Config = load(&Layers::default())
         .expect("the defaults are right")

@@ -1,13 +1,14 @@
-//! The paths over the wire. The node or the frontend runs here, on one thread; what asks it, and the node
-//! that a frontend asks, is a process beside it (`beside`), which is not counted.
+//! The network paths. The counted role runs on one thread. Its client, and a frontend's remote node, run in a peer
+//! process that is not counted.
 //!
-//! Time stands still here: no ping and no sweep falls into what is counted.
+//! The clock is stopped, so no ping or sweep is counted.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
 use gcache::clock::Clock;
+use gcache::counts::{Listeners, serve};
 use gcache::frontend::{self, Views};
 use gcache::ids::{Epoch, Generation, GroupId};
 use gcache::metrics::Registry;
@@ -19,9 +20,9 @@ use gcache::topology::model::changes::{ChangesState, GroupProgress, Started};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::beside::{DONE, Source, WARM};
 use crate::loopback::{self, config, view_of};
 use crate::measure::Meter;
+use crate::peer::{DONE, Source, WARM};
 
 pub(crate) fn node_hit(operations: usize, meter: &Meter) {
     node(view_of, &["calls", "1"], operations, meter);
@@ -45,6 +46,11 @@ pub(crate) fn node_followed_hit_of_16(operations: usize, meter: &Meter) {
 
 /// A view whose group follows the database and is started, which makes it current for an hour.
 fn followed_view(port: u16) -> View {
+    loopback::view_with(port, "follow = true\nmax_staleness = \"1h\"\n").with_changes(started())
+}
+
+/// The state in which the only group is started.
+fn started() -> ChangesState {
     let started = Started {
         id: 1,
         stream: 1,
@@ -62,22 +68,21 @@ fn followed_view(port: u16) -> View {
         sequence: 1,
         resets: Vec::new(),
     };
-    let changes = ChangesState {
+    ChangesState {
         term: 1,
         groups: [(GroupId(1), progress)].into(),
         ..ChangesState::default()
-    };
-    loopback::view_with(port, "follow = true\nmax_staleness = \"1h\"\n").with_changes(changes)
+    }
 }
 
-/// More steps than anything takes that a role does once, when it starts.
-const STEPS_OF_A_START: usize = 1_000;
+/// More task polls than a role's startup needs.
+const STARTUP_STEPS: usize = 1_000;
 
-/// A node that is asked as `how` says. `view` makes its view from its port.
+/// A node whose peer gets the arguments `how`. `view` makes its view from its port.
 fn node(view: fn(u16) -> View, how: &[&str], operations: usize, meter: &Meter) {
     frozen(async {
         let (listener, port) = listener();
-        let beside = Beside::start(&[how, &[&operations.to_string(), &port.to_string()]].concat());
+        let peer = Peer::start(&[how, &[&operations.to_string(), &port.to_string()]].concat());
         loopback::node_with(
             view(port),
             &config(&[]),
@@ -85,7 +90,7 @@ fn node(view: fn(u16) -> View, how: &[&str], operations: usize, meter: &Meter) {
             Clock::stopped(),
             &Shutdown::new(),
         );
-        beside.asks(meter).await;
+        peer.measure(meter).await;
     });
 }
 
@@ -113,33 +118,59 @@ pub(crate) fn frontend_resp_local_hit_of_16(operations: usize, meter: &Meter) {
     resp_frontend(Source::NearCache, "16", operations, meter);
 }
 
+pub(crate) fn statement_hit(operations: usize, meter: &Meter) {
+    statements("hits", operations, meter);
+}
+
+pub(crate) fn statement_miss(operations: usize, meter: &Meter) {
+    statements("misses", operations, meter);
+}
+
+/// A frontend and its node that receive `GCACHE.QUERY`.
+fn statements(outcome: &str, operations: usize, meter: &Meter) {
+    frozen(async {
+        let ((grpc, grpc_port), (resp, port)) = (listener(), listener());
+        let http = listener().0;
+        let member = view_of(grpc_port).members()[0].clone();
+        let ports = Listeners { grpc, http, resp };
+        serve(&config(&[]), member, started(), ports, Clock::stopped());
+        let words = [
+            "queries",
+            outcome,
+            &operations.to_string(),
+            &port.to_string(),
+        ];
+        Peer::start(&words).measure(meter).await;
+    });
+}
+
 /// A frontend that receives HTTP GETs.
 fn http_frontend(source: Source, operations: usize, meter: &Meter) {
     frozen(async {
-        let mut beside = Beside::start(&["gets", source.word(), &operations.to_string()]);
+        let mut peer = Peer::start(&["gets", source.word(), &operations.to_string()]);
         let (listener, port) = listener();
-        let parts = frontend_parts(source, listener, &mut beside);
+        let parts = frontend_parts(source, listener, &mut peer);
         let _ready = frontend::start(&config(&[]), parts);
-        beside.hears(&port.to_string());
-        beside.asks(meter).await;
+        peer.write_line(&port.to_string());
+        peer.measure(meter).await;
     });
 }
 
 /// A frontend that receives RESP GETs in pipelines of `depth`.
 fn resp_frontend(source: Source, depth: &str, operations: usize, meter: &Meter) {
     frozen(async {
-        let mut beside = Beside::start(&["resp", source.word(), depth, &operations.to_string()]);
-        let parts = frontend_parts(source, listener().0, &mut beside);
+        let mut peer = Peer::start(&["resp", source.word(), depth, &operations.to_string()]);
+        let parts = frontend_parts(source, listener().0, &mut peer);
         let (listener, port) = listener();
         let _ready = frontend::start_with_resp(&config(&[]), parts, listener);
-        beside.hears(&port.to_string());
-        beside.asks(meter).await;
+        peer.write_line(&port.to_string());
+        peer.measure(meter).await;
     });
 }
 
-/// A frontend whose node runs in `beside`.
-fn frontend_parts(source: Source, listener: TcpListener, beside: &mut Beside) -> frontend::Parts {
-    let node = beside.says().parse().expect("the port of its node");
+/// A frontend whose node runs in `peer`.
+fn frontend_parts(source: Source, listener: TcpListener, peer: &mut Peer) -> frontend::Parts {
+    let node = peer.read_line().parse().expect("the port of its node");
     frontend::Parts {
         listener,
         cores: Cores::default(),
@@ -153,7 +184,7 @@ fn frontend_parts(source: Source, listener: TcpListener, beside: &mut Beside) ->
     }
 }
 
-/// Runs on this thread alone, with a clock that stands still.
+/// Runs on this thread alone, with a paused clock.
 fn frozen(task: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -168,17 +199,17 @@ fn listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
-/// The process beside this one.
-struct Beside {
+/// The peer process.
+struct Peer {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Beside {
+impl Peer {
     fn start(words: &[&str]) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("this executable"));
-        command.arg("--beside").args(words);
+        command.arg("--peer").args(words);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = piped.spawn().expect("this executable starts");
         Self {
@@ -188,36 +219,35 @@ impl Beside {
         }
     }
 
-    fn says(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).expect("it is text");
         line.trim().to_owned()
     }
 
-    fn hears(&mut self, line: &str) {
+    fn write_line(&mut self, line: &str) {
         writeln!(self.input, "{line}").expect("it reads");
     }
 
-    /// Counts from the moment that everything is cached until it has asked for the last time.
-    async fn asks(self, meter: &Meter) {
+    /// Counts from the end of the peer's warm-up to its last response.
+    async fn measure(self, meter: &Meter) {
         let mut warm = self.until(WARM).await;
-        // The first sweep and the first metrics are in steps, between which others have their turn.
-        for _ in 0..STEPS_OF_A_START {
+        // The first sweep and metrics update yield between their steps.
+        for _ in 0..STARTUP_STEPS {
             tokio::task::yield_now().await;
         }
         let span = meter.begin();
-        warm.hears("go on");
+        warm.write_line("go on");
         let mut done = warm.until(DONE).await;
         meter.end(span);
         drop(done.input);
         assert!(done.child.wait().expect("a child").success());
     }
 
-    /// Waits until it says `word`. On a thread for blocking work: while one is busy, a paused clock does not
-    /// jump to the next timer.
+    /// Waits until the peer prints `word`. A paused clock does not advance while a blocking task runs.
     async fn until(mut self, word: &'static str) -> Self {
         let waiting = tokio::task::spawn_blocking(move || {
-            assert_eq!(self.says(), word);
+            assert_eq!(self.read_line(), word);
             self
         });
         waiting.await.expect("it does not fail")

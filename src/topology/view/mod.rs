@@ -190,7 +190,7 @@ impl View {
     }
 
     /// Returns the view of a cluster that is finalized at this command version.
-    pub(super) fn at_version(mut self, version: u32) -> Self {
+    pub(crate) fn at_version(mut self, version: u32) -> Self {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
         self.allows_any_arguments = version >= crate::statements::ARGUMENTS_VERSION;
         self

@@ -1,4 +1,4 @@
-//! The process beside the counted one: it asks a node or a frontend, and nothing of it is counted.
+//! The peer of the counted process. It sends the requests, and is not counted.
 
 use std::io::{BufRead, BufReader, Read, Write, stdin, stdout};
 use std::net::TcpStream;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use gcache::clock::Clock;
+use gcache::counts::{RESULT, SQL};
 use gcache::rpc::proto::GetRequest;
 use gcache::rpc::proto::cache_client::CacheClient;
 use gcache::shutdown::Shutdown;
@@ -15,7 +16,7 @@ use tokio::runtime::Builder;
 
 use crate::loopback::{self, VALUE_BYTES, config};
 
-/// Keys that are asked for, again and again: enough to be in different partitions, and soon cached.
+/// The number of requested keys: enough for several partitions, but quickly cached.
 const KEYS: usize = 64;
 
 /// Enough to load every key, and for call IDs to reach their final encoded length.
@@ -24,18 +25,17 @@ const KEYS: usize = 64;
 /// predictable number of times only if all counted frames have the same length.
 const WARM_UP_OPERATIONS: usize = 8 * KEYS;
 
-/// A counted node is slow: fifty times slower than others. It is asked for no sign of life meanwhile, which
-/// would cost more the slower the machine is.
-const PATIENT: &[&str] = &[
+/// A node is fifty times slower under callgrind. Pings would add a cost that depends on the machine's speed.
+const SLOW_NODE: &[&str] = &[
     "pipeline.connect_timeout=10s",
     "pipeline.ping_interval=10s",
     "pipeline.ping_timeout=60s",
 ];
 
-/// Said once every key is cached.
+/// Printed once every key is cached.
 pub(crate) const WARM: &str = "warm";
 
-/// Said when everything was asked for.
+/// Printed after the last response.
 pub(crate) const DONE: &str = "done";
 
 /// The most passes over all keys until they are in the near cache.
@@ -85,17 +85,17 @@ impl Source {
     }
 }
 
-/// Does what `words` say: `calls IN_FLIGHT OPERATIONS PORT`, `unary OPERATIONS PORT`, `gets SOURCE OPERATIONS` or
-/// `resp SOURCE DEPTH OPERATIONS`.
+/// Runs `calls IN_FLIGHT OPERATIONS PORT`, `unary OPERATIONS PORT`, `gets SOURCE OPERATIONS`,
+/// `resp SOURCE DEPTH OPERATIONS` or `queries hits|misses OPERATIONS PORT`.
 pub(crate) fn serve(words: &[String]) -> anyhow::Result<()> {
     // One thread: the calls of a batch are all made before any is sent.
-    let asking = Builder::new_current_thread().enable_all().build()?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     match &words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["calls", in_flight, operations, port] => {
             let calls = calls(in_flight.parse()?, operations.parse()?, port.parse()?);
-            asking.block_on(calls)
+            runtime.block_on(calls)
         }
-        ["unary", operations, port] => asking.block_on(unary(operations.parse()?, port.parse()?)),
+        ["unary", operations, port] => runtime.block_on(unary(operations.parse()?, port.parse()?)),
         ["gets", source, operations] => {
             let source = Source::parse(source)?;
             with_node(source, |stream| gets(stream, source, operations.parse()?))
@@ -106,12 +106,15 @@ pub(crate) fn serve(words: &[String]) -> anyhow::Result<()> {
                 resp_gets(stream, source, depth, operations.parse()?)
             })
         }
-        _ => bail!("not understood: {words:?}"),
+        ["queries", outcome, operations, port] => {
+            queries(*outcome == "hits", operations.parse()?, port.parse()?)
+        }
+        _ => bail!("invalid arguments: {words:?}"),
     }
 }
 
-/// Says something to the counted process, and waits until that lets this one go on.
-fn say(word: &str) -> anyhow::Result<String> {
+/// Prints a word for the counted process, and returns its reply.
+fn report(word: &str) -> anyhow::Result<String> {
     println!("{word}");
     stdout().flush()?;
     let mut line = String::new();
@@ -119,9 +122,9 @@ fn say(word: &str) -> anyhow::Result<String> {
     Ok(line)
 }
 
-/// Asks a node through a pipeline, with so many calls at a time.
+/// Sends `in_flight` concurrent calls at a time on a pipeline.
 async fn calls(in_flight: usize, operations: usize, port: u16) -> anyhow::Result<()> {
-    let pipeline = loopback::pipeline(&config(PATIENT), port, &Shutdown::new()).await;
+    let pipeline = loopback::pipeline(&config(SLOW_NODE), port, &Shutdown::new()).await;
     for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for round in 0..count / in_flight {
             let calls = (0..in_flight).map(|call| {
@@ -130,12 +133,12 @@ async fn calls(in_flight: usize, operations: usize, port: u16) -> anyhow::Result
             });
             join_all(calls).await;
         }
-        say(word)?;
+        report(word)?;
     }
     Ok(())
 }
 
-/// Asks a node one call after the other.
+/// Sends unary calls one at a time.
 async fn unary(operations: usize, port: u16) -> anyhow::Result<()> {
     let port = crate::relay::start(port)?;
     let mut client = CacheClient::connect(format!("http://127.0.0.1:{port}")).await?;
@@ -148,7 +151,7 @@ async fn unary(operations: usize, port: u16) -> anyhow::Result<()> {
             let reply = client.get(request).await?.into_inner();
             ensure!(reply.value.len() == VALUE_BYTES);
         }
-        say(word)?;
+        report(word)?;
     }
     Ok(())
 }
@@ -171,7 +174,7 @@ fn with_node(
         clock,
         &Shutdown::new(),
     );
-    let frontend: u16 = say(&port.to_string())?.trim().parse()?;
+    let frontend: u16 = report(&port.to_string())?.trim().parse()?;
     let stream = TcpStream::connect(("127.0.0.1", frontend))?;
     stream.set_nodelay(true)?;
     client(stream)
@@ -222,33 +225,69 @@ fn resp_gets(
                 ensure!(reply == value, "{reply}");
             }
         }
-        say(word)?;
+        report(word)?;
     }
     Ok(())
 }
 
-/// Sends HTTP GETs one after the other.
-fn gets(mut stream: TcpStream, source: Source, operations: usize) -> anyhow::Result<()> {
-    // Until it has found its node, which is a moment after it began to listen.
-    while !ask(&mut stream, "/readyz")?.starts_with("HTTP/1.1 200 ") {
+/// Sends `GCACHE.QUERY` one at a time, with cached arguments for hits and otherwise with new ones.
+fn queries(are_hits: bool, operations: usize, port: u16) -> anyhow::Result<()> {
+    let stream = TcpStream::connect(("127.0.0.1", port))?;
+    stream.set_nodelay(true)?;
+    let mut lines = BufReader::new(&stream).lines();
+    // Returns the status, or else the reply that replaces a result.
+    let mut query = |id: usize| -> anyhow::Result<String> {
+        let id = (100_000 + id).to_string();
+        let words = ["GCACHE.QUERY", "app", SQL, "STATUS", "ARGS", &id];
+        let words = words.map(|it| format!("${}\r\n{it}\r\n", it.len()));
+        (&stream).write_all(format!("*{}\r\n{}", words.len(), words.concat()).as_bytes())?;
+        let mut line = || lines.next().context("the frontend closed the connection");
+        let first = line()??;
+        if first != "*3" {
+            return Ok(first);
+        }
+        let (length, result) = (line()??, line()??);
+        ensure!(result == RESULT, "{length} {result}");
+        let (_length, status, _age) = (line()??, line()??, line()??);
+        Ok(status)
+    };
+    while query(0)?.starts_with("-TRYAGAIN") {
         std::thread::park_timeout(Duration::from_millis(100));
     }
-    source.fill(|key| ask(&mut stream, &format!("/v1/rows/{key}")))?;
+    for index in 0..WARM_UP_OPERATIONS {
+        query(index % KEYS)?;
+    }
+    report(WARM)?;
+    for index in 0..operations {
+        let status = query(if are_hits { index % KEYS } else { KEYS + index })?;
+        let expected = if are_hits { "; hit" } else { "; stored" };
+        ensure!(status.contains(expected), "{status}");
+    }
+    report(DONE).map(drop)
+}
+
+/// Sends HTTP GETs one after the other.
+fn gets(mut stream: TcpStream, source: Source, operations: usize) -> anyhow::Result<()> {
+    // The frontend listens before it has reached its node.
+    while !get(&mut stream, "/readyz")?.starts_with("HTTP/1.1 200 ") {
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+    source.fill(|key| get(&mut stream, &format!("/v1/rows/{key}")))?;
     for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for i in 0..count {
-            let reply = ask(
+            let reply = get(
                 &mut stream,
                 &format!("/v1/rows/{}", loopback::key(i % KEYS)),
             )?;
             ensure!(reply.starts_with("HTTP/1.1 200 "), "{reply}");
         }
-        say(word)?;
+        report(word)?;
     }
     Ok(())
 }
 
 /// A GET, and its whole reply.
-fn ask(stream: &mut TcpStream, path: &str) -> anyhow::Result<String> {
+fn get(stream: &mut TcpStream, path: &str) -> anyhow::Result<String> {
     let head = format!(
         "GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nuser-agent: counts\r\naccept: */*\r\n\r\n"
     );
@@ -266,7 +305,9 @@ fn ask(stream: &mut TcpStream, path: &str) -> anyhow::Result<String> {
         let length = head
             .lines()
             .find_map(|line| line.strip_prefix("content-length: "));
-        let length: usize = length.context("a reply says its length")?.parse()?;
+        let length: usize = length
+            .context("the response has no content-length")?
+            .parse()?;
         if body.len() >= length {
             return Ok(text.into_owned());
         }
