@@ -1,5 +1,5 @@
-# Starts nodes and frontends for the scripts beside this file, which source it and set `a`, `keys`, `connections` and
-# `apart` before. All end with the script.
+# Starts nodes and frontends for the scripts in this directory, which set `a`, `keys`, `connections` and `apart` and
+# then source it. All processes stop when the script exits.
 # shellcheck shell=sh disable=SC2154 # what the scripts set
 
 fail() {
@@ -34,7 +34,7 @@ ready() {
     done
 }
 
-# run HOST EXECUTABLE ARGS...: a process of it at that address; adds to id
+# run HOST EXECUTABLE ARGS...: starts a process at that address, and appends its PID to id
 run() {
     at=$1
     shift
@@ -43,7 +43,7 @@ run() {
     ids="$ids $!"
 }
 
-# start EXECUTABLE HOST SETTING: sets id, to those of all its processes
+# start EXECUTABLE HOST SETTING: sets id to the PIDs of the processes that it starts
 start() {
     id=""
     set -- "$1" "$2" ${3:+--set "$3"}
@@ -63,20 +63,20 @@ start() {
     ready "$executable" "$host"
 }
 
-# ticks IDS: what the processes have used so far, in hundredths of a second
+# ticks IDS: prints the CPU time of the processes so far, in hundredths of a second
 ticks() {
     for one in $1; do
         sed 's/.*) //' "/proc/$one/stat"
     done | awk '{ sum += $12 + $13 } END { print sum }'
 }
 
-# ask HOST SECONDS: `connections` clients of the load generator of `a` ask for cached keys; the report is in report.json
+# ask HOST SECONDS: reads cached keys with the load generator of `a` and `connections` clients; writes report.json
 ask() {
     "$a" loadgen --url "http://$1:9999" --group rows --keys "$keys" --distribution uniform \
         --connections "$connections" --duration "$2s" --json "$dir/report.json" >/dev/null || fail "$1 does not answer"
 }
 
-# requests: how many were answered, by that report
+# requests: prints the number of completed requests in that report
 requests() {
     sed -n 's/^ *"answered_requests": \([0-9]*\).*/\1/p' "$dir/report.json"
 }

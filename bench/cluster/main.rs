@@ -1,8 +1,8 @@
-//! Clusters of real processes, on this machine: what their control plane costs, how fast they form and heal, and what
-//! they go through while nodes join, leave and fail under load.
+//! Benchmarks local clusters of real processes: control plane cost, bootstrap and failover times, and behavior under
+//! load while nodes join, leave and fail.
 //!
-//! `just bench-control`, `just bench-faults`, `just bench-follow`, `just bench-isolation` and `just bench-moves` run its
-//! parts. Each starts processes on a block of loopback addresses that nobody else has, as `tests/it` does, with the same equipment.
+//! `just bench-control`, `just bench-faults`, `just bench-follow`, `just bench-isolation` and `just bench-moves` run
+//! its parts. Each starts processes on its own block of loopback addresses, with the same test kit as `tests/it`.
 
 mod control;
 mod faults;

@@ -1,4 +1,4 @@
-//! Waiting, within the bound of a scenario and only until somebody interrupts it.
+//! Interruptible waits, limited by a scenario's deadline.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use tokio::time::Instant;
 use crate::testkit::process::Process;
 use crate::testkit::wait::pause;
 
-/// Between two looks at what is waited for, and at the interrupt.
+/// Interval between checks of the condition and for an interrupt.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a process may take to end once it was asked to: longer than a node takes to leave.
+/// Timeout for a process to exit after a stop request. It exceeds the time that a node needs to leave.
 const END_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a scenario may go on.
+/// A scenario's deadline.
 pub(crate) struct Watch {
     shutdown: Shutdown,
     end: Instant,
 }
 
 impl Watch {
-    /// One that lets nothing go on for longer than `bound` from now.
+    /// Sets the deadline to `bound` from now.
     pub(crate) fn new(shutdown: &Shutdown, bound: Duration) -> Self {
         Self {
             shutdown: shutdown.clone(),
@@ -30,15 +30,15 @@ impl Watch {
         }
     }
 
-    /// What is left of the bound.
+    /// The time until the deadline.
     pub(crate) fn left(&self) -> Duration {
         self.end.saturating_duration_since(Instant::now())
     }
 
-    /// Lets some time pass.
+    /// Sleeps for `time`.
     ///
     /// # Errors
-    /// Somebody interrupted it, or the bound is reached.
+    /// The run was interrupted, or the deadline has passed.
     pub(crate) fn pause(&self, time: Duration) -> anyhow::Result<()> {
         let end = Instant::now() + time;
         loop {
@@ -51,10 +51,10 @@ impl Watch {
         }
     }
 
-    /// Looks until `look` succeeds, for as long as `patience`.
+    /// Polls until `look` succeeds, with the timeout `patience`.
     ///
     /// # Errors
-    /// What was seen last, or as [`Watch::pause`].
+    /// The last error of `look`, or an error of [`Watch::pause`].
     pub(crate) fn until<T>(
         &self,
         claim: &str,
@@ -73,10 +73,10 @@ impl Watch {
         }
     }
 
-    /// Waits until a process has ended.
+    /// Waits until a process has exited.
     ///
     /// # Errors
-    /// As [`Watch::until`].
+    /// See [`Watch::until`].
     pub(crate) fn ended(&self, process: &mut Process) -> anyhow::Result<()> {
         let claim = format!("{} ends", process.name());
         self.until(&claim, END_PATIENCE, || match process.status() {

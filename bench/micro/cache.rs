@@ -1,4 +1,4 @@
-//! Nanoseconds per operation of the cache engine and of its rivals, on one Zipf sequence.
+//! Nanoseconds per operation of the cache engine and of the baseline caches, on one Zipf sequence.
 //!
 //! `cargo bench --bench cache`. Hit ratios and memory: `cargo bench --bench cache_table`.
 
@@ -19,11 +19,11 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use gcache::cache::{Found, Loaded};
 use requests::{Key, VALUE_BYTES};
 
-/// As in the `gcache` binary: where nodes lie decides how many pages a look-up touches.
+/// The allocator of the `gcache` binary. Node placement determines how many pages a lookup touches.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Long enough that the sequence itself is not what the processor's caches remember.
+/// Long enough that the sequence does not fit in the CPU caches.
 const OPERATIONS: usize = 2_000_000;
 
 /// Runs `each` on `iterations` keys per thread and returns the wall time: divided by the
@@ -89,7 +89,7 @@ fn rivals(criterion: &mut Criterion) {
     contender::<Lru>(criterion, &keys);
 }
 
-/// Keys that come in one message, among so many entries that no cache of the processor has them.
+/// Looks up batches of keys, as one message carries them, among more entries than the CPU caches hold.
 fn together(criterion: &mut Criterion) {
     const ENTRIES: u32 = 1_000_000;
     const TOGETHER: usize = 16;

@@ -1,7 +1,7 @@
-//! Hit ratio and memory per entry of the cache engine and of its rivals, as a table.
+//! Prints the hit ratio and memory per entry of the cache engine and of the baseline caches.
 //!
-//! `cargo bench --bench cache_table`. Apart from the timings, because counting every allocation
-//! would distort them. Memory is what was asked of the allocator, without its own rounding.
+//! `cargo bench --bench cache_table`. It is separate from the timings, because counting every allocation would distort
+//! them. Memory is the requested size of allocations, without the allocator's rounding.
 
 #![expect(clippy::print_stdout, reason = "the table is the result")]
 

@@ -1,8 +1,7 @@
-//! How much memory a process takes whose cache is full, while entries of changing sizes come and go.
+//! Measures the resident memory of a full cache under churn, with changing entry sizes.
 //!
-//! `cargo bench --bench churn`. Two threads store as many entries as an hour brings in which ten thousand are loaded a
-//! second, and each evicts what the other has stored. The sizes of values change on the way: that is what leaves holes in
-//! an allocator's pages.
+//! `cargo bench --bench churn`. Two threads store about 16 million entries, and each evicts the other's. Value sizes
+//! change between phases, which fragments the allocator's pages.
 
 #![expect(
     clippy::disallowed_methods,
@@ -26,12 +25,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const MEMORY: u64 = 512 << 20;
 
-/// Entries that come in an hour.
+/// The base number of entries, of which each phase stores a fraction.
 const ENTRIES: u32 = 12_000_000;
 
 const THREADS: u32 = 2;
 
-/// The sizes of values, and for which part of the entries it stays so: less of what is larger.
+/// Each phase's value sizes and its divisor of [`ENTRIES`]. Phases with larger values store fewer entries.
 const PHASES: [(Range<usize>, u32); 8] = [
     (requests::VALUE_BYTES..requests::VALUE_BYTES + 1, 4),
     (10..1_000, 4),
@@ -43,7 +42,7 @@ const PHASES: [(Range<usize>, u32); 8] = [
     (10..1_000, 4),
 ];
 
-/// How often it is looked whether entries are to be moved closer together, and how many leave their places together.
+/// The interval between fragmentation checks, and how many relocated entries are freed at once.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LEFT_MAX: usize = 16_384;
 
@@ -58,14 +57,14 @@ fn store(cache: &Cache, indices: Range<u32>, sizes: &Range<usize>) {
     }
 }
 
-/// Bytes of this process that are in memory.
+/// The resident set size of this process, in bytes.
 fn resident() -> anyhow::Result<u64> {
     let pages = std::fs::read_to_string("/proc/self/statm")?;
     let pages = pages.split(' ').nth(1).context("a second number")?;
     Ok(pages.parse::<u64>()? * 4_096)
 }
 
-/// Does what a node does when its memory is sparse, without giving way to anybody.
+/// Defragments the cache as a node does, but without yielding.
 fn compact(cache: &Cache, is_over: &AtomicBool) {
     let mut left = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
@@ -90,7 +89,7 @@ fn main() -> anyhow::Result<()> {
         "{:>15} {:>10} {:>9} {:>10} {:>22} {:>10}",
         "values of", "stored", "entries", "charged", "resident per budget", "a second later"
     );
-    // The same threads all the time, as those of a node.
+    // Long-lived threads, as in a node.
     let (turn, is_over) = (Barrier::new(THREADS as usize + 1), AtomicBool::new(false));
     let (mut worst, mut worst_later) = (0.0f64, 0.0f64);
     let taken = || resident().map_or(f64::NAN, |now| (now - before) as f64 / MEMORY as f64);

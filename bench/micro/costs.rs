@@ -1,7 +1,7 @@
-//! What events cost a node that holds ten million entries of 256 groups, and what look-ups feel meanwhile.
+//! Measures bulk operations on a node with ten million entries in 256 groups, and lookup latency during them.
 //!
-//! `cargo bench --bench costs`. Each row is done twice: in the way that it was done before, which took time by the size of
-//! the cache, and as it is now. A thread looks keys up all the while.
+//! `cargo bench --bench costs`. Each operation runs twice: with a baseline whose time is proportional to the cache
+//! size, and with the current implementation. A thread performs lookups throughout.
 
 #![expect(
     clippy::disallowed_types,
@@ -27,13 +27,13 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const ENTRIES: u32 = 10_000_000;
 const GROUPS: u32 = 256;
-/// More than they need.
+/// Enough for all entries.
 const MEMORY: u64 = 4 << 30;
 const MEMBERS: u64 = 12;
 
-/// The moment at which all of it is stored.
+/// The time at which all entries are stored.
 const FILLED: Millis = Millis(1_000);
-/// One entry of ten ends here, all of them together.
+/// The time at which a tenth of the entries expire together.
 const FIRST_END: u32 = 60_000;
 
 fn group_of(index: u32) -> GroupId {
@@ -72,8 +72,7 @@ fn fill(cache: &Cache) {
     });
 }
 
-/// How long look-ups take, one every so often, until told to stop: the time below which 99.9 % of them stay, and the
-/// longest.
+/// Samples lookup latency periodically until `is_over` is set. Returns the p99.9 and the maximum.
 fn look_up(cache: &Cache, is_over: &AtomicBool) -> (Duration, Duration) {
     const EVERY: Duration = Duration::from_micros(50);
     let mut took = Vec::new();
@@ -96,7 +95,7 @@ fn look_up(cache: &Cache, is_over: &AtomicBool) -> (Duration, Duration) {
     (took[took.len() * 999 / 1_000], took[took.len() - 1])
 }
 
-/// Prints how long `event` takes, and look-ups meanwhile.
+/// Prints the duration of `event` and the lookup latency during it.
 fn row(cache: &Cache, name: &str, event: impl FnOnce()) {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -110,7 +109,7 @@ fn row(cache: &Cache, name: &str, event: impl FnOnce()) {
     });
 }
 
-/// Gives a feed, which is emptied at once, everything of a walk.
+/// Walks the partitions into a feed, which is drained immediately.
 fn walk(cache: &Cache, partitions: PartitionSet, is_meant: impl Fn(&Entry) -> bool) {
     let (mut walk, feed) = (Walk::over(partitions), Feed::new());
     while !walk.is_over() {
@@ -119,7 +118,7 @@ fn walk(cache: &Cache, partitions: PartitionSet, is_meant: impl Fn(&Entry) -> bo
     }
 }
 
-/// What each of the others gets of a member that leaves.
+/// The partitions that each remaining member receives when one member leaves.
 fn shares() -> Vec<PartitionSet> {
     let all = (0..PARTITIONS as u16).map(Partition);
     let own: Vec<_> = all.filter(|at| u64::from(at.0) % MEMBERS == 0).collect();

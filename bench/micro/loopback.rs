@@ -1,4 +1,4 @@
-//! A node on loopback with a thousand rows, and a pipeline to it: what benchmarks of the wire ask.
+//! Fixture for the RPC benchmarks: a node on loopback with a thousand rows, and a pipeline to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,18 +23,18 @@ use tokio::time::Instant;
 const GROUPS: &str =
     "[groups.rows]\ntable = \"rows\"\nkey_column = \"k\"\nvalue_column = \"v\"\nttl = \"1h\"\n";
 
-/// Rows that there are.
+/// Number of rows.
 pub(crate) const KEYS: usize = 1024;
 
 /// Bytes of each row's value.
 pub(crate) const VALUE_BYTES: usize = 100;
 
-/// The key of a row; they begin again after [`KEYS`].
+/// The key of a row. Indexes wrap around at [`KEYS`].
 pub(crate) fn key(index: usize) -> String {
     format!("key:{:012}", index % KEYS)
 }
 
-/// The configuration that comes with the executable, with `sets` over it.
+/// The built-in configuration, overridden by `sets`.
 pub(crate) fn config(sets: &[&str]) -> Config {
     let layers = Layers {
         sets: sets.iter().map(|&set| set.to_owned()).collect(),
@@ -43,12 +43,12 @@ pub(crate) fn config(sets: &[&str]) -> Config {
     load(&layers).expect("valid settings").config
 }
 
-/// What a node alone on this port of loopback owns.
+/// The view of a single node on this loopback port.
 pub(crate) fn view_of(port: u16) -> View {
     view_with(port, "")
 }
 
-/// The same with more fields for its group.
+/// Like [`view_of`], with additional fields for the group.
 pub(crate) fn view_with(port: u16, fields: &str) -> View {
     let groups = read_groups(SourceFile {
         name: "groups",
@@ -92,7 +92,7 @@ pub(crate) fn node_with(
     let _ready = node::start(config, parts);
 }
 
-/// A pipeline to it, once it answers.
+/// Returns a pipeline to the node once the node responds.
 pub(crate) async fn pipeline(config: &Config, port: u16, shutdown: &Shutdown) -> Pipeline {
     let target = Target {
         host: "127.0.0.1".into(),
@@ -112,10 +112,10 @@ pub(crate) async fn pipeline(config: &Config, port: u16, shutdown: &Shutdown) ->
     pipeline
 }
 
-/// How long a look-up may take.
+/// Lookup timeout.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Asks for a row.
+/// Looks up a row.
 pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) {
     let call = Call {
         group: 1,

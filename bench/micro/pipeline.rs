@@ -1,5 +1,5 @@
-//! A whole look-up from a frontend's pipeline to a node's cache and back over loopback gRPC, with 1, 16
-//! and 256 calls in flight, and the same through unary `Get`: what batching on one stream is worth.
+//! Measures the gain from batching on one stream: a lookup's round trip from a frontend's pipeline to a node's cache
+//! over loopback gRPC, with 1, 16 and 256 calls in flight, compared with unary `Get`.
 
 mod loopback;
 
@@ -18,7 +18,7 @@ use gcache::shutdown::Shutdown;
 use loopback::{KEYS, VALUE_BYTES};
 use tokio::runtime::Runtime;
 
-/// A node on a free port of loopback that has all keys cached, and a pipeline to it.
+/// A node on a free loopback port with all keys cached, and a pipeline to it.
 struct Bench {
     pipeline: Pipeline,
     port: u16,
@@ -93,7 +93,7 @@ fn pipeline(c: &mut Criterion) {
     runtime.block_on(shutdown.finish(Duration::from_secs(1)));
 }
 
-/// Times rounds of calls inside the runtime, so that a round costs no entering of it.
+/// Times rounds of calls inside the runtime, to exclude the cost of entering it.
 trait Rounds {
     fn to_async_rounds<F, T>(&mut self, runtime: &Runtime, round: F)
     where

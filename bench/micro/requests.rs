@@ -4,10 +4,10 @@ use gcache::cache::{Cache, Fill, Freshness, Limits, Request, Role, Stamps};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Millis, Tenure};
 
-/// Bytes of a value.
+/// Value size.
 pub(crate) const VALUE_BYTES: usize = 100;
 
-/// Bytes of a key.
+/// Key size.
 pub(crate) const KEY_BYTES: usize = 16;
 
 /// A key: text, as keys in URLs are.
@@ -21,7 +21,7 @@ pub(crate) fn key(index: u32) -> Key {
     key
 }
 
-/// The request for `key`, its hashing included.
+/// The request for `key`, including its hash.
 pub(crate) fn request(key: &Key) -> Request<'_> {
     Request {
         group: GroupId(1),
@@ -38,7 +38,7 @@ pub(crate) fn request(key: &Key) -> Request<'_> {
     }
 }
 
-/// The circumstances of every fill.
+/// The parameters of every fill.
 pub(crate) fn fill() -> Fill {
     Fill {
         stamps: request(&[0; KEY_BYTES]).stamps,

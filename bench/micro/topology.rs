@@ -1,7 +1,7 @@
-//! How long a look-up in the view takes, and how long placing the partitions takes.
+//! Measures lookups in the view, and partition placement.
 //!
-//! `cargo bench --bench topology`. A look-up is on the path of every request: a few ns. Placing is
-//! done once per change of the members, by the leader: milliseconds.
+//! `cargo bench --bench topology`. Every request performs a lookup, which takes a few nanoseconds. The leader runs
+//! placement once per membership change, which takes milliseconds.
 
 use std::hint::black_box;
 
@@ -24,7 +24,7 @@ fn members(count: u64) -> Vec<Member> {
     (1..=count).map(member).collect()
 }
 
-/// Hashes in an order that no cache or branch predictor foresees; a power of two of them.
+/// Hashes in an order that defeats CPU caches and branch prediction. Their number is a power of two.
 fn hashes() -> Vec<KeyHash> {
     (0..1u64 << 16)
         .map(|n| KeyHash(xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes())))

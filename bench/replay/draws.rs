@@ -1,21 +1,21 @@
-//! What traces are drawn from: popularity, sizes, and a number for each key that never changes.
+//! Distributions for generating traces: key popularity, entry sizes, and a fixed hash of each key.
 
 use rand::RngExt;
 use rand::distr::Distribution;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand_distr::Zipf;
 
-/// The generator of all traces: its sequence is part of its definition.
+/// The random number generator of all traces. Changing it changes the traces.
 pub(crate) type Random = Xoshiro256PlusPlus;
 
-/// Popularity: a rank from 0, the most popular key, upwards.
+/// A distribution of ranks, where rank 0 is the most popular key.
 pub(crate) enum Popularity {
     Zipf(Zipf<f64>),
     Table(&'static [Step]),
 }
 
-/// Up to which rank of a million keys which part of the requests goes, in thousandths. Between two steps all keys are
-/// asked for equally often.
+/// A point of the cumulative distribution: a rank among a million keys, and the share of requests up to it, in
+/// thousandths. Keys between two steps are equally popular.
 pub(crate) type Step = (u32, f64);
 
 impl Popularity {
@@ -36,7 +36,7 @@ impl Popularity {
     }
 }
 
-/// 64 bits that depend on the two numbers alone (the finaliser of splitmix64).
+/// A deterministic 64-bit hash of the two numbers (the finalizer of splitmix64).
 pub(crate) fn scatter(number: u32, salt: u32) -> u64 {
     let mut bits = (u64::from(salt) << 32 | u64::from(number)).wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -44,12 +44,12 @@ pub(crate) fn scatter(number: u32, salt: u32) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// A number between 0 and 1, neither of them, that belongs to the key.
+/// Maps the key to a fixed number strictly between 0 and 1.
 fn even(key: u32, salt: u32) -> f64 {
     ((scatter(key, salt) >> 12) as f64 + 0.5) / (1u64 << 52) as f64
 }
 
-/// Which of `values` belongs to the key, each with its part in percent.
+/// Maps the key to one of `values`, which are weighted in percent.
 pub(crate) fn choice(key: u32, values: &[(u32, u32)]) -> u32 {
     let mut left = (scatter(key, 1) % 100) as u32;
     for &(percent, value) in values {
@@ -61,14 +61,14 @@ pub(crate) fn choice(key: u32, values: &[(u32, u32)]) -> u32 {
     values.last().map_or(0, |&(_, value)| value)
 }
 
-/// Key and value together: the logarithm is spread evenly between 64 bytes and 16 KiB.
+/// The size of key and value together, log-uniform between 64 bytes and 16 KiB.
 pub(crate) fn spread_bytes(key: u32) -> u32 {
     (64.0 * 256f64.powf(even(key, 2))) as u32
 }
 
-/// Keys and values of Facebook's pool ETC: a generalised extreme value and a generalised Pareto distribution with the
-/// parameters of Atikoglu et al. (SIGMETRICS 2012, table 5). Left out are their separate shares of values below 15
-/// bytes; values end at 64 KiB.
+/// Key and value sizes of Facebook's ETC pool: a generalized extreme value and a generalized Pareto distribution with
+/// the parameters of Atikoglu et al. (SIGMETRICS 2012, table 5). Their separate probabilities for values below 15 bytes
+/// are omitted, and values are capped at 64 KiB.
 pub(crate) fn etc_bytes(key: u32) -> u32 {
     let (place, scale, shape) = (30.798_4, 8.204_49, 0.078_688);
     let of_key = place + scale * ((-even(key, 3).ln()).powf(-shape) - 1.0) / shape;

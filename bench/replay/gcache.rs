@@ -6,12 +6,12 @@ use gcache::ids::Millis;
 use crate::replay::{Contender, Request, Trace};
 use crate::requests::{KEY_BYTES, VALUE_BYTES, cache, fill, key, request};
 
-/// When a trace begins, on the clock of the process.
+/// The start of a trace on the process clock.
 const START_MS: u64 = 1_000;
 
 pub(crate) struct Gcache {
     cache: Cache,
-    /// What all values are cut from.
+    /// The buffer from which all values are sliced.
     bytes: Vec<u8>,
 }
 
@@ -27,8 +27,8 @@ impl Gcache {
 impl Contender for Gcache {
     const DROPS_ENDED: bool = true;
 
-    /// Its budget is in bytes and counts what an entry costs beside its payload. How much that is for the entries of this
-    /// trace is measured, so that it has room for as many as the others.
+    /// gcache's budget is in bytes and includes per-entry overhead. This measures the overhead for the trace, so that
+    /// gcache holds as many entries as the other caches.
     fn new(trace: &Trace) -> Self {
         let mut probe = Self::of(1 << 30);
         let mut weights = 0;

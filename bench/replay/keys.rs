@@ -1,13 +1,13 @@
-//! The ways of asking: which key comes next.
+//! Access patterns, which choose the key of each request.
 
 use rand::RngExt;
 
 use crate::draws::{Popularity, Random, choice, scatter};
 
-/// Keys that are asked for again and again. Numbers above are those of keys that come and go.
+/// The number of recurring keys. Higher numbers identify transient keys.
 pub(crate) const KEYS: u32 = 1_000_000;
 
-/// Which key a request asks for: by its number in the trace, and by chance.
+/// Chooses a request's key from its index in the trace and a random number generator.
 pub(crate) type Keys = Box<dyn FnMut(u32, &mut Random) -> u32>;
 
 /// Zipf's law with this exponent.
@@ -16,8 +16,8 @@ pub(crate) fn zipf(exponent: f64) -> Keys {
     Box::new(move |_, random| popularity.rank(random))
 }
 
-/// Beside the usual requests a job reads 50,000 keys in order that nobody else asks for, again and again others: a fifth
-/// of all requests, in runs.
+/// Zipf requests interrupted by sequential scans, each of 50,000 keys that are never read again. Scans are a fifth of
+/// all requests.
 pub(crate) fn scans() -> Keys {
     const RUN: u32 = 50_000;
     let popularity = Popularity::zipf(KEYS, 0.99);
@@ -27,7 +27,7 @@ pub(crate) fn scans() -> Keys {
     })
 }
 
-/// Each rank has another key after so many requests: each at a time of its own, or all at once.
+/// Each rank moves to a new key every `after` requests: staggered if `is_slow`, otherwise all at once.
 pub(crate) fn shifting(after: u32, is_slow: bool) -> Keys {
     let popularity = Popularity::zipf(KEYS, 0.99);
     Box::new(move |number, random| {
@@ -41,8 +41,7 @@ pub(crate) fn shifting(after: u32, is_slow: bool) -> Keys {
     })
 }
 
-/// News: every tenth request asks for a key that is new, the others the rather for a key the younger it is (as YCSB's
-/// workload D).
+/// Every tenth request reads a new key, and the others favor recent keys, as in YCSB's workload D.
 pub(crate) fn latest() -> Keys {
     let ages = Popularity::zipf(KEYS, 0.99);
     Box::new(move |number, random| {
@@ -55,7 +54,7 @@ pub(crate) fn latest() -> Keys {
     })
 }
 
-/// So many requests of a thousand ask for keys that nobody asks for again.
+/// `per_thousand` of every thousand requests read a key that is never read again (a one-hit wonder).
 pub(crate) fn with_once(popularity: Popularity, per_thousand: u32) -> Keys {
     Box::new(move |number, random| {
         if random.random_range(0..1_000) < per_thousand {
@@ -66,7 +65,7 @@ pub(crate) fn with_once(popularity: Popularity, per_thousand: u32) -> Keys {
     })
 }
 
-/// From ten seconds to an hour, which is longer than the trace.
+/// TTLs from ten seconds to an hour, which is longer than the trace.
 pub(crate) fn lifetimes(key: u32) -> u32 {
     choice(
         key,

@@ -1,8 +1,9 @@
-//! How often gcache and other caches hit on the same traces, with the same room.
+//! Compares the hit ratios of gcache and other caches on the same traces, with the same capacity.
 //!
-//! `cargo bench --bench replay`, or `cargo bench --bench replay -- zipf loop` for traces with such names. It takes about
-//! two minutes of one core, most of them moka's. Room is counted in entries, or, where sizes differ, in bytes of keys and
-//! values; then the second number is the part of the bytes that hits answered with. What the traces are is said in
+//! `cargo bench --bench replay`, or `cargo bench --bench replay -- zipf loop` to select traces by name. It takes about
+//! two minutes on one core, mostly for moka. Capacity is in entries or, where sizes vary, in bytes of keys and values;
+//! the second number is then the byte hit ratio. `traces` defines the traces, and `replay` the interface of a
+//! contender. All modules except this one and `gcache` compile without the library.
 //! `traces`, and what a contender has to do in `replay`. All but this file and `gcache` compile without the library.
 
 #![expect(clippy::print_stdout, reason = "the table is the result")]
@@ -20,7 +21,7 @@ use crate::gcache::Gcache;
 use crate::replay::{Trace, Unit, replay};
 use crate::rivals::{Foyer, FoyerS3Fifo, Lru, Moka, QuickCache};
 
-/// A contender's name and its run.
+/// A contender's name and its replay function.
 type Column = (&'static str, fn(&Trace) -> replay::Outcome);
 
 const COLUMNS: [Column; 6] = [

@@ -1,15 +1,15 @@
-//! What a trace is made of, what a cache has to do to take part, and the replay itself.
+//! The trace format, the interface of a compared cache, and the replay loop.
 //!
 //! Pure: it compiles without the gcache library, so that a policy can be tried in a crate of its own.
 
 use std::ops::AddAssign;
 
-/// What is asked of a cache.
+/// A cache operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// A look-up; on a miss the entry is loaded and stored.
+    /// A lookup. On a miss, the entry is loaded and stored.
     Get,
-    /// The key's entry is taken back.
+    /// Invalidates the key.
     Delete,
 }
 
@@ -20,25 +20,25 @@ pub(crate) struct Request {
     pub(crate) key: u32,
     /// Bytes of key and value.
     pub(crate) bytes: u32,
-    /// How long the entry lives if it is stored now.
+    /// The entry's TTL, if this request stores it.
     pub(crate) ttl_ms: u32,
     pub(crate) verb: Verb,
 }
 
-/// A lifetime that no trace reaches the end of.
+/// A TTL longer than any trace.
 pub(crate) const FOR_EVER_MS: u32 = u32::MAX / 2;
 
-/// What the room of a cache is counted in.
+/// The unit of a cache's capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
     Entries,
     PayloadBytes,
 }
 
-/// A sequence of requests and the room that each cache gets for it.
+/// A sequence of requests, and the cache capacity for it.
 pub(crate) struct Trace {
     pub(crate) name: &'static str,
-    /// Room in entries or in payload bytes.
+    /// Capacity in entries or in payload bytes.
     pub(crate) room: u64,
     pub(crate) unit: Unit,
     /// Microseconds between two requests.
@@ -47,7 +47,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// What an entry takes of the room.
+    /// The capacity that an entry uses.
     pub(crate) fn weight(&self, request: &Request) -> u32 {
         match self.unit {
             Unit::Entries => 1,
@@ -55,7 +55,7 @@ impl Trace {
         }
     }
 
-    /// How many entries there is room for, about.
+    /// The approximate capacity in entries.
     pub(crate) fn room_in_entries(&self) -> usize {
         let sample = &self.requests[..self.requests.len().min(100_000)];
         let weights: u64 = sample.iter().map(|one| u64::from(self.weight(one))).sum();
@@ -65,23 +65,23 @@ impl Trace {
 
 /// A cache under replay.
 pub(crate) trait Contender {
-    /// Whether the cache itself drops what has ended, before it needs the room.
+    /// Whether the cache removes expired entries proactively, before it has to evict.
     const DROPS_ENDED: bool = false;
 
-    /// An empty one with the room that the trace gives.
+    /// Creates an empty cache with the trace's capacity.
     fn new(trace: &Trace) -> Self;
 
-    /// Looks up, and stores on a miss; true if it was a hit. `weight` is what the entry takes of the room.
+    /// Looks up a key and stores it on a miss. Returns true for a hit. `weight` is the capacity that the entry uses.
     fn ask(&mut self, request: &Request, weight: u32, now_ms: u64) -> bool;
 
-    /// Takes the key's entry back.
+    /// Invalidates the key.
     fn delete(&mut self, key: u32);
 
-    /// Drops what has ended by now, if it does so by itself. Called now and then.
+    /// Removes expired entries, if the cache does so proactively. Called periodically.
     fn sweep(&mut self, _now_ms: u64) {}
 }
 
-/// What came of the second half of a trace. The first half fills the cache.
+/// The results of the second half of a trace. The first half warms the cache.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) gets: u64,
@@ -91,12 +91,12 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// Hits in percent of the look-ups.
+    /// The hit ratio, in percent.
     pub(crate) fn hit_ratio(&self) -> f64 {
         100.0 * self.hits as f64 / self.gets.max(1) as f64
     }
 
-    /// Bytes that hits answered with, in percent of all bytes that were asked for.
+    /// Bytes served by hits, in percent of all requested bytes.
     pub(crate) fn byte_hit_ratio(&self) -> f64 {
         100.0 * self.hit_bytes as f64 / self.bytes.max(1) as f64
     }
@@ -111,7 +111,7 @@ impl AddAssign<(bool, u32)> for Outcome {
     }
 }
 
-/// Sends the trace through a new cache.
+/// Replays the trace against a new cache.
 pub(crate) fn replay<C: Contender>(trace: &Trace) -> Outcome {
     /// Requests between two sweeps.
     const SWEPT_EVERY: usize = 1_024;

@@ -1,5 +1,5 @@
-//! The caches that gcache is compared with, each with its defaults and one thread. All hash alike, so that a replay
-//! comes out the same twice; moka alone looks at the clock now and then, which moves its last digit.
+//! The baseline caches, each with its defaults and one thread. All use the same hasher, so that replays are
+//! reproducible. Only moka reads the clock, which can change its last digit.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -9,10 +9,10 @@ use lru::LruCache;
 
 use crate::replay::{Contender, Request, Trace};
 
-/// With constant keys, unlike that of the standard library's tables.
+/// A hasher with fixed keys, unlike the standard library's default.
 type Hasher = BuildHasherDefault<DefaultHasher>;
 
-/// What stands for a value.
+/// A placeholder for a value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Held {
     weight: u32,
@@ -28,7 +28,7 @@ impl Held {
 
 /// moka's synchronous cache: TinyLFU.
 ///
-/// It drops ended entries by a clock of its own, which cannot be told the time of a trace. So it is told what has ended.
+/// moka expires entries by its own clock, which cannot follow trace time, so this adapter expires them explicitly.
 pub(crate) struct Moka {
     cache: moka::sync::Cache<u32, Held, Hasher>,
     ends: BTreeMap<u64, Vec<u32>>,
@@ -97,7 +97,7 @@ impl quick_cache::Weighter<u32, Held> for Weigher {
     }
 }
 
-/// quick_cache's synchronous cache: a variant of CLOCK-Pro and S3-FIFO. It knows no lifetimes.
+/// quick_cache's synchronous cache: a variant of CLOCK-Pro and S3-FIFO. It has no TTLs.
 pub(crate) struct QuickCache(quick_cache::sync::Cache<u32, Held, Weigher, Hasher>);
 
 impl Contender for QuickCache {
@@ -126,7 +126,7 @@ impl Contender for QuickCache {
     }
 }
 
-/// foyer's cache in memory with the policy it has by default: LRU in two pools. It knows no lifetimes.
+/// foyer's in-memory cache with its default policy, LRU with two pools. It has no TTLs.
 pub(crate) struct Foyer(FoyerCache<u32, Held, Hasher>);
 
 impl Foyer {
@@ -157,7 +157,7 @@ impl Contender for Foyer {
     }
 }
 
-/// The same with S3-FIFO.
+/// foyer with S3-FIFO.
 pub(crate) struct FoyerS3Fifo(Foyer);
 
 impl Contender for FoyerS3Fifo {
@@ -175,7 +175,7 @@ impl Contender for FoyerS3Fifo {
     }
 }
 
-/// The `lru` crate: what is used least recently goes.
+/// The `lru` crate, which evicts the least recently used entry.
 pub(crate) struct Lru {
     cache: LruCache<u32, Held, Hasher>,
     free: u64,

@@ -1,19 +1,19 @@
 //! The traces, fixed before any policy was tuned on them: names, seeds, lengths.
 //!
-//! Sixteen ways of asking for a million keys, each with room for a hundredth and for a tenth of them. Those named after
-//! companies are drawn from published numbers and are no recordings. What that leaves out: bursts, the hours of the
-//! day, keys that are asked for together, and changes of popularity, for which there are traces of their own.
+//! Sixteen access patterns over a million keys, each with a capacity of 1% and of 10% of the keys. Those named after
+//! companies are synthesized from published statistics, not recorded. They omit bursts, daily cycles, correlated keys,
+//! and shifts in popularity, which have their own traces.
 //!
-//!  - `twitter-*`: exponent of Zipf's law, keys that are asked for once, and lifetimes of clusters 29, 45 and 52 in
-//!    `stat/2020Mar.md` of github.com/twitter/cache-trace, which belongs to Yang, Yue and Rashmi, "A large scale
-//!    analysis of hundreds of in-memory cache clusters at Twitter" (OSDI 2020). 45 and 52 are among those that its
-//!    authors recommend for questions of eviction. Writes are left out: gcache loads what is missing.
-//!  - `meta-etc`: the pool ETC of Atikoglu et al., "Workload analysis of a large-scale key-value store" (SIGMETRICS
-//!    2012). Sizes as they modelled them; an exponent of 1.2, with which half of a million keys get 1 % of the requests,
-//!    as they report.
-//!  - `meta-graph`: requests per key in `hit_ratio/graph_cache_leader_assocs/pop.json` of CacheBench, which belongs to
-//!    Berg et al., "The CacheLib caching engine" (OSDI 2020): 28 million keys, drawn together to a million, and 11.6 %
-//!    of the requests for keys that are asked for once. Without its sizes.
+//!  - `twitter-*`: the Zipf exponent, one-hit wonders and TTLs of clusters 29, 45 and 52 in `stat/2020Mar.md` of
+//!    github.com/twitter/cache-trace, which accompanies Yang, Yue and Rashmi, "A large scale analysis of hundreds of
+//!    in-memory cache clusters at Twitter" (OSDI 2020). The authors recommend 45 and 52, among others, for studying
+//!    eviction. Writes are omitted, because gcache is a read-through cache.
+//!  - `meta-etc`: the ETC pool of Atikoglu et al., "Workload analysis of a large-scale key-value store" (SIGMETRICS
+//!    2012). Sizes follow their model. With the exponent 1.2, half of the million keys get 1% of the requests, as they
+//!    report.
+//!  - `meta-graph`: requests per key in `hit_ratio/graph_cache_leader_assocs/pop.json` of CacheBench, which accompanies
+//!    Berg et al., "The CacheLib caching engine" (OSDI 2020). Its 28 million keys are scaled down to a million, and
+//!    11.6% of the requests are one-hit wonders. Its sizes are not used.
 
 use rand::{RngExt, SeedableRng};
 
@@ -21,20 +21,20 @@ use crate::draws::{Popularity, Random, Step, choice, etc_bytes, spread_bytes};
 use crate::keys::{KEYS, Keys, latest, lifetimes, scans, shifting, with_once, zipf};
 use crate::replay::{FOR_EVER_MS, Request, Trace, Unit, Verb};
 
-/// Bytes of all entries where sizes do not matter.
+/// The entry size in traces with a fixed size.
 const BYTES: u32 = 116;
 
-/// For how many of the keys there is room, in percent, and how many requests fill and ask such a cache.
+/// Each capacity in percent of the keys, with the number of requests that warm and measure such a cache.
 const ROOMS: [(u32, u32); 2] = [(1, 750_000), (10, 1_500_000)];
 
-/// Microseconds between two requests, where lifetimes matter: a thousand requests a second.
+/// Microseconds between requests in traces with TTLs: a thousand requests per second.
 const INTERVAL_US: u64 = 1_000;
 
-/// Cluster 29 has keys alive at once that are 2 % of all its keys (0.9 of 40.5 GB). So have these, if an hour has 160,000
-/// requests.
+/// In cluster 29, 2% of all keys are live at once (0.9 of 40.5 GB). This trace matches that at 160,000 requests per
+/// hour.
 const CLUSTER_29_US: u64 = 22_500;
 
-/// How often the keys of CacheBench's graph cache are asked for.
+/// The key popularity of CacheBench's graph cache.
 const GRAPH: [Step; 13] = [
     (3, 188.6),
     (10, 201.7),
@@ -51,20 +51,20 @@ const GRAPH: [Step; 13] = [
     (1_000_000, 1_000.0),
 ];
 
-/// What a trace is made by.
+/// The parameters from which a trace is generated.
 struct Recipe {
     name: &'static str,
     unit: Unit,
     interval_us: u64,
     bytes: fn(u32) -> u32,
     ttl_ms: fn(u32) -> u32,
-    /// One request of so many takes an entry back.
+    /// One in this many requests is an invalidation.
     delete_one_of: Option<u32>,
-    /// Gets the number of entries that there is room for.
+    /// Takes the capacity in entries.
     keys: fn(u32) -> Keys,
 }
 
-/// Entries of one size that live for ever.
+/// Fixed-size entries that never expire.
 const PLAIN: Recipe = Recipe {
     name: "",
     unit: Unit::Entries,
@@ -100,7 +100,7 @@ const RECIPES: [Recipe; 16] = [
         keys: |_| scans(),
         ..PLAIN
     },
-    // A quarter longer than the cache.
+    // The loop is 25% larger than the cache.
     Recipe {
         name: "loop",
         keys: |room| Box::new(move |i, _| i % (room + room / 4)),
@@ -165,7 +165,7 @@ const RECIPES: [Recipe; 16] = [
     },
 ];
 
-/// All traces whose name contains one of `wanted`, or all, one at a time: each takes up to 24 MB.
+/// The traces whose name contains one of `wanted`, or all if it is empty. Lazy, because each takes up to 24 MB.
 pub(crate) fn traces(wanted: &[String]) -> impl Iterator<Item = Trace> {
     let is_wanted = |recipe: &&Recipe| {
         wanted.is_empty()

@@ -1,5 +1,5 @@
-//! The ceiling of the HTTP comparison: what axum serves when there is nothing to look up. As in gcache each core has a
-//! runtime of its own, and connections are dealt out to them.
+//! The upper limit of the HTTP comparison: axum serving a constant response. As in gcache, each core has its own
+//! runtime, and connections are distributed among them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use gcache::net::{Cores, listen};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, channel};
 
-/// Connections that the kernel may hold, and that may wait for their core.
+/// The size of the listen backlog, and of each core's queue of accepted connections.
 const BACKLOG: u32 = 4096;
 
 /// The connections that one core serves.
@@ -28,7 +28,7 @@ impl Listener for Dealt {
     async fn accept(&mut self) -> (TcpStream, SocketAddr) {
         loop {
             let Some((stream, from)) = self.accepted.recv().await else {
-                // The process is ending.
+                // The process is exiting.
                 std::future::pending::<()>().await;
                 continue;
             };
@@ -43,7 +43,7 @@ impl Listener for Dealt {
     }
 }
 
-/// Answers so many bytes to every request, on so many cores, until the process ends.
+/// Serves a fixed-size response to every request, on the given number of cores, until the process exits.
 pub(crate) async fn serve(
     address: SocketAddr,
     workers: usize,

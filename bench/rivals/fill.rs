@@ -84,21 +84,21 @@ fn batches(mut commands: impl Iterator<Item = String>) -> impl Iterator<Item = V
         .take_while(|batch| !batch.is_empty())
 }
 
-/// A number that `stats` of memcached tells.
+/// A value from memcached's `stats`.
 pub(crate) fn memcached_stat(server: SocketAddr, name: &str) -> anyhow::Result<u64> {
     told(server, b"stats\r\n", &format!("STAT {name} "))
 }
 
-/// A number that `INFO` of Redis tells.
+/// A value from Redis's `INFO`.
 pub(crate) fn redis_info(server: SocketAddr, name: &str) -> anyhow::Result<u64> {
     told(server, b"INFO\r\n", &format!("{name}:"))
 }
 
-/// The number behind `prefix` in the lines that answer `question`.
+/// Sends `question`, and returns the number after `prefix` in the response.
 fn told(server: SocketAddr, question: &[u8], prefix: &str) -> anyhow::Result<u64> {
     let mut stream = TcpStream::connect(server)?;
     stream.write_all(question)?;
-    // Neither closes the connection after its answer, so that a missing line must not be waited for.
+    // Neither server closes the connection after responding, so a missing line would block forever.
     stream.set_read_timeout(Some(std::time::Duration::from_secs(5)))?;
     for line in BufReader::new(stream).lines() {
         if let Some(number) = line?.strip_prefix(prefix) {

@@ -1,7 +1,7 @@
-//! gcache beside its rivals, all on this machine, under the same load, in turns. `just bench-rivals`
-//! installs them and runs it; what is compared, and why that is fair, is in bench/README.md.
+//! Compares gcache with other systems on this machine, in interleaved runs under the same load. `just bench-rivals`
+//! installs them and runs it. bench/README.md describes the comparison and why it is fair.
 //!
-//! Every rival is started here on loopback addresses of its own and ended with this process.
+//! Every system is started here on its own loopback addresses, and stops when this process exits.
 
 mod ceiling;
 mod fill;
@@ -140,7 +140,7 @@ fn seconds(text: &str) -> anyhow::Result<Duration> {
     Ok(Duration::from_secs_f64(seconds))
 }
 
-/// After so long a run begins nothing more: it ends within 40 minutes, and a quick one within 6.
+/// No measurement starts after this time, so that a run ends within 40 minutes, and a quick one within 6.
 const WHOLE: Duration = Duration::from_mins(37);
 const QUICK: Duration = Duration::from_mins(5);
 
@@ -164,7 +164,7 @@ impl Args {
         }
     }
 
-    /// Only what was measured in full replaces what is kept in the repository.
+    /// Only a complete run replaces the results in the repository.
     fn folder(&self, is_complete: bool) -> Option<PathBuf> {
         let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/results");
         self.out
@@ -233,7 +233,7 @@ async fn measure_hits(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every program of others that is needed, so that a lack of one is told before anything runs.
+/// All required external programs, so that a missing one is reported before anything runs.
 const PROGRAMS: [&str; 8] = [
     "setpriv",
     "timeout",
@@ -245,7 +245,7 @@ const PROGRAMS: [&str; 8] = [
     "pgbench",
 ];
 
-/// Measures the parts one after the other: each starts its servers afresh. One that fails takes no other with it.
+/// Runs the parts in sequence, each with new servers. A failed part does not stop the others.
 async fn compare(args: &Args) -> anyhow::Result<Report> {
     for program in PROGRAMS {
         find(program)?;

@@ -1,4 +1,4 @@
-//! Memory per entry: what a million entries of 16 and 100 bytes make a process grow by.
+//! Measures memory per entry, from a process's growth for a million entries with 16-byte keys and 100-byte values.
 
 use std::time::Duration;
 
@@ -17,33 +17,33 @@ use crate::rounds::note;
 use crate::servers::{self, Server, cores};
 use crate::workload::{Data, ROWS};
 
-/// Entries.
+/// Number of entries.
 const ENTRIES: usize = 1_000_000;
 
-/// What they are made of.
+/// The dataset.
 const DATA: Data = Data {
     keys: ENTRIES - 1,
     ..ROWS
 };
 
-/// Tasks that fill our node, and the look-ups each has in flight.
+/// Tasks that fill the gcache node, and the lookups that each has in flight.
 const FILLERS: usize = 8;
 const DEPTH: usize = 64;
 
-/// For allocators to give back what they do not need any more.
+/// Time for allocators to release unused memory.
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// Bytes per entry beyond key and value.
 #[derive(Serialize)]
 pub(crate) struct Measured {
     pub(crate) name: &'static str,
-    /// By what the process grew.
+    /// From the growth of the resident set.
     pub(crate) resident: f64,
-    /// By what it says that it holds.
+    /// From the server's own accounting.
     pub(crate) counted: f64,
 }
 
-/// Measures all three.
+/// Measures all three servers.
 pub(crate) async fn measure(place: &Place) -> anyhow::Result<Vec<Measured>> {
     Ok(vec![
         gcache(place).await?,

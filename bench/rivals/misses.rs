@@ -1,5 +1,5 @@
-//! Cold misses at a node over a real PostgreSQL: batches of keys against one statement per key, over the
-//! same number of connections, with the keys of a Zipf distribution over pgbench's accounts.
+//! Measures cold misses at a node over a real PostgreSQL: batched loads against one statement per key, with the same
+//! number of connections. Keys follow a Zipf distribution over pgbench's accounts.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -29,23 +29,23 @@ const PGBENCH_SCALE: &str = "10";
 const ACCOUNTS: u64 = 1_000_000;
 const ZIPF: f64 = 0.99;
 
-/// Callers, each of whom asks again when he has his answer.
+/// Number of closed-loop callers.
 const CALLERS: u64 = 512;
 
-/// Odd, and without a factor in common with [`ACCOUNTS`]: spreads the ranks over the table.
+/// Odd and coprime with [`ACCOUNTS`], to spread the ranks over the table.
 const SCATTER: u64 = 617_273;
 
 const GROUPS: &str = "[groups.accounts]\n\
     query = \"SELECT aid, row_to_json(a)::text FROM pgbench_accounts a WHERE aid = ANY($1)\"\n\
     key_type = 'bigint'\nttl = '1h'\n";
 
-/// One way of loading.
+/// The results of one loading strategy.
 #[derive(Serialize)]
 pub(crate) struct Measured {
     pub(crate) name: &'static str,
     pub(crate) loads_per_second: f64,
     pub(crate) keys_per_statement: f64,
-    /// Loads per second over those of one statement per key, the median of the rounds' ratios.
+    /// Load throughput relative to one statement per key: the median of the per-round ratios.
     pub(crate) over_single: f64,
     samples: Vec<Sample>,
 }
@@ -56,8 +56,7 @@ struct Sample {
     keys_per_statement: f64,
 }
 
-/// The ways: one key in a statement, with as many statements at once as serve it best here, and the
-/// defaults.
+/// The strategies: one key per statement, at the concurrency that performs best here, and the defaults.
 const WAYS: [(&str, &[&str]); 2] = [
     (
         "one statement per key",
@@ -66,7 +65,7 @@ const WAYS: [(&str, &[&str]); 2] = [
     ("batches of up to 128 keys", &[]),
 ];
 
-/// Measures both ways in turns, each time with a fresh node.
+/// Measures both strategies alternately, each time with a new node.
 pub(crate) async fn measure(place: &Place, scale: &Scale) -> anyhow::Result<Vec<Measured>> {
     let server = postgres(place)?;
     let mut samples: [Vec<Sample>; WAYS.len()] = Default::default();
@@ -96,7 +95,7 @@ pub(crate) async fn measure(place: &Place, scale: &Scale) -> anyhow::Result<Vec<
     Ok(measured.collect())
 }
 
-/// A throw-away server with pgbench's tables.
+/// A temporary server with pgbench's tables.
 fn postgres(place: &Place) -> anyhow::Result<Postgres> {
     let server = Postgres::start(place.folder(), &[], None);
     let output = Command::new(find("pgbench")?)
@@ -117,7 +116,7 @@ async fn ask(place: &Place, url: &str, set: &[&str], seconds: u64) -> anyhow::Re
     let cluster = gcache.state().await.cluster().to_string();
     let shutdown = Shutdown::new();
     let pipeline = node::connect((address, &cluster), place.client(), &shutdown).await?;
-    // The first statements find the plan and open the connections; they are not counted.
+    // Warm-up: the first statements are planned and open the connections, so they are not counted.
     ask_all(&pipeline, 0, Instant::now() + Duration::from_millis(300)).await?;
     let (loads, statements, began) = (loaded(admin).await?, sent(admin).await?, Instant::now());
     ask_all(&pipeline, 1, began + Duration::from_secs(seconds)).await?;

@@ -1,4 +1,4 @@
-//! The library's side of the comparison: a pipeline to a node, and a node whose rows cost no memory.
+//! The parts of the comparison that use the library: a pipeline to a node, and a node with a synthetic origin.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -30,10 +30,10 @@ use crate::testkit::http::get_text;
 use crate::testkit::metrics;
 use crate::workload::ROWS;
 
-/// How long connecting may take, and then each call.
+/// Timeout for connecting and for each call.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Makes up the value of any key, so that the memory of the node is that of its cache.
+/// Generates the value of any key, so that the node's memory usage is that of its cache.
 #[derive(Debug)]
 struct MadeUp;
 
@@ -61,8 +61,7 @@ impl Origin for MadeUp {
     }
 }
 
-/// Serves gRPC at `address` with room for everything, and `/metrics` one port above, until the process
-/// ends.
+/// Serves gRPC at `address` and `/metrics` on the next port until the process exits. The cache holds all rows.
 pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
     let layers = Layers {
         sets: vec!["node.memory=8GiB".into()],
@@ -104,7 +103,7 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
     axum::serve(metrics, app).await.context("serving")
 }
 
-/// Where [`serve`] tells its metrics.
+/// The metrics address of [`serve`].
 pub(crate) fn above(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip(), address.port() + 1)
 }
@@ -115,7 +114,7 @@ pub(crate) async fn metric(server: SocketAddr, name: &str) -> anyhow::Result<u64
     Ok(metrics::sum(&text, name, &[]) as u64)
 }
 
-/// Opens a pipeline to the node at `address`, which belongs to `cluster`, and returns once it is reached.
+/// Opens a pipeline to the node at `address`, which belongs to `cluster`, and returns once it is connected.
 pub(crate) async fn connect(
     (address, cluster): (SocketAddr, &str),
     from: IpAddr,
@@ -142,7 +141,7 @@ pub(crate) async fn connect(
     Ok(pipeline)
 }
 
-/// Returns the value of a key that has one.
+/// Returns the value of a key, which must exist.
 pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) -> anyhow::Result<Bytes> {
     let call = Call {
         group: 1,

@@ -1,4 +1,4 @@
-//! Where a run happens: loopback addresses that nobody else on this machine uses, and a folder.
+//! The environment of a run: exclusive loopback addresses and a temporary directory.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::testkit::address::Block;
 
-/// A block of addresses, 127.N.0.0 to 127.N.255.255, and a folder that goes away with it.
+/// A block of addresses, 127.N.0.0 to 127.N.255.255, and a directory that is removed on drop.
 pub(crate) struct Place {
     block: Block,
     folder: TempDir,
@@ -16,7 +16,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Claims a block that is free: the tests can run beside this.
+    /// Claims a free block, so that tests can run concurrently.
     pub(crate) fn claim(gcache: &Path) -> anyhow::Result<Self> {
         Ok(Self {
             block: Block::claim(),
@@ -35,22 +35,22 @@ impl Place {
         self.block.host(kind, index - 1)
     }
 
-    /// The same with a port.
+    /// Like [`Place::host`], with a port.
     pub(crate) fn address(&self, kind: u8, index: usize, port: u16) -> SocketAddr {
         (self.host(kind, index), port).into()
     }
 
-    /// Where clients of the library connect from.
+    /// The source address of the library's clients.
     pub(crate) fn client(&self) -> IpAddr {
         self.host(9, 1).into()
     }
 
-    /// The folder.
+    /// The temporary directory.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Writes a file into the folder.
+    /// Writes a file into the temporary directory.
     pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<PathBuf> {
         let path = self.folder().join(name);
         std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;

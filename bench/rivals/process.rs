@@ -1,5 +1,5 @@
-//! A process of a rival: found, started, and waited for until it listens. It ends with its handle, and with this
-//! process however that ends.
+//! Finds and starts a server process, and waits until it listens. It stops when its handle is dropped, or when this
+//! process exits for any reason.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -13,19 +13,19 @@ use crate::place::Place;
 use crate::testkit::proc;
 use crate::testkit::process::{self, Bond, Start};
 
-/// How long a process may take to listen.
+/// Timeout for a process to start listening.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How often a condition is looked at again.
+/// Poll interval.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A running process. Dropping it ends it and all it started: nginx ends its workers when it is asked to end.
+/// A running process. Dropping it also stops its children, because nginx stops its workers on SIGTERM.
 pub(crate) struct Process {
     name: &'static str,
     process: process::Process,
 }
 
-/// The path of an executable, which may be one that only administrators have in their PATH.
+/// Finds an executable, including in directories that are only in root's PATH.
 pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
@@ -40,7 +40,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
 }
 
 impl Process {
-    /// Starts `command`. It is told to end when the thread that started it dies, however that happens.
+    /// Starts `command`. It receives SIGTERM when the calling thread exits for any reason.
     pub(crate) fn start(
         place: &Place,
         name: &'static str,
@@ -57,7 +57,7 @@ impl Process {
         Ok(Self { name, process })
     }
 
-    /// Starts a program without children, which is killed at the end. So it also ends if it is paused then.
+    /// Starts a program that has no children. It is stopped with SIGKILL, which also works while it is paused.
     pub(crate) fn disposable(
         place: &Place,
         name: &'static str,
@@ -73,7 +73,7 @@ impl Process {
         self.process.signal(signal);
     }
 
-    /// As reports call it.
+    /// The name in reports.
     pub(crate) fn name(&self) -> &'static str {
         self.name
     }
@@ -82,7 +82,7 @@ impl Process {
         self.process.id()
     }
 
-    /// Waits until somebody listens there.
+    /// Waits until `address` accepts connections.
     pub(crate) async fn listens(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         let began = Instant::now();
         while TcpStream::connect(address).is_err() {
@@ -101,12 +101,12 @@ impl Process {
         Ok(())
     }
 
-    /// What it wrote.
+    /// The output of the process.
     fn said(&self) -> String {
         self.process.stdout() + &self.process.stderr()
     }
 
-    /// The memory that it has resident.
+    /// The resident set size.
     pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
         proc::resident_bytes(self.process.id()).context("it runs")
     }

@@ -1,4 +1,4 @@
-//! What is measured how often, and how it is told: Markdown for people, JSON for programs.
+//! The report of a run, as Markdown and as JSON.
 
 use std::path::Path;
 use std::process::Command;
@@ -28,7 +28,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// An empty one of this machine.
+    /// Creates an empty report for this machine.
     pub(crate) fn new(scale: Scale) -> Self {
         Self {
             date: said("date", &["-u", "+%F %H:%M UTC"]),
@@ -51,7 +51,7 @@ impl Report {
         }
     }
 
-    /// What a part came to; none if it failed, which is told.
+    /// Returns a part's result, or reports its failure and returns `None`.
     pub(crate) fn taken<T>(&mut self, part: &str, measured: anyhow::Result<T>) -> Option<T> {
         let failure = match measured {
             Ok(found) => return Some(found),
@@ -71,7 +71,7 @@ impl Report {
         Ok(())
     }
 
-    /// The report for people, which ends with every contestant of the hit cases.
+    /// The Markdown report, which ends with every contestant of the hit cases.
     pub(crate) fn markdown(&self) -> String {
         let results = &self.results;
         let parts = [
@@ -179,7 +179,7 @@ fn stampede_table(all: &[stampede::Measured]) -> String {
     )
 }
 
-/// What a program says about itself, on one line.
+/// A program's output, such as its version, on one line.
 pub(crate) fn said(program: &str, args: &[&str]) -> String {
     let output = find(program)
         .ok()
@@ -187,7 +187,7 @@ pub(crate) fn said(program: &str, args: &[&str]) -> String {
     let Some(output) = output else {
         return "not installed".to_owned();
     };
-    // nginx tells its version on stderr.
+    // nginx prints its version on stderr.
     let text = [output.stdout, output.stderr].concat();
     String::from_utf8_lossy(&text)
         .trim()

@@ -1,10 +1,10 @@
-//! What each part of the comparison came to.
+//! The results of each part of the comparison.
 
 use serde::Serialize;
 
 use crate::{hits, memory, misses, stampede};
 
-/// The parts; one that was not asked for is none.
+/// Results by part. A part that was not selected has none.
 #[derive(Default, Serialize)]
 pub(crate) struct Results {
     /// The cases of `lookups`, `hot` and `http`.

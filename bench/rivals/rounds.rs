@@ -1,29 +1,29 @@
-//! How much is measured, in rounds over all that are compared, and what many rounds come to.
+//! Runs interleaved rounds over the compared systems, and summarizes their samples.
 
 use std::fmt;
 
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// How many cores each process of a rival has. Everybody is measured with each, and the better setting counts.
+/// Cores per server process. Every system is measured with each setting, and the better one counts.
 pub(crate) const WORKERS: [usize; 2] = [1, 2];
 
-/// How much is measured.
+/// The size of a run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Scale {
-    /// Rounds over all rivals. A case without pairings has half as many.
+    /// Rounds over all systems. A case without pairings has half as many.
     pub(crate) repeats: usize,
-    /// Of one slot.
+    /// The duration of one sample.
     pub(crate) seconds: u64,
     pub(crate) wrk_threads: usize,
     /// Whether only the cases with pairings are measured.
     pub(crate) is_quick: bool,
-    /// Nothing more is begun after this.
+    /// No measurement starts after this deadline.
     #[serde(skip)]
     pub(crate) until: Instant,
 }
 
-/// One of those that are compared.
+/// A compared system with one worker setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
@@ -31,7 +31,7 @@ pub(crate) struct Setting {
     pub(crate) workers: usize,
 }
 
-/// One number over another: the median of the rounds' own ratios, and the ends of their middle half.
+/// The median and quartiles of the per-round ratios of two measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Ratio {
     pub(crate) median: f64,
@@ -39,20 +39,20 @@ pub(crate) struct Ratio {
     pub(crate) upper: f64,
 }
 
-/// A number of each setting in each round. The higher the better.
+/// One value per setting and round. Higher is better.
 pub(crate) struct Contest {
     settings: Vec<Setting>,
     numbers: Vec<Vec<f64>>,
 }
 
 impl Scale {
-    /// Whether it is time to end.
+    /// Whether the deadline has passed.
     pub(crate) fn is_over(&self) -> bool {
         Instant::now() >= self.until
     }
 
-    /// So many rounds over so many settings, from the first to the last and the next time back: what `slot` measured of
-    /// each, round by round. There is one round in any case, and none begins after the end.
+    /// Calls `slot` for each setting in each round, reversing the order in every other round. Returns the samples by
+    /// setting and round. The first round always runs; no other starts after the deadline.
     pub(crate) async fn in_turns<S>(
         &self,
         rounds: usize,
@@ -76,7 +76,7 @@ impl Scale {
 }
 
 impl Contest {
-    /// Takes a number from each sample.
+    /// Extracts one value from each sample.
     pub(crate) fn new<S>(
         settings: &[Setting],
         samples: &[Vec<S>],
@@ -94,7 +94,7 @@ impl Contest {
         median(self.numbers[at].iter().copied())
     }
 
-    /// The place of the setting that counts for a name: the one with the highest median.
+    /// The index of the setting of `name` with the highest median.
     pub(crate) fn better(&self, name: &str) -> usize {
         let own = (0..self.settings.len()).filter(|at| self.settings[*at].name == name);
         let better = own.max_by(|a, b| self.median(*a).total_cmp(&self.median(*b)));
@@ -133,7 +133,7 @@ impl fmt::Display for Ratio {
     }
 }
 
-/// The middle one; the lower of the two in the middle.
+/// The median, or the lower of the two middle values.
 pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
@@ -141,7 +141,7 @@ pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(middle).copied().unwrap_or(f64::NAN)
 }
 
-/// Tells people what is going on.
+/// Prints a progress message.
 #[expect(clippy::print_stderr, reason = "progress, beside the result on stdout")]
 pub(crate) fn note(text: &str) {
     eprintln!("rivals: {text}");

@@ -1,5 +1,5 @@
-//! How each rival is configured and started: with the settings that serve it best, and as many cores for each of its
-//! processes as it is told. Servers with different numbers of cores can run side by side.
+//! Configures and starts each compared server, with its best settings and a given number of cores per process. Servers
+//! with different numbers of cores can run side by side.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
@@ -20,7 +20,7 @@ use crate::testkit::processes::{Processes, Seeds, name};
 use crate::testkit::wait::PATIENCE;
 use crate::workload::{Data, path};
 
-/// The kinds of address in a block. Those of one kind differ by their number of cores.
+/// The kinds of address in a block. Within a kind, the number of cores selects the address.
 pub(crate) mod kind {
     pub(super) const MEMCACHED: u8 = 3;
     pub(super) const NGINX: u8 = 4;
@@ -30,25 +30,25 @@ pub(crate) mod kind {
     pub(super) const MADE_UP: u8 = 8;
 }
 
-/// The one group.
+/// The definition of the only group.
 pub(crate) const GROUPS: &str = "[groups.rows]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\n\
                                  content_type = 'text/plain'\nttl = '1h'\n";
 
 /// More memory than any dataset needs.
 pub(crate) const AMPLE_MEMORY: &str = "node.memory=4GiB";
 
-/// A rival that runs: where it is asked, and its processes.
+/// A running server: its address and its processes.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) processes: Vec<Process>,
 }
 
-/// How many cores there are.
+/// The number of available cores.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Whether files and processes belong to root: then some servers want to be told that this is meant.
+/// Whether this process runs as root, which some servers require an option to allow.
 fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0)
 }
@@ -88,14 +88,14 @@ pub(crate) async fn serve(builder: Builder, groups: &str) -> anyhow::Result<Proc
     Ok(cluster)
 }
 
-/// A node whose rows cost no memory: this executable, with the library's node in it.
+/// Starts this executable as a node with a synthetic origin, whose rows use no memory.
 pub(crate) async fn made_up_node(place: &Place) -> anyhow::Result<Server> {
     let address = place.address(kind::MADE_UP, 1, GRPC);
     let listen = address.to_string();
     own(place, "gcache node", &["--serve-node", &listen], address).await
 }
 
-/// memcached with so many threads, and more room than is needed.
+/// Starts memcached with `workers` threads and ample memory.
 pub(crate) async fn memcached(place: &Place, workers: usize) -> anyhow::Result<Server> {
     let address = place.address(kind::MEMCACHED, workers, 11211);
     let (host, threads) = (address.ip().to_string(), workers.to_string());
@@ -112,10 +112,10 @@ pub(crate) async fn memcached(place: &Place, workers: usize) -> anyhow::Result<S
     })
 }
 
-/// What nginx reads of memcached at once: a whole answer, unless that is longer than this.
+/// The limit of nginx's buffer for memcached responses. Smaller responses are read at once.
 const BUFFER_KIB_MAX: usize = 64;
 
-/// nginx with so many workers, and memcached with as many threads behind it, filled.
+/// Starts nginx with `workers` workers, in front of a filled memcached with as many threads.
 pub(crate) async fn nginx(place: &Place, data: Data, workers: usize) -> anyhow::Result<Server> {
     let behind = memcached(place, workers).await?;
     let rows = data.rows().map(|(key, value)| (path(&key), value));
@@ -123,7 +123,7 @@ pub(crate) async fn nginx(place: &Place, data: Data, workers: usize) -> anyhow::
     let address = place.address(kind::NGINX, workers, 8080);
     let dir = tempfile::tempdir_in(place.folder())?.keep();
     let dir = dir.display().to_string();
-    // Its head has less than a KiB, and nginx' default is 4.
+    // The response header is under 1 KiB, and nginx's default buffer is 4 KiB.
     let buffer_kib = (data.value_bytes / 1024 + 4).min(BUFFER_KIB_MAX);
     let user = if is_root() { "user root;" } else { "" };
     let config = include_str!("nginx.conf")
@@ -144,9 +144,9 @@ pub(crate) async fn nginx(place: &Place, data: Data, workers: usize) -> anyhow::
     Ok(Server { address, processes })
 }
 
-/// Two peers of groupcache, each with so many cores. All requests go to the first, which asks the second for the keys
-/// that are not its own; its hot cache keeps a tenth of those answers for good, so that it soon has nearly all popular
-/// keys itself.
+/// Starts two groupcache peers with `workers` cores each. All requests go to the first, which fetches the keys that it
+/// does not own from the second. Its hot cache permanently keeps a tenth of those responses, so it soon holds nearly
+/// all popular keys.
 pub(crate) async fn groupcache(
     place: &Place,
     rows: &Path,
@@ -173,7 +173,7 @@ pub(crate) async fn groupcache(
     })
 }
 
-/// Where the peers of [`groupcache`] tell how many loads they made.
+/// The addresses at which the peers of [`groupcache`] report their load counts.
 pub(crate) fn groupcache_peers(place: &Place, workers: usize) -> [SocketAddr; 2] {
     [2 * workers - 1, 2 * workers].map(|index| place.address(kind::GROUPCACHE, index, 8080))
 }
@@ -204,7 +204,7 @@ fn build_groupcache(place: &Place) -> anyhow::Result<PathBuf> {
     Ok(executable)
 }
 
-/// The ceiling: this executable as an HTTP server that answers a constant, as long as a value.
+/// Starts the ceiling: this executable as an HTTP server with a constant response of a value's size.
 pub(crate) async fn ceiling(place: &Place, data: Data, workers: usize) -> anyhow::Result<Server> {
     let address = place.address(kind::CEILING, workers, 8080);
     let words = [
@@ -224,7 +224,7 @@ pub(crate) async fn ceiling(place: &Place, data: Data, workers: usize) -> anyhow
     own(place, "axum", &args, address).await
 }
 
-/// This executable in another role.
+/// Starts this executable in another role.
 async fn own(
     place: &Place,
     name: &'static str,
@@ -240,7 +240,7 @@ async fn own(
     })
 }
 
-/// Redis that saves nothing. One thread executes all commands; with more workers others read and write for it.
+/// Starts Redis without persistence. One thread executes all commands; additional workers are I/O threads.
 pub(crate) async fn redis(place: &Place, workers: usize) -> anyhow::Result<Server> {
     redis_compatible(place, "redis-server", workers).await
 }

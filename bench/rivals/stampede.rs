@@ -1,5 +1,5 @@
-//! Ten thousand callers of one cold key whose load takes 100 ms, and the same callers again when it is
-//! warm: how many loads there were, and what the callers waited for beyond the one.
+//! Ten thousand concurrent requests for one cold key whose load takes 100 ms, repeated once the key is warm. Measures
+//! the number of loads, and the latency beyond that of one load.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,27 +18,27 @@ use crate::servers::{self, cores};
 use crate::testkit::http::{Connection, get_text};
 use crate::workload::{ROWS, path};
 
-/// Callers, each with a connection of its own.
+/// Number of callers, each with its own connection.
 const CALLERS: usize = 10_000;
 
-/// Connections that are being opened at once: below the kernel's backlog, beyond which a SYN is lost.
+/// Concurrent connection attempts. Below the listen backlog, beyond which the kernel drops SYNs.
 const OPENING: usize = 256;
 
 /// How long a load takes.
 pub(crate) const LOAD: Duration = Duration::from_millis(100);
 
-/// How long the callers may take in all.
+/// Timeout for all callers together.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Medians of one rival, and the samples they are of.
+/// One system's medians, and the underlying samples.
 #[derive(Serialize)]
 pub(crate) struct Measured {
     pub(crate) name: &'static str,
-    /// The most of any round.
+    /// The maximum over all rounds.
     pub(crate) loads: u64,
     pub(crate) cold: Latencies,
     pub(crate) warm: Latencies,
-    /// The 99th percentile of the cold callers beyond the load and that of the warm ones.
+    /// The cold p99, minus the load time and the warm p99.
     pub(crate) excess_ms: f64,
     samples: Vec<Sample>,
 }
@@ -51,7 +51,7 @@ struct Sample {
     warm: Latencies,
 }
 
-/// From a caller's own request to its answer.
+/// Latencies from each caller's request to its response.
 #[derive(Clone, Copy, Serialize)]
 pub(crate) struct Latencies {
     pub(crate) p50_ms: f64,
@@ -59,7 +59,7 @@ pub(crate) struct Latencies {
     pub(crate) max_ms: f64,
 }
 
-/// Measures gcache and groupcache, in turns, each round with a key that nobody asked for before.
+/// Measures gcache and groupcache alternately, with a new key in each round.
 pub(crate) async fn measure(place: &Place, scale: &Scale) -> anyhow::Result<Vec<Measured>> {
     let rows = ROWS.rows_file(place)?;
     let latency = format!("{}ms", LOAD.as_millis());
@@ -122,7 +122,7 @@ fn measured(name: &'static str, samples: Vec<Sample>) -> Measured {
     }
 }
 
-/// The callers ask for the key while it is cold, and again.
+/// Requests the key while it is cold, and again when it is warm.
 async fn both(server: SocketAddr, key: &str) -> anyhow::Result<(Latencies, Latencies)> {
     let connections = connect_all(server).await?;
     let (connections, cold) = timeout(PATIENCE, fire(connections, key)).await??;
@@ -145,7 +145,7 @@ async fn connect_all(server: SocketAddr) -> anyhow::Result<Vec<Connection>> {
     opened.context("a place among the connections")
 }
 
-/// All ask at once.
+/// Sends all requests at once.
 async fn fire(
     connections: Vec<Connection>,
     key: &str,

@@ -1,5 +1,5 @@
-//! What the comparison with rivals makes of many rounds, for its tests: `cargo nextest run -E 'binary(rivals)'`. What
-//! measures needs the rivals and is in `main`.
+//! Tests of the comparison's statistics and reports: `cargo nextest run -E 'binary(rivals)'`. The measurements need the
+//! other servers, and are in `main`.
 #![expect(dead_code, reason = "main uses all of it")]
 
 mod hits {
@@ -61,7 +61,7 @@ fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
     assert_eq!(ratio.to_string(), "2.00 × (1.00 to 4.00)");
 }
 
-/// Who had his turn when, in two rounds of three that must end by then.
+/// The turn numbers of three settings in two rounds with the deadline `until`.
 async fn turns(until: Instant) -> Vec<Vec<usize>> {
     let scale = Scale {
         repeats: 2,

@@ -1,4 +1,4 @@
-//! What rivals hold and are asked for: rows whose values are made of their keys, and Zipf sequences of those keys.
+//! The workload: rows whose values are derived from their keys, and Zipf sequences of those keys.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -11,27 +11,27 @@ use rand_distr::Zipf;
 
 use crate::place::Place;
 
-/// Requests after which a sequence begins again, unless there are more keys.
+/// The length of a request sequence, unless there are more keys.
 const SEQUENCE: usize = 1 << 18;
 
-/// Requests for many keys after which their sequence begins again.
+/// The length of a sequence of multi-get requests.
 const BODIES: usize = 1 << 12;
 
-/// Where the rows are, at every rival that speaks HTTP.
+/// The path of the rows on every HTTP server.
 const ROWS_PATH: &str = "/v1/rows";
 
-/// Rows by number: from 0 to `keys`, one more than that, as some tools count from 0 and others from 1.
+/// Rows numbered from 0 to `keys` inclusive, because some tools count from 0 and others from 1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Data {
-    /// What every key begins with.
+    /// The key prefix.
     pub(crate) start: &'static str,
-    /// The number behind it has at least so many digits.
+    /// The minimum number of digits after the prefix.
     pub(crate) digits: usize,
     pub(crate) keys: usize,
     pub(crate) value_bytes: usize,
 }
 
-/// Keys of 16 bytes, as redis-benchmark writes them, with values of 100.
+/// 16-byte keys in redis-benchmark's format, with 100-byte values.
 pub(crate) const ROWS: Data = Data {
     start: "key:",
     digits: 12,
@@ -46,7 +46,7 @@ impl Data {
         format!("{start}{number:0digits$}")
     }
 
-    /// The value of `key`: text that only this key has.
+    /// The value of `key`, which is unique to it.
     pub(crate) fn value(self, key: &str) -> String {
         let mut value = key.repeat(self.value_bytes / key.len() + 1);
         value.truncate(self.value_bytes);
@@ -71,7 +71,7 @@ impl Data {
         place.write("rows.csv", &rows)
     }
 
-    /// The paths that wrk asks for, of so many of the keys.
+    /// Writes the paths that wrk requests: a Zipf sequence over `keys` keys.
     pub(crate) fn paths_file(self, place: &Place, keys: usize) -> anyhow::Result<PathBuf> {
         let mut paths = String::new();
         for number in zipf(keys)?.take(SEQUENCE.max(keys)) {
@@ -80,7 +80,7 @@ impl Data {
         place.write("paths.txt", &paths)
     }
 
-    /// The same of all keys, each as often as any other.
+    /// Writes the path of every key once, in random order.
     pub(crate) fn uniform_file(self, place: &Place) -> anyhow::Result<PathBuf> {
         let mut numbers: Vec<usize> = (1..=self.keys).collect();
         numbers.shuffle(&mut StdRng::seed_from_u64(1));
@@ -91,7 +91,7 @@ impl Data {
         place.write("uniform.txt", &paths)
     }
 
-    /// What wrk posts to gcache: requests for so many different keys each.
+    /// Writes the multi-get requests that wrk posts to gcache, each with `keys` distinct keys.
     pub(crate) fn bodies_file(self, place: &Place, keys: usize) -> anyhow::Result<PathBuf> {
         let mut numbers = zipf(self.keys)?;
         let mut bodies = String::new();
@@ -114,7 +114,7 @@ pub(crate) fn path(key: &str) -> String {
     format!("{ROWS_PATH}/{key}")
 }
 
-/// Numbers from 1 to `keys` without an end: Zipf with exponent 0.99, the same in every run.
+/// An infinite, reproducible Zipf sequence with exponent 0.99 over the numbers from 1 to `keys`.
 fn zipf(keys: usize) -> anyhow::Result<impl Iterator<Item = usize>> {
     let ranks = Zipf::new(keys as f64, 0.99)?.sample_iter(StdRng::seed_from_u64(1));
     Ok(ranks.map(move |rank: f64| (rank as usize).clamp(1, keys)))

@@ -1,6 +1,6 @@
--- The load of the HTTP comparison, the same for every rival: the requests of a file, in its order (a
--- Zipf sequence), each thread from a place of its own. A line is the path of a GET, or path and body of
--- a POST. Requests are formatted once and not per request, so that wrk does little beside sending them.
+-- The load of the HTTP comparison, identical for every server. Sends the requests of a file in order (a Zipf sequence),
+-- each thread from its own offset. A line is the path of a GET, or the path and body of a POST. Requests are formatted
+-- in advance to minimize wrk's own CPU usage.
 --
 -- wrk … -s wrk.lua URL -- FILE
 

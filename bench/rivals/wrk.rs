@@ -1,4 +1,4 @@
-//! wrk: the load of the HTTP comparison.
+//! Runs wrk, the load generator of the HTTP comparison.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,17 +11,17 @@ use serde::Deserialize;
 
 use crate::process::find;
 
-/// How long wrk may take beyond its time before it is ended.
+/// How long wrk may overrun its duration before it is terminated.
 const MARGIN_SECONDS: u64 = 20;
 
-/// What one run of wrk saw; the fields are those of wrk.lua.
+/// The results of one wrk run, with the fields that wrk.lua prints.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Seen {
     pub(crate) requests: u64,
     pub(crate) duration_us: u64,
     pub(crate) p50_us: u64,
     pub(crate) p99_us: u64,
-    /// Statuses other than 2xx and 3xx, and what went wrong on connections.
+    /// Socket errors, and statuses other than 2xx and 3xx.
     pub(crate) errors: u64,
 }
 
@@ -31,7 +31,7 @@ impl Seen {
     }
 }
 
-/// How wrk is started.
+/// The options of a wrk run.
 #[derive(Clone, Copy)]
 pub(crate) struct Load<'a> {
     /// A file with a request in each line, as wrk.lua reads them.
@@ -41,7 +41,7 @@ pub(crate) struct Load<'a> {
 }
 
 impl Load<'_> {
-    /// Sends load for so many seconds.
+    /// Sends load for `seconds`.
     pub(crate) fn run(&self, server: SocketAddr, seconds: u64) -> anyhow::Result<Seen> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/rivals/wrk.lua");
         let threads = self.threads.min(self.connections);
@@ -66,7 +66,7 @@ impl Load<'_> {
     }
 }
 
-/// The processor time of the tools that have run and ended.
+/// The CPU time of the tools that have exited.
 pub(crate) fn tools_cpu() -> Duration {
     let Ok(usage) = getrusage(UsageWho::RUSAGE_CHILDREN) else {
         return Duration::ZERO;

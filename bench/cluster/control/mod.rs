@@ -1,8 +1,7 @@
-//! What the control plane costs: three real nodes on this machine, on a disk that really syncs.
+//! Measures the cost of the control plane with three real nodes on this machine, on a disk that honors fsync.
 //!
-//! `just bench-control [--commits N] [--folder DIR]` prints Markdown: how long a commit takes, as its
-//! client sees it and as the leader does; what the disk takes for a sync alone; what idle nodes use of a
-//! core; and how large the replicated state is.
+//! `just bench-control [--commits N] [--folder DIR]` prints Markdown: commit latency at the client and at the leader,
+//! the disk's own fsync latency, the CPU usage of idle nodes, and the size of the replicated state.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -30,16 +29,16 @@ use crate::testkit::processes::Processes;
 
 const NODES: usize = 3;
 
-/// How long idle processes are watched.
+/// How long idle CPU usage is measured.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// Writes of the disk alone.
+/// Number of synced writes in the disk baseline.
 const SYNCS: usize = 500;
 
-/// Bytes of each: as many as a commit writes, about.
+/// Size of each write, roughly that of a commit.
 const SYNC_BYTES: usize = 400;
 
-/// Members of the state whose size is told.
+/// Number of members in the state whose size is reported.
 const MEMBERS: u64 = 12;
 
 #[derive(clap::Args)]
@@ -55,10 +54,10 @@ pub(crate) struct Args {
     bench: bool,
 }
 
-/// Measures all of it, and prints it.
+/// Runs all measurements and prints the results.
 ///
 /// # Errors
-/// A process or the disk does not do what it should.
+/// A process or a disk operation failed.
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn measure(args: Args) -> anyhow::Result<()> {
     let Args {
@@ -107,7 +106,7 @@ pub(crate) async fn measure(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How long this disk takes for an append that is synced.
+/// Measures the latency of synced appends on this disk.
 fn syncs(folder: &Path) -> anyhow::Result<Vec<Duration>> {
     let mut file = File::create(folder.join("syncs"))?;
     let bytes = [1; SYNC_BYTES];
@@ -120,7 +119,7 @@ fn syncs(folder: &Path) -> anyhow::Result<Vec<Duration>> {
     (0..SYNCS).map(|_| sync()).collect()
 }
 
-/// Batches that a node has written to its log and synced so far.
+/// The number of batches that a node has synced to its Raft log so far.
 async fn syncs_of(nodes: &Processes, node: usize) -> u64 {
     let text = nodes.node_metrics(node).await;
     sum(&text, "gcache_raft_synced_batches_total", &[]) as u64
@@ -132,7 +131,7 @@ fn cpu(nodes: &Processes) -> anyhow::Result<Vec<Duration>> {
     used.collect::<Option<_>>().context("a node has ended")
 }
 
-/// Commits so many commands through the leader, one after another, on one connection.
+/// Commits `commits` commands sequentially through the leader, on one connection.
 async fn commit(nodes: &Processes, leader: usize, commits: u64) -> anyhow::Result<Vec<Duration>> {
     let channel = Channel::from_shared(format!("http://{}", nodes.target(leader)))?;
     let caller = Caller::from(Ipv4Addr::UNSPECIFIED);
@@ -161,7 +160,7 @@ async fn commit(nodes: &Processes, leader: usize, commits: u64) -> anyhow::Resul
     Ok(took)
 }
 
-/// A member that nobody can reach: nobody listens at that address of this machine.
+/// An unreachable member: nothing listens on its local address.
 fn joiner(name: &str, incarnation: u64) -> Joiner {
     Joiner {
         name: name.into(),
@@ -181,7 +180,7 @@ fn joiner(name: &str, incarnation: u64) -> Joiner {
     }
 }
 
-/// What each process uses of a core while nothing happens, in percent.
+/// The idle CPU usage of each process, in percent of a core.
 async fn idle(nodes: &Processes) -> anyhow::Result<Vec<String>> {
     let (began, before) = (Instant::now(), cpu(nodes)?);
     sleep(IDLE).await;
@@ -194,7 +193,7 @@ async fn idle(nodes: &Processes) -> anyhow::Result<Vec<String>> {
     Ok((0..NODES).map(percent).collect())
 }
 
-/// The leader's own histogram: the bounds that so many of its commits are within.
+/// Commit latency quantiles, as bucket limits of the leader's histogram.
 fn leaders_view(metrics: &str) -> String {
     let buckets = crate::testkit::metrics::parse(metrics)
         .filter(|it| it.name == "gcache_raft_commit_seconds_bucket");
@@ -227,7 +226,7 @@ fn row(name: &str, took: &[Duration]) -> String {
     format!("| {name} | {} |\n", shares.join(" | "))
 }
 
-/// The encoded state of a cluster whose partitions are placed.
+/// The encoded size of the cluster state with all partitions assigned.
 fn state_bytes() -> anyhow::Result<usize> {
     let mut state = State::found(Founding {
         cluster: ClusterId(1),

@@ -15,13 +15,13 @@ use crate::testkit::process::Process;
 use crate::testkit::processes::{Processes, Seeds, index_of};
 use crate::testkit::wait::pause;
 
-/// Longer than anything here takes; reached only if it never happens.
+/// Timeout for every wait, long enough that only a real failure reaches it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Between two looks.
+/// Poll interval.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// How long one HTTP request may take.
+/// Timeout of one HTTP request.
 const REQUEST_MAX: Duration = Duration::from_secs(15);
 
 /// A cluster with a file origin, whose first three nodes are the seeds.
@@ -36,13 +36,13 @@ pub(super) fn configure(folder: &Path, nodes: usize) -> Builder {
         .file("rows.jsonl", &rows.collect::<String>())
 }
 
-/// What `cluster status` tells.
+/// The output of `cluster status`.
 fn status(cluster: &Processes) -> anyhow::Result<Value> {
     let told = cluster.operate_blocking(&["cluster", "status", "--json"])?;
     Ok(serde_json::from_str(&told)?)
 }
 
-/// The index of the node that leads.
+/// The index of the leader.
 pub(super) fn leader(cluster: &Processes) -> anyhow::Result<usize> {
     let status = status(cluster)?;
     status["leader"]
@@ -51,7 +51,7 @@ pub(super) fn leader(cluster: &Processes) -> anyhow::Result<usize> {
         .context("no leader is elected")
 }
 
-/// Waits until so many members are up and own their share, and three of them vote.
+/// Waits until `nodes` members are up and own their share of partitions, and three of them are voters.
 pub(super) fn complete(cluster: &Processes, nodes: usize) -> anyhow::Result<()> {
     let fair = 4096 / nodes as u64;
     until("the cluster is complete", || {
@@ -73,7 +73,7 @@ pub(super) fn complete(cluster: &Processes, nodes: usize) -> anyhow::Result<()> 
     })
 }
 
-/// Waits until a frontend answers for the group.
+/// Waits until a frontend serves the group.
 pub(super) fn serves(cluster: &Processes, frontend: usize) -> anyhow::Result<()> {
     until("a frontend serves", || {
         match ask(cluster.http(frontend), "GET", "/v1/bench/1")? {
@@ -102,7 +102,7 @@ pub(super) fn cpu(cluster: &Processes) -> Duration {
     all.map(Process::cpu).sum()
 }
 
-/// Looks until `look` succeeds.
+/// Polls until `look` succeeds.
 pub(super) fn until<T>(claim: &str, look: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let began = Instant::now();
     loop {
@@ -114,7 +114,7 @@ pub(super) fn until<T>(claim: &str, look: impl Fn() -> anyhow::Result<T>) -> any
     }
 }
 
-/// The status of an answer.
+/// Sends an HTTP request and returns the response status.
 pub(super) fn ask(server: SocketAddr, method: &str, path: &str) -> anyhow::Result<u16> {
     Ok(ask_blocking(server, method, path, REQUEST_MAX)?.0)
 }

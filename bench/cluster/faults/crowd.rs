@@ -1,4 +1,4 @@
-//! Many nodes and frontends at rest, and how soon all know of a change.
+//! Measures a large idle cluster, and how fast a change propagates through it.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use super::row;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::pause;
 
-/// How long they are watched at rest.
+/// How long the idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// Changes that all have to hear of.
+/// Number of changes whose propagation is timed.
 const CHANGES: usize = 10;
 
 pub(crate) fn measure(nodes: usize, frontends: usize, folder: &TempDir) -> anyhow::Result<String> {
@@ -42,7 +42,7 @@ pub(crate) fn measure(nodes: usize, frontends: usize, folder: &TempDir) -> anyho
     ))
 }
 
-/// How long after a command began all frontends go by what it changed.
+/// The time from the start of a group reset until all frontends have applied it.
 fn told(cluster: &Processes, frontends: usize) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let told = cluster.operate_blocking(&["group", "reset", "bench", "--json"])?;

@@ -1,4 +1,4 @@
-//! Three nodes that are started at the same moment, and a fourth.
+//! Bootstraps three nodes that start simultaneously, then adds a fourth.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::cluster::{complete, configure};
 use super::row;
 
-/// How long it takes to become one cluster, and for a fourth to own its share.
+/// Measures the time to form a cluster, and the time until a fourth node owns its share of partitions.
 pub(crate) fn measure(
     starts: usize,
     folder: impl Fn() -> anyhow::Result<TempDir>,

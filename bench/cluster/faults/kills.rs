@@ -1,4 +1,4 @@
-//! kill -9 of the leader, again and again, under reads.
+//! Repeatedly kills the leader with SIGKILL under a read load.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,10 +17,10 @@ use crate::testkit::wait::pause;
 /// Keys that are read and deleted: every node owns some.
 const KEYS: usize = 64;
 
-/// Between two reads.
+/// Interval between reads.
 const READ_EVERY: Duration = Duration::from_millis(2);
 
-/// What becomes of metadata writes, deletes and reads around each kill.
+/// Measures the effect of each kill on metadata writes, deletes and reads.
 pub(crate) fn measure(kills: usize, folder: &TempDir) -> anyhow::Result<String> {
     let mut cluster = configure(folder.path(), 3).frontends(1).spawn();
     complete(&cluster, 3)?;
@@ -66,7 +66,7 @@ pub(crate) fn measure(kills: usize, folder: &TempDir) -> anyhow::Result<String> 
     Ok(told)
 }
 
-/// How long after one kill.
+/// Recovery times after one kill.
 struct Took {
     applied: Duration,
     deleted: Duration,
@@ -75,7 +75,7 @@ struct Took {
 
 fn one(cluster: &mut Processes, folder: &TempDir, kill: usize) -> anyhow::Result<Took> {
     let leader = leader(cluster)?;
-    // Another time to live each time, so that there is something to apply.
+    // A different TTL each time, so that there is a change to apply.
     let groups = format!(
         "[groups.bench]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '{}s'\n",
         61 + kill
@@ -87,7 +87,7 @@ fn one(cluster: &mut Processes, folder: &TempDir, kill: usize) -> anyhow::Result
     let (applied, deleted, reset) = thread::scope(|scope| {
         let (cluster, http) = (&*cluster, cluster.http(0));
         let deleting = scope.spawn(move || deletes_go_on(http).map(|()| began.elapsed()));
-        // A reset after every other kill: else it would wait behind what is applied.
+        // Reset only after every other kill, because the reset and the apply would queue behind each other.
         let resetting = (kill % 2 == 1).then(|| {
             scope.spawn(move || acknowledged(cluster, &["group", "reset", "bench"], began))
         });
@@ -105,13 +105,13 @@ fn one(cluster: &mut Processes, folder: &TempDir, kill: usize) -> anyhow::Result
     })
 }
 
-/// How long after `began` a command succeeds.
+/// The time from `began` until a command succeeds.
 fn acknowledged(cluster: &Processes, args: &[&str], began: Instant) -> anyhow::Result<Duration> {
     until("a command is done", || cluster.operate_blocking(args))?;
     Ok(began.elapsed())
 }
 
-/// How long after `began` the groups are another revision: that is when a metadata write was accepted.
+/// The time from `began` until the groups' revision changes, which shows that a metadata write was accepted.
 /// The command itself returns once all nodes are known to have applied it.
 fn committed(cluster: &Processes, began: Instant, before: u64) -> anyhow::Result<Duration> {
     thread::scope(|scope| {

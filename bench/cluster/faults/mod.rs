@@ -1,7 +1,7 @@
-//! How fast a cluster forms, heals and tells: real processes that are started together and killed.
+//! Measures bootstrap, failover and propagation times by starting and killing real processes.
 //!
-//! `just bench-faults [--kills N] [--folder DIR]` prints Markdown. Everything is done as an operator and a
-//! client would: the commands of `gcache`, HTTP on the frontends.
+//! `just bench-faults [--kills N] [--folder DIR]` prints Markdown. It uses only the public interfaces: `gcache`
+//! commands and HTTP requests to the frontends.
 
 mod cluster;
 mod crowd;
@@ -37,10 +37,10 @@ pub(crate) struct Args {
     bench: bool,
 }
 
-/// Measures all of it, and prints it as it comes.
+/// Runs all measurements and prints each result when it is ready.
 ///
 /// # Errors
-/// Something of a cluster does not come about.
+/// A cluster did not reach an expected state.
 pub(crate) fn measure(args: Args) -> anyhow::Result<()> {
     let folder = args.folder.unwrap_or_else(std::env::temp_dir);
     let folder = || tempfile::tempdir_in(&folder).context("a folder for the data");
@@ -62,7 +62,7 @@ pub(crate) fn measure(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A row of the table: seconds, sorted.
+/// Formats a table row from the sorted durations, in seconds.
 fn row(what: &str, took: &[Duration]) -> String {
     let mut sorted = took.to_vec();
     sorted.sort();

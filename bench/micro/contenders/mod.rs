@@ -1,5 +1,4 @@
-//! The caches that are compared, behind one small interface, and the workload they all get: the
-//! same sequence of keys, Zipf with exponent 0.99, in the same order.
+//! A common interface to the compared caches, and their workload: one Zipf key sequence with exponent 0.99.
 
 use std::sync::Arc;
 
@@ -11,18 +10,18 @@ use crate::requests::{Key, VALUE_BYTES, cache, fill, key, request};
 /// Distinct keys.
 pub(crate) const KEYS: usize = 1_000_000;
 
-/// Entries every cache has room for.
+/// The capacity of every cache, in entries.
 pub(crate) const CAPACITY: usize = KEYS / 10;
 
 /// A cache under comparison. All hold owned keys and shared values of any length.
 pub(crate) trait Contender: Sync {
-    /// As reports name it.
+    /// The name in reports.
     const NAME: &'static str;
 
-    /// One with room for [`CAPACITY`] entries.
+    /// Creates a cache for [`CAPACITY`] entries.
     fn new() -> Self;
 
-    /// Looks up, and returns a byte of the value so that nothing is optimised away.
+    /// Looks up a key, and returns a byte of the value so that the read is not optimized away.
     fn get(&self, key: &Key) -> Option<u8>;
 
     /// Stores a value, copying it, as a fill from the network does.
@@ -37,7 +36,7 @@ pub(crate) trait Contender: Sync {
         is_hit
     }
 
-    /// How many entries it holds, once it has done what it put off.
+    /// The number of entries, after any deferred maintenance has run.
     fn len(&self) -> usize;
 }
 
@@ -123,7 +122,7 @@ impl Contender for QuickCache {
     }
 }
 
-/// The `lru` crate in one mutex: what one would write in an afternoon.
+/// The `lru` crate behind one mutex, as a naive baseline.
 pub(crate) struct Lru(Mutex<Entries>);
 
 type Entries = lru::LruCache<Box<[u8]>, Arc<[u8]>>;
@@ -181,7 +180,7 @@ impl Zipf {
         }
     }
 
-    /// The rank, from 0, that a uniform `u` in 0..1 falls on.
+    /// Maps a uniform `u` in 0..1 to a zero-based rank.
     fn rank(&self, u: f64) -> u64 {
         let uz = u * self.zeta;
         if uz < 1.0 {

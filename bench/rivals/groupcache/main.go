@@ -33,8 +33,7 @@ func main() {
 	flag.Parse()
 
 	runtime.GOMAXPROCS(*cores)
-	// With few rows the heap is small, and by default what requests leave behind would be collected dozens of times
-	// a second.
+	// With few rows the heap is small, and by default the garbage collector would run dozens of times a second.
 	debug.SetGCPercent(400)
 	debug.SetMemoryLimit(1 << 30)
 
@@ -62,7 +61,7 @@ func main() {
 		}
 		return dest.SetBytes(value)
 	}
-	// Room for all rows many times over: nothing is evicted.
+	// Far more than all rows need, so nothing is evicted.
 	group := groupcache.NewGroup("rows", 1<<30, groupcache.GetterFunc(load))
 
 	http.HandleFunc(prefix, func(w http.ResponseWriter, r *http.Request) {
@@ -73,7 +72,7 @@ func main() {
 			return
 		}
 		w.Header().Set("Content-Type", "text/plain")
-		// Else what is longer than a buffer goes in chunks.
+		// Otherwise a body larger than the buffer is sent with chunked encoding.
 		w.Header().Set("Content-Length", strconv.Itoa(value.Len()))
 		value.WriteTo(w)
 	})

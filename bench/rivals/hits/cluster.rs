@@ -23,7 +23,7 @@ use crate::testkit::wait::until;
 /// For filling the caches.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Connections that fill the caches, and the bytes of values that each asks for at once.
+/// Connections that fill the caches, and the bytes of values that each requests at once.
 const FILLERS: usize = 8;
 const FILL_BYTES: usize = 10_000;
 

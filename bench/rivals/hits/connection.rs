@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::rows::{KEY_BYTES, Rows, redis_key};
 use crate::testkit::resp::shown;
 
-/// Room for the head of an HTTP response.
+/// Buffer space for the head of an HTTP response.
 const HEAD_BYTES: usize = 1024;
 
 pub(super) struct Socket {
@@ -30,7 +30,7 @@ impl Socket {
         })
     }
 
-    /// Sends the request, and makes room for a response of this size.
+    /// Sends the request, and reserves space for a response of this size.
     async fn send(&mut self, response_bytes: usize) -> anyhow::Result<()> {
         self.stream.write_all(&self.request).await?;
         self.request.clear();

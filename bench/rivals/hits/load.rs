@@ -24,7 +24,7 @@ use crate::node;
 
 const WARM_UP: Duration = Duration::from_millis(80);
 
-/// So many connections can saturate a worker, and gcache needs this long to activate another.
+/// This many connections can saturate a worker, and gcache needs this long to activate another.
 const CROWD: usize = 256;
 const CROWD_WARM_UP: Duration = Duration::from_millis(600);
 

@@ -45,14 +45,14 @@ pub(crate) const ROUNDS: usize = 5;
 /// A case with an unstable ratio gets more rounds, up to this multiple.
 const MAX_ROUNDS_FACTOR: usize = 2;
 
-/// A round of the Rust client consists of so many turns per system. The speed of a shared machine drifts within seconds,
-/// so short turns let it affect all systems alike.
+/// A round of the Rust client consists of this many turns per system. The speed of a shared machine drifts within
+/// seconds, so short turns let it affect all systems alike.
 const TURNS_PER_ROUND: u32 = 6;
 
 /// The default time for which each system is measured in a round.
 pub(crate) const DURATION: Duration = Duration::from_millis(2_400);
 
-/// A case may repeat one of so many samples because they were disturbed. That bounds the run's time on a busy machine.
+/// A case may repeat one in this many samples because of interference, which limits the run time on a busy machine.
 const SAMPLES_PER_RETRY: usize = 6;
 
 /// The duration of the extra sample that is profiled.

@@ -24,7 +24,7 @@ use crate::servers::{self, Server};
 use crate::testkit::address::{HTTP, RESP};
 use crate::testkit::postgres::Postgres;
 
-/// Room for the connections of all clusters and two samples, and no statistics that a production server may not collect.
+/// Allows the connections of all clusters and two samples, and omits statistics that production may not collect.
 const POSTGRES_SETTINGS: [&str; 2] = ["max_connections=400", "pg_stat_statements.track=none"];
 
 const VALKEY: &str = "valkey-server";

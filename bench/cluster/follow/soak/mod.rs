@@ -195,7 +195,7 @@ impl Soak {
         Ok((soak, tasks))
     }
 
-    /// Runs `event`, waits until all groups have recovered and for so many more reads, and prints a row.
+    /// Runs `event`, waits until all groups have recovered and for the given number of further reads, and prints a row.
     async fn step(
         &mut self,
         name: &str,
