@@ -13,7 +13,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// The faults of a dashboard's JSON, one line each.
+/// The problems in a dashboard's JSON, one line each.
 pub fn faults(dashboard: &Value) -> Vec<String> {
     let variables = list(&dashboard["templating"]["list"]);
     let mut faults = Vec::new();

@@ -1,4 +1,4 @@
-//! What Grafana would draw wrongly or not at all, and what a reader would not understand.
+//! Checks for panels that Grafana would draw incorrectly or not at all, or that a reader would not understand.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use crate::dashboard::COLUMNS;
 use crate::panel::{threshold, value};
 use crate::source::{Dashboard, Kind, Panel};
 
-/// The units that are used, by Grafana's names: it takes others for a text to append.
+/// The allowed units, by their Grafana IDs. Grafana treats an unknown unit as a literal suffix.
 const UNITS: [&str; 12] = [
     "s",
     "bytes",
@@ -23,10 +23,10 @@ const UNITS: [&str; 12] = [
     "dateTimeAsIso",
 ];
 
-/// Ranges of rates over time. Others miss scrapes, or hide what is short.
+/// The allowed rate windows. Others miss scrapes or hide short spikes.
 const RANGES: [&str; 2] = ["$__rate_interval", "$__range"];
 
-/// The faults of all dashboards, one line each.
+/// The problems of all dashboards, one line each.
 pub fn faults(dashboards: &[(String, Dashboard)]) -> Vec<String> {
     let uids: Vec<&str> = dashboards.iter().map(|(_, it)| it.uid.as_str()).collect();
     let mut faults = Vec::new();
@@ -60,7 +60,7 @@ pub fn faults(dashboards: &[(String, Dashboard)]) -> Vec<String> {
     faults
 }
 
-/// Every line of panels is as wide as the dashboard.
+/// Checks that every line of panels fills the dashboard's width.
 fn widths(panels: &[Panel]) -> Option<String> {
     let mut width = 0;
     for panel in panels {

@@ -1,4 +1,4 @@
-//! A dashboard as Grafana wants it: rows of panels, and what is chosen and marked.
+//! Builds a dashboard's Grafana JSON: rows of panels, variables and annotations.
 
 use serde_json::{Value, json};
 
@@ -6,13 +6,13 @@ use crate::panel::{self, source};
 use crate::source::{Dashboard, Panel, Row, Scope};
 use crate::{promql, variables};
 
-/// The columns of a dashboard.
+/// The width of Grafana's grid.
 pub const COLUMNS: u32 = 24;
 
-/// What Grafana 11 knows; later ones bring it to their own.
+/// The schema version of Grafana 11. Later versions migrate it.
 const SCHEMA: u32 = 39;
 
-/// Panels beside each other, as wide as the dashboard at most.
+/// Splits a row into lines of panels that fit the dashboard's width.
 fn lines(row: &Row) -> Vec<Vec<&Panel>> {
     let mut lines: Vec<Vec<&Panel>> = Vec::new();
     let mut width = COLUMNS;
@@ -29,7 +29,7 @@ fn lines(row: &Row) -> Vec<Vec<&Panel>> {
     lines
 }
 
-/// Makes the dashboard.
+/// Builds the dashboard's JSON.
 pub fn build(described: &Dashboard) -> Value {
     let about = json!({"mode": "markdown", "content": described.about});
     let mut panels = vec![json!({

@@ -1,14 +1,13 @@
-//! Makes grafana/dashboards/*.json from grafana/panels/*.toml: `just dashboards`. With `--check` it writes nothing, and
-//! fails if a file is not as it would write it.
+//! Generates grafana/dashboards/*.json from grafana/panels/*.toml: `just dashboards`. With `--check` it writes nothing,
+//! and fails if a file is out of date.
 //!
-//! A package of its own, so that a panel is changed in seconds: it needs nothing that gcache is built from but the
-//! catalogue of its metrics.
+//! It is a separate package that needs only gcache's metric catalogue, so that a panel change takes seconds to build.
 //!
-//! - `source` is what a description says, `promql` finds the series in an expression.
-//! - `dashboard`, `variables`, `panel` and `color` make Grafana's JSON, and `query` its PromQL.
+//! - `source` defines the TOML format, and `promql` finds the series in an expression.
+//! - `dashboard`, `variables`, `panel` and `color` build Grafana's JSON, and `query` its PromQL.
 //! - `audit` checks that JSON for settings that would mislead.
-//! - `check` looks for what Grafana would draw wrongly or not at all, `names` for series that nobody counts, and for
-//!   metrics that nobody shows.
+//! - `check` finds panels that Grafana would draw incorrectly or not at all, and `names` finds unknown series and
+//!   unused metrics.
 
 mod audit;
 #[expect(dead_code, reason = "gcache makes more of its catalogue")]
@@ -33,7 +32,7 @@ use anyhow::{Context, bail};
 
 use self::source::Dashboard;
 
-/// The folder `grafana/` of the checkout that Cargo runs in, or else of the one that this was built from.
+/// The `grafana/` directory of the checkout that Cargo runs in, or else of the one that this was built from.
 fn root() -> PathBuf {
     let package = std::env::var_os("CARGO_MANIFEST_DIR");
     PathBuf::from(package.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into())).join("..")
@@ -97,7 +96,7 @@ fn run() -> anyhow::Result<String> {
     ))
 }
 
-/// The files of a folder that end so, in order.
+/// The files in `folder` with the extension `end`, sorted.
 fn files(folder: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
     let entries =
         fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
@@ -112,7 +111,7 @@ fn files(folder: &Path, end: &str) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// The dashboards that are described, by the names of their files.
+/// The dashboard definitions, by file name.
 fn read(folder: &Path) -> anyhow::Result<Vec<(String, Dashboard)>> {
     let read = |path: PathBuf| {
         let text = fs::read_to_string(&path)?;
@@ -123,7 +122,7 @@ fn read(folder: &Path) -> anyhow::Result<Vec<(String, Dashboard)>> {
     files(folder, "toml")?.into_iter().map(read).collect()
 }
 
-/// The text of all rules of Prometheus.
+/// The text of all Prometheus rule files.
 fn rules(folder: &Path) -> anyhow::Result<String> {
     let texts = files(folder, "yml")?.into_iter().map(fs::read_to_string);
     let texts: Vec<String> = texts.collect::<Result<_, _>>()?;

@@ -1,4 +1,4 @@
-//! Every series that is drawn is counted, and every metric that is counted is drawn or alerts.
+//! Checks that every queried series is exported, and that every exported metric is used by a panel or an alert.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,10 @@ use crate::catalogue::{self, Kind, Metric, Values};
 use crate::promql::{Selector, selectors};
 use crate::source::Dashboard;
 
-/// Labels that every series has: of the process, and of the place where Prometheus found it.
+/// Labels allowed on every series, such as those of the process and of the scrape target.
 const EVERYWHERE: [&str; 7] = ["cluster", "node", "role", "zone", "job", "instance", "le"];
 
-/// The metric of a series, which may be a part of a histogram.
+/// The metric of a series, which may be a histogram's bucket, sum or count.
 pub fn metric(series: &str) -> Option<&'static Metric> {
     let parts = ["_bucket", "_sum", "_count"].iter();
     let whole = parts
@@ -24,7 +24,7 @@ pub fn metric(series: &str) -> Option<&'static Metric> {
     whole.or_else(|| catalogue::find(series).filter(is_whole))
 }
 
-/// The faults of the dashboards and of the rules, one line each.
+/// The problems of the dashboards and the rules, one line each.
 pub fn faults(dashboards: &[(String, Dashboard)], rules: &str) -> Vec<String> {
     let recorded = rules.lines().filter_map(|line| line.split_once("record: "));
     let recorded: BTreeSet<&str> = recorded
@@ -59,7 +59,7 @@ fn current() -> impl Iterator<Item = &'static str> {
     current.map(|metric| metric.name)
 }
 
-/// What is wrong with a series.
+/// The problem with a selector, if any.
 fn fault(selector: &Selector<'_>, recorded: &BTreeSet<&str>) -> Option<String> {
     let name = selector.name;
     // grafana/exporter/tests checks the CloudWatch series against the exporter's configuration.

@@ -1,14 +1,14 @@
-//! A panel as Grafana wants it.
+//! Builds a panel's Grafana JSON.
 
 use serde_json::{Map, Value, json};
 
 use crate::source::{Kind, Panel, Query, Scope};
 use crate::{color, query};
 
-/// Lines that are bounds: dashed, and not stacked upon the others.
+/// Series that show limits. They are dashed and never stacked.
 const BOUNDS: [&str; 2] = ["budget", "current"];
 
-/// Labels as the heads of columns.
+/// The column heading for each label.
 const HEADS: [(&str, &str); 14] = [
     ("group", "Group"),
     ("node", "Process"),
@@ -29,7 +29,7 @@ const HEADS: [(&str, &str); 14] = [
 /// Widths in pixels of the table columns with long texts.
 const COLUMN_WIDTHS: [(&str, u32); 3] = [("Alert", 230), ("Run", 290), ("Step", 330)];
 
-/// Between two lines of a table that shows moments: CloudWatch has a value a minute.
+/// The interval between the rows of a history table. CloudWatch has one value per minute.
 const HISTORY_STEP: &str = "1m";
 
 /// The text of a panel whose feature is not in use.
@@ -38,7 +38,7 @@ const NOT_CONFIGURED: &str = "Not configured";
 /// The color of a text that is neither good nor bad.
 const NEUTRAL: &str = "#8e8e8e";
 
-/// Where Grafana finds the data.
+/// The data source reference.
 pub fn source() -> Value {
     json!({"type": "prometheus", "uid": "${datasource}"})
 }
@@ -59,7 +59,7 @@ pub fn value(text: &str) -> Option<(&str, &str, &str)> {
     Some((number, text, color))
 }
 
-/// Makes a panel at its place.
+/// Builds a panel at the grid position `place`.
 pub fn build(panel: &Panel, id: u32, place: &Value, scope: Scope) -> Value {
     let asked = panel.asked();
     let targets = asked.iter().enumerate();
@@ -186,7 +186,7 @@ fn defaults(panel: &Panel) -> Value {
     if let Some(text) = no_value(panel) {
         defaults["noValue"] = text.into();
     }
-    // Else the least of what is drawn is no bar at all.
+    // Without a minimum of zero, the smallest value would have no bar.
     let lowest = matches!(panel.kind, Kind::Timeseries | Kind::Bargauge) && !panel.logarithmic;
     let min = panel.min.or(lowest.then_some(0.0));
     for (key, bound) in [("min", min), ("max", panel.max)] {
@@ -199,7 +199,7 @@ fn defaults(panel: &Panel) -> Value {
     }
     match panel.kind {
         Kind::Timeseries => defaults["custom"] = lines(panel),
-        // As it is, Grafana hides the last columns of a table with many.
+        // With the default minimum width, Grafana hides the last columns of a wide table.
         Kind::Table => defaults["custom"] = json!({"minWidth": 80}),
         _ => {}
     }
@@ -255,7 +255,7 @@ fn soft_max(panel: &Panel) -> Option<f64> {
     }
 }
 
-/// How lines over time are drawn.
+/// The line style of a time series panel.
 fn lines(panel: &Panel) -> Value {
     let scale = if panel.logarithmic {
         json!({"type": "log", "log": 10})
@@ -383,7 +383,7 @@ fn options(panel: &Panel, asked: &[Query]) -> Value {
     }
 }
 
-/// One line for each series, or for each moment, with a column for each query.
+/// Builds a table with one row per series or timestamp, and one column per query.
 fn transformations(panel: &Panel, asked: &[Query]) -> Value {
     let columns = asked.iter().enumerate().map(|(number, query)| {
         let name = format!("Value #{}", letter(number));

@@ -1,17 +1,17 @@
-//! Finds the series in an expression of PromQL, or in a file of rules.
+//! Finds the series in a PromQL expression or a rule file.
 
 use std::ops::Range;
 
-/// What names of series begin with. Everything else is a function, a keyword or a label.
+/// Prefixes of series names. Any other identifier is a function, a keyword or a label.
 const PREFIXES: [&str; 4] = ["gcache_", "gcache:", "process_", "aws_"];
 
-/// A series as an expression selects it.
+/// A series selector.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Selector<'a> {
     pub name: &'a str,
     /// Label, operator and value.
     pub matchers: Vec<(&'a str, &'a str, &'a str)>,
-    /// Where the matchers stand, braces included; empty behind the name if there are none.
+    /// The span of the matchers, including braces. Without matchers, an empty span after the name.
     braces: Range<usize>,
 }
 
@@ -52,7 +52,7 @@ pub fn selectors(text: &str) -> Vec<Selector<'_>> {
     found
 }
 
-/// The matchers between two braces. No value of ours has a comma or a quote in it.
+/// Parses the matchers between braces. Assumes that no value contains a comma or a quote.
 fn matchers(inside: &str) -> Vec<(&str, &str, &str)> {
     let matchers = inside.split(',').filter_map(|matcher| {
         let at = matcher.find(['=', '!'])?;
@@ -67,8 +67,7 @@ fn matchers(inside: &str) -> Vec<(&str, &str, &str)> {
     matchers.collect()
 }
 
-/// Puts matchers into every selector of `expr`: those that `wanted` gives for it, but none for a label that the
-/// expression matches itself.
+/// Adds the matchers that `wanted` returns to each selector of `expr`, except for labels that it already matches.
 pub fn narrow(expr: &str, wanted: impl Fn(&str) -> Vec<&'static str>) -> String {
     let mut narrowed = String::new();
     let mut from = 0;

@@ -1,4 +1,4 @@
-//! What grafana/panels/*.toml says.
+//! The format of grafana/panels/*.toml.
 
 use serde::Deserialize;
 
@@ -7,9 +7,9 @@ use serde::Deserialize;
 #[serde(deny_unknown_fields)]
 pub struct Dashboard {
     pub title: String,
-    /// By this others link to it; it never changes.
+    /// The ID that links use. It must never change.
     pub uid: String,
-    /// The question that it answers, on top of it.
+    /// The question that the dashboard answers, shown at its top.
     pub about: String,
     #[serde(default)]
     pub scope: Scope,
@@ -18,11 +18,11 @@ pub struct Dashboard {
     pub row: Vec<Row>,
 }
 
-/// What is chosen above the panels.
+/// Determines the variables above the panels.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scope {
-    /// A cluster, and processes of it.
+    /// A cluster and its processes.
     #[default]
     Processes,
     /// A cluster.
@@ -31,14 +31,14 @@ pub enum Scope {
     Experiment,
 }
 
-/// Moments that are marked in all panels over time.
+/// An annotation, shown in all time series panels.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Annotation {
     pub name: String,
-    /// Marks whenever it has a value other than 0.
+    /// The annotation appears wherever this is nonzero.
     pub expr: String,
-    /// May name labels: `{{service}}`.
+    /// May refer to labels: `{{service}}`.
     pub text: String,
     pub color: String,
 }
@@ -58,15 +58,15 @@ pub struct Panel {
     pub title: String,
     #[serde(rename = "type")]
     pub kind: Kind,
-    /// What its numbers are, by Grafana's name; none for plain numbers.
+    /// The Grafana unit ID, or none for plain numbers.
     #[serde(default)]
     pub unit: Option<String>,
-    /// In 24ths.
+    /// In grid columns, of 24.
     pub width: u32,
-    /// In lines of 38 pixels.
+    /// In grid rows of 38 pixels.
     #[serde(default)]
     pub height: Option<u32>,
-    /// What it tells, and what is normal.
+    /// What the panel shows, and which values are normal.
     pub description: String,
     #[serde(default)]
     pub queries: Vec<Query>,
@@ -91,7 +91,7 @@ pub struct Panel {
     pub min: Option<f64>,
     #[serde(default)]
     pub max: Option<f64>,
-    /// Of a table: a line for each moment instead of for each series.
+    /// Whether a table has one row per timestamp instead of per series.
     #[serde(default)]
     pub history: bool,
     /// The column that sorts a table, ascending. By default, the first query sorts it, descending.
@@ -107,12 +107,12 @@ pub struct Panel {
     /// Whether a tile's queries stay correct when every process is down. Other tiles then show a red "No data".
     #[serde(default)]
     pub covers_outage: bool,
-    /// The dashboard that tells more.
+    /// The dashboard that the panel links to for details.
     #[serde(default)]
     pub opens: Option<String>,
 }
 
-/// How a panel is drawn, by Grafana's names.
+/// The Grafana panel type.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -124,13 +124,13 @@ pub enum Kind {
     StateTimeline,
 }
 
-/// What a panel asks Prometheus.
+/// A panel's Prometheus query.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Query {
-    /// Without the labels `cluster`, `node` and `group`, which are put in.
+    /// PromQL without the `cluster`, `node` and `group` matchers, which the generator adds.
     pub expr: String,
-    /// The name of the line, with labels: `{{group}}`; of a table the name of the column.
+    /// The series name, which may refer to labels: `{{group}}`. In a table, the column heading.
     #[serde(default)]
     pub legend: String,
     /// The unit of a table's column.
@@ -149,7 +149,7 @@ impl Dashboard {
 }
 
 impl Kind {
-    /// Grafana's name.
+    /// The type's name in Grafana.
     pub fn name(self) -> &'static str {
         match self {
             Self::Timeseries => "timeseries",
@@ -161,7 +161,7 @@ impl Kind {
         }
     }
 
-    /// The height where a panel says none.
+    /// The default height.
     pub fn height(self) -> u32 {
         match self {
             Self::Stat => 3,
@@ -173,7 +173,7 @@ impl Kind {
 }
 
 impl Panel {
-    /// What it asks, quantiles included.
+    /// The panel's queries, including those for quantiles.
     pub fn asked(&self) -> Vec<Query> {
         let quantile = |(legend, quantile): (&str, &str), buckets: &String| Query {
             expr: format!(
