@@ -1,4 +1,4 @@
-//! Loopback addresses that belong to one test or bench, as long as it holds them.
+//! Loopback addresses reserved for one test or benchmark.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
@@ -9,9 +9,9 @@ pub(crate) const GRPC: u16 = 8001;
 pub(crate) const RAFT: u16 = 7000;
 pub(crate) const ADMIN: u16 = 2112;
 
-/// The addresses 127.N.0.0 to 127.N.255.255 for an N that no other test or bench on this machine has.
+/// The addresses 127.N.0.0 to 127.N.255.255, for an N that no other test or benchmark on this machine uses.
 ///
-/// The claim is a bound socket, so that it ends with the process that made it, however that ends.
+/// The reservation is a bound socket, so it is released however the process exits.
 #[derive(Debug)]
 pub(crate) struct Block {
     number: u8,
@@ -19,7 +19,7 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// Claims the first free block. 127.0 is left to what people run by hand.
+    /// Reserves the first free block. 127.0 is left for manual use.
     pub(crate) fn claim() -> Self {
         (1..=255)
             .find_map(|number| {
@@ -42,24 +42,24 @@ impl Block {
         self.host(2, index)
     }
 
-    /// Where the node with this index is after it has moved: 127.N.3.1 and up.
+    /// The address of the node with this index after it has moved: 127.N.3.1 and up.
     pub(crate) fn moved(&self, index: usize) -> Ipv4Addr {
         self.host(3, index)
     }
 
-    /// An address for what nodes are to reach, and which is none of theirs: 127.N.4.1.
+    /// An address for a service outside the cluster that nodes connect to: 127.N.4.1.
     pub(crate) fn outside(&self) -> Ipv4Addr {
         self.host(4, 0)
     }
 
-    /// The address 127.N.`kind`.1 and up, by an index from 0. Kinds up to 4 have a meaning, see above.
+    /// The address 127.N.`kind`.1 and up, by an index from 0. Kinds up to 4 are reserved by the methods above.
     pub(crate) fn host(&self, kind: u8, index: usize) -> Ipv4Addr {
-        let last = u8::try_from(index + 1).expect("few processes");
+        let last = u8::try_from(index + 1).expect("the index fits in an address");
         Ipv4Addr::new(127, self.number, kind, last)
     }
 }
 
-/// Whether nobody listens on `address`.
+/// Whether nothing listens on `address`.
 pub(crate) fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }

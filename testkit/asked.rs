@@ -1,5 +1,5 @@
-//! What the nodes of a cluster say of it over their control service, asked from here and not by a command: a look
-//! costs no process. Nothing here waits: each question is one look, which who waits repeats.
+//! Queries the nodes' control service directly, which avoids starting a process for each poll. Each function makes one
+//! attempt; callers that wait repeat it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -41,12 +41,12 @@ impl Processes {
             };
             let identity = Identity::new(caller.cluster.as_str(), Role::Operator, "test");
             let security = Security::open(&tls, identity, caller.address);
-            caller.security = security.expect("the bundle was made for operators");
+            caller.security = security.expect("the operator's bundle is valid");
         }
         caller
     }
 
-    /// What a node says of itself.
+    /// A node's own status.
     pub(crate) async fn status(
         &self,
         node: usize,
@@ -56,18 +56,18 @@ impl Processes {
         answer.map_err(|error| error.to_string())
     }
 
-    /// The state that a node has itself applied, whoever leads, and however old.
+    /// The state that a node has applied locally. It may be stale, and needs no leader.
     pub(crate) async fn applied(&self, node: usize, patience: Duration) -> Result<State, String> {
         let shown = control::shown(&self.target(node), patience).await;
         shown.map_err(|error| error.to_string())
     }
 
-    /// The state as the leader has it, which a quorum confirms: as new as everything that was acknowledged. Nodes that
-    /// do not answer cost nothing if the leader does.
+    /// The leader's state, confirmed by a quorum, so it includes every acknowledged change. Unresponsive nodes add no
+    /// delay if the leader responds.
     pub(crate) async fn agreed(&self, patience: Duration) -> Result<State, String> {
         let running = self.running();
         if running.is_empty() {
-            return Err("no node runs".into());
+            return Err("no node is running".into());
         }
         let targets = running.into_iter().map(|node| self.target(node));
         let asked = targets.map(|target| Box::pin(agreed(target, patience)));
@@ -75,7 +75,7 @@ impl Processes {
     }
 }
 
-/// The state that the node at `target` shows as the leader.
+/// The state of the node at `target`, if it is the leader.
 async fn agreed(target: Target, patience: Duration) -> Result<State, String> {
     let request = WatchRequest {
         epoch: 0,
@@ -87,14 +87,14 @@ async fn agreed(target: Target, patience: Duration) -> Result<State, String> {
     let first = tokio::time::timeout(patience, topologies.message()).await;
     let first = first.map_err(|error| error.to_string())?;
     let first = first.map_err(|status| status.message().to_owned())?;
-    let first = first.ok_or("it ends the stream")?;
+    let first = first.ok_or("the server closed the stream")?;
     if first.redirect.is_some() {
-        return Err(format!("{target} does not lead"));
+        return Err(format!("{target} is not the leader"));
     }
     State::decode(&first.state).map_err(|error| error.to_string())
 }
 
-/// Whether all of these and nobody else own the partitions, each its share, and nothing moves; else what is lacking.
+/// Checks that exactly these nodes own the partitions, in equal shares, and that no partition is moving.
 pub(crate) fn is_shared_out(state: &State, names: &[String]) -> Result<(), String> {
     let is_up = |id: NodeId| {
         let record = state.member(id);

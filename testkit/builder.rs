@@ -116,7 +116,7 @@ impl Builder {
         self
     }
 
-    /// Sets what the processes do not outlive.
+    /// Sets what the processes' lifetime is tied to.
     pub(crate) fn bond(mut self, bond: Bond) -> Self {
         self.processes.bond = bond;
         self

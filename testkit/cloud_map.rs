@@ -1,6 +1,6 @@
-//! A service of AWS Cloud Map as a test has it: it says what it is told to, and counts what it is asked.
+//! A mock of AWS Cloud Map that returns configured responses and counts calls.
 //!
-//! It speaks JSON 1.1 as the real one does, as far as `DiscoverInstances` and `DiscoverInstancesRevision` go.
+//! It implements `DiscoverInstances` and `DiscoverInstancesRevision` over JSON 1.1, like the real service.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,40 +12,40 @@ use axum::routing::post;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-/// What it answers.
+/// How the mock responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mood {
-    /// What is registered.
+    /// With the registered instances.
     #[default]
     Answers,
-    /// That it is asked too often.
+    /// With a throttling error.
     Throttles,
-    /// That nobody may ask.
+    /// With an access-denied error.
     Denies,
 }
 
 #[derive(Default)]
 struct Known {
     revision: i64,
-    /// Whether each is healthy.
+    /// Whether each instance is healthy.
     instances: BTreeMap<IpAddr, bool>,
     mood: Mood,
-    /// Calls by their operation.
+    /// Call counts by operation.
     calls: BTreeMap<String, usize>,
     /// The `Authorization` header of the last call.
     authorization: String,
 }
 
-/// Clones are the same service.
+/// Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct CloudMap(Arc<Mutex<Known>>);
 
 impl CloudMap {
-    /// Serves it on a free port of loopback, or again on this one, until the answer is dropped.
+    /// Serves on this loopback port, or on a free one if it is 0, until the returned guard is dropped.
     pub(crate) async fn serve(&self, port: u16) -> (SocketAddr, Serving) {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await;
         let listener = listener.expect("the port is free");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the listener is bound");
         let known = self.clone();
         let app = Router::new().route(
             "/",
@@ -57,24 +57,24 @@ impl CloudMap {
         (address, Serving(serving))
     }
 
-    /// Registers these instances, all healthy, in place of the others.
+    /// Replaces the registered instances with these, all healthy.
     pub(crate) fn register(&self, instances: impl IntoIterator<Item = IpAddr>) {
         self.set(instances.into_iter().map(|address| (address, true)));
     }
 
-    /// The same, with the health of each.
+    /// Replaces the registered instances, with a health status for each.
     pub(crate) fn set(&self, instances: impl IntoIterator<Item = (IpAddr, bool)>) {
         let mut known = self.0.lock();
         known.instances = instances.into_iter().collect();
         known.revision += 1;
     }
 
-    /// What it answers from now on.
+    /// Sets how the mock responds from now on.
     pub(crate) fn is(&self, mood: Mood) {
         self.0.lock().mood = mood;
     }
 
-    /// How many calls there were of each operation since the last look.
+    /// The number of calls of each operation since this method was last called.
     pub(crate) fn calls(&self) -> BTreeMap<String, usize> {
         std::mem::take(&mut self.0.lock().calls)
     }
@@ -117,7 +117,7 @@ impl CloudMap {
     }
 }
 
-/// Ends the server when it is dropped; its connections too.
+/// Stops the server and closes its connections when dropped.
 pub(crate) struct Serving(tokio::task::JoinHandle<()>);
 
 impl Drop for Serving {

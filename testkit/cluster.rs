@@ -25,9 +25,9 @@ pub(crate) const STATE_POLL: RangeInclusive<Duration> =
 pub(crate) const VOTERS: usize = 3;
 
 impl Processes {
-    /// Waits until a node's readiness says this.
+    /// Waits until a node's readiness response contains `words`.
     pub(crate) async fn tells(&self, node: usize, words: &str) {
-        until(&format!("node {node} says {words:?}"), async || {
+        until(&format!("node {node} reports {words:?}"), async || {
             let answer = try_ask(self.node_admin(node), "GET", "/readyz?verbose").await;
             let text = answer.map_err(|error| error.to_string())?.text();
             if text.contains(words) {
@@ -39,12 +39,12 @@ impl Processes {
         .await;
     }
 
-    /// Asks a frontend for a key.
+    /// Requests a key from a frontend.
     pub(crate) async fn get(&self, frontend: usize, path: &str) -> Answer {
         get(self.http(frontend), path).await
     }
 
-    /// What a frontend's readiness says.
+    /// A frontend's readiness response.
     pub(crate) async fn readiness(&self, frontend: usize) -> Result<Answer, String> {
         let answer = try_ask(self.frontend_admin(frontend), "GET", "/readyz?verbose").await;
         answer.map_err(|error| error.to_string())
@@ -62,7 +62,7 @@ impl Processes {
         .await;
     }
 
-    /// Waits until a node has itself applied a state in which this group has this generation.
+    /// Waits until a node has locally applied a state in which this group has this generation.
     pub(crate) async fn applies(&self, node: usize, group: &str, generation: u32) {
         until(
             &format!("node {node} has {group} at {generation}"),
@@ -80,10 +80,10 @@ impl Processes {
         .await;
     }
 
-    /// Runs an operator's command that must succeed; what it prints as JSON.
+    /// Runs an operator's command that must succeed, and returns its JSON output.
     pub(crate) async fn json(&self, args: &[&str]) -> Value {
         let output = self.must(&[args, &["--json"]].concat()).await;
-        serde_json::from_str(&output).expect("it is JSON")
+        serde_json::from_str(&output).expect("the output is JSON")
     }
 
     /// Waits until `nodes` members are up and own all partitions, each partition has a standby, and enough
@@ -98,19 +98,19 @@ impl Processes {
         .await;
     }
 
-    /// The same; what an operator is told then.
+    /// As [`Self::complete`], and returns the cluster status.
     pub(crate) async fn completed(&self, nodes: usize) -> Value {
         self.complete(nodes).await;
         self.json(&["cluster", "status"]).await
     }
 
-    /// The index of the node that leads.
+    /// The index of the leader.
     pub(crate) async fn leader(&self) -> usize {
         let status = self.json(&["cluster", "status"]).await;
         status["leader"]
             .as_str()
             .and_then(index_of)
-            .expect("a node leads")
+            .expect("there is a leader")
     }
 
     /// Waits until every frontend is ready.
@@ -198,7 +198,7 @@ fn is_complete(state: &State, nodes: usize) -> bool {
     let is_well = |id| table.owned_by(id) > 0;
     let mut members = state.members();
     let voters = state.members().filter(|member| quorum.is_voter(member.id));
-    // The last that a cluster which forms is given.
+    // Standbys are assigned last when a cluster forms.
     let stood_by = table.iter().filter(|(_, it)| it.standby.is_some());
     state.members().len() == nodes
         && members.all(|member| member.status == MemberStatus::Up && is_well(member.id))

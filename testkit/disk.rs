@@ -1,20 +1,20 @@
-//! A small disk in memory that can be filled.
+//! A small in-memory file system that can be filled.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Room for a young log and little more.
+/// Enough for a new Raft log and little more.
 const SIZE: &str = "size=8m";
 
-/// What fills it, in pieces of this many bytes.
+/// The size of each write that fills the disk.
 const BALLAST_BYTES: usize = 64 << 10;
 
 /// A mounted disk. It is unmounted when it is dropped.
 pub(crate) struct Disk(PathBuf);
 
 impl Disk {
-    /// None where it is not for this user to mount one.
+    /// Returns `None` if this user may not mount file systems.
     pub(crate) fn mount(at: &Path) -> Option<Self> {
         super::privilege::require();
         std::fs::create_dir_all(at).expect("the test's folder is writable");
@@ -24,16 +24,17 @@ impl Disk {
         status.success().then(|| Self(at.to_owned()))
     }
 
-    /// Leaves no room at all.
+    /// Uses up all free space.
     pub(crate) fn fill(&self) {
-        let mut file = std::fs::File::create(self.ballast()).expect("there is room for a name");
+        let mut file =
+            std::fs::File::create(self.ballast()).expect("there is space for a directory entry");
         let ballast = vec![1; BALLAST_BYTES];
         while file.write_all(&ballast).is_ok() {}
     }
 
-    /// Makes room again.
+    /// Frees the space again.
     pub(crate) fn empty(&self) {
-        std::fs::remove_file(self.ballast()).expect("it was filled");
+        std::fs::remove_file(self.ballast()).expect("the disk was filled");
     }
 
     fn ballast(&self) -> PathBuf {
@@ -43,22 +44,22 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: a process of the test may still have it open.
+        // A lazy unmount, because a process of the test may still have it open.
         let _unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
-/// A disk whose writes can be made to hang. It thaws and is unmounted when it is dropped: before the
-/// processes that use it are, or they could not be killed.
+/// A disk whose writes can be made to hang. It is thawed and unmounted when dropped. Drop it before the processes that
+/// use it, or they cannot be killed.
 pub(crate) struct Freezer(PathBuf);
 
 impl Freezer {
-    /// None where it is not for this user to mount one, or where there are no loop devices.
+    /// Returns `None` if this user may not mount file systems, or if there are no loop devices.
     pub(crate) fn mount(at: &Path) -> Option<Self> {
         super::privilege::require();
         let image = at.with_extension("image");
         let file = std::fs::File::create(&image).expect("the test's folder is writable");
-        file.set_len(64 << 20).expect("a file with a hole");
+        file.set_len(64 << 20).expect("a sparse file");
         std::fs::create_dir_all(at).expect("the test's folder is writable");
         let run = |program: &str, args: &[&std::ffi::OsStr]| {
             let status = Command::new(program).args(args).status();
@@ -72,16 +73,22 @@ impl Freezer {
         is_mounted.then(|| Self(at.to_owned()))
     }
 
-    /// From now on whoever writes waits.
+    /// Blocks all writes from now on.
     pub(crate) fn freeze(&self) {
         let status = Command::new("fsfreeze").arg("-f").arg(&self.0).status();
-        assert!(status.is_ok_and(|status| status.success()), "it is mounted");
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "the disk is mounted"
+        );
     }
 
-    /// All writes go on.
+    /// Unblocks writes.
     pub(crate) fn thaw(&self) {
         let status = Command::new("fsfreeze").arg("-u").arg(&self.0).status();
-        assert!(status.is_ok_and(|status| status.success()), "it is frozen");
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "the disk is frozen"
+        );
     }
 }
 

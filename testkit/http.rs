@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client that sends what it is told to, byte for byte, also what is wrong.
+//! A small HTTP/1.1 client that sends exactly the given bytes, including malformed requests.
 
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
@@ -13,14 +13,14 @@ use super::wait::in_time;
 /// Characters of a body, or bytes of a request, that a failure shows.
 const SHOWN: usize = 400;
 
-/// What a server answered.
+/// An HTTP response.
 pub(crate) struct Answer {
     pub(crate) status: u16,
     headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
-/// As a failed assertion should show it: on few lines, the body as text and not longer than useful.
+/// A compact form for failed assertions, with the body as truncated text.
 impl fmt::Debug for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let body: String = self.text().chars().take(SHOWN).collect();
@@ -29,7 +29,7 @@ impl fmt::Debug for Answer {
 }
 
 impl Answer {
-    /// The header's value; names are compared without regard to case.
+    /// The header's value. Names are case-insensitive.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let found = self
             .headers
@@ -38,19 +38,19 @@ impl Answer {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// `Cache-Status`, or nothing.
+    /// The `Cache-Status` header, or an empty string.
     pub(crate) fn cache_status(&self) -> &str {
         self.header("cache-status").unwrap_or_default()
     }
 
-    /// It is this value, from wherever.
+    /// Asserts that the response is this value, whether cached or loaded.
     #[track_caller]
     pub(crate) fn assert_value(&self, value: &str) {
         let seen = (self.status, self.text());
         assert_eq!(seen, (200, value.to_owned()), "{self:?}");
     }
 
-    /// It is this problem, and says each of these.
+    /// Asserts that the response is this problem, and contains each string in `told`.
     #[track_caller]
     pub(crate) fn assert_problem(&self, status: u16, problem: &str, told: &[&str]) {
         let seen = (self.status, self.problem());
@@ -72,7 +72,7 @@ impl Answer {
             .unwrap_or_else(|error| panic!("{error} in {:?} of {self:?}", self.text()))
     }
 
-    /// The last part of the problem's type; panics if this is no well-formed problem.
+    /// The last segment of the problem's type. Panics if the body is not a well-formed problem.
     pub(crate) fn problem(&self) -> String {
         assert_eq!(
             self.header("content-type"),
@@ -84,12 +84,12 @@ impl Answer {
         assert!(problem["title"].is_string(), "{problem}");
         let kind = problem["type"].as_str().unwrap_or_default();
         kind.strip_prefix("urn:gcache:problem:")
-            .unwrap_or_else(|| panic!("a type of ours in {problem}"))
+            .unwrap_or_else(|| panic!("expected a gcache problem type in {problem}"))
             .to_owned()
     }
 }
 
-/// A connection that is kept open.
+/// A persistent connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: BufReader<TcpStream>,
@@ -109,7 +109,7 @@ impl Connection {
         self.stream.write_all(bytes).await
     }
 
-    /// Reads the next answer, of a request other than HEAD.
+    /// Reads the next response to a request other than HEAD.
     pub(crate) async fn answer(&mut self) -> io::Result<Answer> {
         let mut answer = self.head().await?;
         let length = answer.header("content-length").map_or(Ok(0), str::parse);
@@ -121,7 +121,7 @@ impl Connection {
         Ok(answer)
     }
 
-    /// Reads an answer that has no body: that of HEAD.
+    /// Reads the response to a HEAD request, which has no body.
     pub(crate) async fn head(&mut self) -> io::Result<Answer> {
         let first = self.line().await?;
         let status = first
@@ -144,7 +144,7 @@ impl Connection {
         }
     }
 
-    /// Sends a request without a body and reads the answer.
+    /// Sends a request without a body and reads the response.
     pub(crate) async fn ask(&mut self, method: &str, path: &str) -> io::Result<Answer> {
         self.send(request(method, path, &[], b"").as_slice())
             .await?;
@@ -155,7 +155,7 @@ impl Connection {
         }
     }
 
-    /// Whatever is left until the server closes; none if it reset the connection.
+    /// Reads the remaining bytes until the server closes the connection; none if it resets the connection.
     pub(crate) async fn rest(&mut self) -> io::Result<Vec<u8>> {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest).await?;
@@ -189,37 +189,37 @@ pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
     [head.as_bytes(), body].concat()
 }
 
-/// One request without a body on a connection of its own.
+/// Sends one request without a body on a new connection.
 pub(crate) async fn ask(server: SocketAddr, method: &str, path: &str) -> Answer {
-    let claim = format!("{method} {path} at {server} is answered");
+    let claim = format!("{method} {path} at {server} gets a response");
     try_ask(server, method, path)
         .await
         .unwrap_or_else(|error| panic!("{claim}: {error}"))
 }
 
-/// As [`ask`], of a server that may be gone.
+/// As [`ask`], for a server that may be down.
 pub(crate) async fn try_ask(server: SocketAddr, method: &str, path: &str) -> io::Result<Answer> {
     let exchange = async { Connection::open(server).await?.ask(method, path).await };
     in_time(
-        &format!("{method} {path} at {server} is answered"),
+        &format!("{method} {path} at {server} gets a response"),
         exchange,
     )
     .await
 }
 
-/// `GET` on a connection of its own.
+/// Sends a `GET` on a new connection.
 pub(crate) async fn get(server: SocketAddr, path: &str) -> Answer {
     ask(server, "GET", path).await
 }
 
-/// The body of a `GET` on a connection of its own. Any status but 200 is an error.
+/// The body of a `GET` on a new connection. Any status but 200 is an error.
 pub(crate) async fn get_text(server: SocketAddr, path: &str) -> anyhow::Result<String> {
     let answer = try_ask(server, "GET", path).await?;
     anyhow::ensure!(answer.status == 200, "{path} at {server}: {answer:?}");
     Ok(answer.text())
 }
 
-/// These bytes on a connection of their own.
+/// Sends these bytes on a new connection.
 pub(crate) async fn ask_raw(server: SocketAddr, bytes: &[u8]) -> Answer {
     let exchange = async {
         let mut connection = Connection::open(server).await?;
@@ -227,12 +227,12 @@ pub(crate) async fn ask_raw(server: SocketAddr, bytes: &[u8]) -> Answer {
         connection.answer().await
     };
     let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN)]);
-    let answered = in_time(&format!("{shown:?} is answered"), exchange).await;
+    let answered = in_time(&format!("{shown:?} gets a response"), exchange).await;
     answered.unwrap_or_else(|error: io::Error| panic!("{shown:?} at {server}: {error}"))
 }
 
-/// As [`try_ask`], for threads without a runtime: the status and the whole text of an answer to a request without a
-/// body. Connecting may take as long as `patience`, and so may each piece of the answer.
+/// As [`try_ask`], for threads without a runtime. Returns the status and the full text of the response. `patience` is
+/// the timeout for connecting and for each read.
 pub(crate) fn ask_blocking(
     server: SocketAddr,
     method: &str,

@@ -1,4 +1,4 @@
-//! Reading what processes count, in the text of their `/metrics`. Pure.
+//! Parses the text of `/metrics`. Performs no I/O.
 
 #[path = "../src/metrics/sample.rs"]
 mod sample;

@@ -1,7 +1,7 @@
-//! Test equipment: how tests and benches start processes, and what is asked of them.
+//! Shared code with which tests and benchmarks start and query processes.
 //!
-//! `tests/it`, `bench/cluster` and `bench/rivals` each compile it as a module of their own (`#[path]`). As a crate
-//! it would need the library, and the unit tests of the library would wait until both are compiled.
+//! `tests/it`, `bench/cluster` and `bench/rivals` each compile it as a module (`#[path]`). As a crate it would depend
+//! on the library, and the library's unit tests would wait until both are compiled.
 
 pub(crate) mod address;
 pub(crate) mod asked;

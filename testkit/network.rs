@@ -1,12 +1,11 @@
-//! A network of one test: a host of its own for every process, and links that can be cut.
+//! A virtual network for one test, with a host for each process and links that can be cut.
 //!
-//! The test's thread moves into a network namespace of its own, the hub, through which everything goes;
-//! each host is a namespace with a line to it. A link is cut in one direction at a time, by a rule of the
-//! hub that drops what one host sends to another without a word, as a broken cable or a firewall does. The
-//! hub itself, where the test and its PostgreSQL are, reaches everybody always.
+//! The test's thread moves into a new network namespace, the hub, which routes all traffic. Each host is a namespace
+//! linked to the hub. A link is cut in one direction at a time, by a rule in the hub that silently drops packets from
+//! one host to another, like a broken cable or a firewall. The hub, where the test and its PostgreSQL run, can always
+//! reach every host.
 //!
-//! A namespace lasts as long as a process or a thread in it does: nothing is left when the test ends,
-//! however it ends.
+//! A namespace exists only while a process or thread is in it, so nothing is left behind however the test ends.
 
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
@@ -15,35 +14,35 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use nix::sched::{CloneFlags, unshare};
 use parking_lot::Mutex;
 
-/// The hub's address, under which hosts reach what the test itself runs.
+/// The hub's address, at which hosts reach the test's own servers.
 pub(crate) const HUB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
-/// Holds a namespace until the end of its input, which is at the latest the end of the test.
+/// Keeps a namespace alive until its stdin closes, at the latest when the test ends.
 const HOLD: &str = "echo; exec cat";
 
-/// Hosts and the lines between them.
+/// Hosts and the links between them.
 pub(crate) struct Network {
     hosts: Vec<Host>,
-    /// The rules of the hub by which something is cut.
+    /// The hub's rules that currently cut links.
     cuts: Mutex<Vec<String>>,
 }
 
 struct Host {
     address: Ipv4Addr,
     holder: Child,
-    /// Its end is the holder's.
+    /// Closing it makes the holder exit.
     _hold: ChildStdin,
 }
 
 impl Network {
-    /// A network with a host for each of this many nodes and frontends. It becomes the calling thread's,
-    /// for the rest of the thread's life, and that of what the thread starts, threads included.
+    /// Creates a network with a host for each node and frontend. The calling thread stays in it permanently, and the
+    /// threads and processes that it starts inherit it.
     pub(crate) fn new(nodes: usize, frontends: usize) -> Self {
         super::privilege::require();
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
-            panic!("this test cuts networks, which needs network namespaces, so root: {error}");
+            panic!("this test needs root to create network namespaces: {error}");
         }
-        // Packets are not judged by the way back: that may be cut.
+        // Disable reverse path filtering, because the return path may be cut.
         sh(
             "ip link set lo up && ip addr add \"$1/32\" dev lo && cd /proc/sys/net/ipv4 && \
             echo 1 >ip_forward && echo 0 >conf/all/rp_filter && echo 0 >conf/default/rp_filter",
@@ -67,13 +66,13 @@ impl Network {
         frontend(index)
     }
 
-    /// A command line whose arguments are run on this host.
+    /// A command that runs its arguments on this host.
     pub(crate) fn at(&self, host: Ipv4Addr) -> Command {
         let host = self.hosts.iter().find(|known| known.address == host);
         host.expect("a host of this network").command()
     }
 
-    /// From now on nothing that one of `from` sends to one of `to` arrives.
+    /// Drops all packets from the hosts in `from` to those in `to`.
     pub(crate) fn cut_one_way(&self, from: &[Ipv4Addr], to: &[Ipv4Addr]) {
         for from in from {
             for to in to {
@@ -82,7 +81,7 @@ impl Network {
         }
     }
 
-    /// From now on nobody reaches this port of `host`.
+    /// Makes this port of `host` unreachable.
     pub(crate) fn cut_port(&self, host: Ipv4Addr, port: u16) {
         self.cut_by(format!("to {host} ipproto tcp dport {port}"));
     }
@@ -101,7 +100,7 @@ impl Network {
         self.cuts.lock().push(rule);
     }
 
-    /// From now on nothing gets from one side to the other, nor back.
+    /// Drops all packets between the two sides, in both directions.
     pub(crate) fn cut(&self, one: &[Ipv4Addr], other: &[Ipv4Addr]) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
@@ -124,7 +123,7 @@ fn frontend(index: usize) -> Ipv4Addr {
 }
 
 fn address(kind: u8, index: usize) -> Ipv4Addr {
-    let last = u8::try_from(index + 1).expect("few processes");
+    let last = u8::try_from(index + 1).expect("the index fits in an address");
     Ipv4Addr::new(10, 77, kind, last)
 }
 
@@ -136,10 +135,10 @@ impl Host {
             .stdout(Stdio::piped())
             .spawn()
             .expect("util-linux is installed");
-        let hold = holder.stdin.take().expect("it is piped");
-        // The line comes from inside: the namespace is there.
+        let hold = holder.stdin.take().expect("the stream is piped");
+        // The line is printed inside the namespace, so it shows that the namespace exists.
         let mut line = String::new();
-        let mut stdout = BufReader::new(holder.stdout.take().expect("it is piped"));
+        let mut stdout = BufReader::new(holder.stdout.take().expect("the stream is piped"));
         let bytes = stdout.read_line(&mut line).expect("a pipe can be read");
         assert_eq!(bytes, 1, "no namespace for {address}");
         let [_, _, kind, last] = address.octets();
@@ -175,7 +174,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // Whatever still runs there keeps the namespace until it ends.
+        // Any process that still runs in the namespace keeps it alive.
         let _ended = self.holder.kill();
         let _reaped = self.holder.wait();
     }

@@ -1,5 +1,5 @@
-//! Where processes are: on loopback addresses of their own, or, where links are cut, each on a host of its own. Who
-//! starts them reaches all of them in any case.
+//! Where processes run: on separate loopback addresses, or on separate hosts if links are to be cut. In both cases, the
+//! caller can reach all of them.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::process::Command;
 use super::address::Block;
 use super::network::{HUB, Network};
 
-/// Addresses, and how a process is started at one.
+/// Assigns addresses, and starts processes at them.
 pub(crate) enum Place {
     /// On this machine's loopback.
     Loopback(Block),
@@ -16,18 +16,18 @@ pub(crate) enum Place {
 }
 
 impl Place {
-    /// Addresses on this machine's loopback that nobody else here has.
+    /// Reserves a block of loopback addresses.
     pub(crate) fn loopback() -> Self {
         Self::Loopback(Block::claim())
     }
 
-    /// Hosts for so many nodes and frontends. The calling thread moves to where it reaches them all, and with it
-    /// whatever it starts from then on. It panics where that is not allowed: only root may.
+    /// Creates hosts for the nodes and frontends. The calling thread, and everything that it starts later, moves into a
+    /// namespace that reaches all of them. Panics without root.
     pub(crate) fn apart(nodes: usize, frontends: usize) -> Self {
         Self::Apart(Network::new(nodes, frontends))
     }
 
-    /// The links, where there are any to cut.
+    /// The network, if the processes have separate hosts.
     pub(crate) fn network(&self) -> Option<&Network> {
         match self {
             Self::Loopback(_) => None,
@@ -51,7 +51,7 @@ impl Place {
         }
     }
 
-    /// Where the node with this index is after it has moved. It panics where each has a host of its own.
+    /// The address of the node with this index after it has moved. Panics if the processes have separate hosts.
     pub(crate) fn moved(&self, index: usize) -> Ipv4Addr {
         match self {
             Self::Loopback(block) => block.moved(index),
@@ -59,7 +59,7 @@ impl Place {
         }
     }
 
-    /// An address for what nodes are to reach, and which is none of theirs.
+    /// An address for a service outside the cluster that nodes connect to.
     pub(crate) fn outside(&self) -> Ipv4Addr {
         match self {
             Self::Loopback(block) => block.outside(),
@@ -67,7 +67,7 @@ impl Place {
         }
     }
 
-    /// The command line that runs another one on this host.
+    /// Wraps `command` so that it runs on this host.
     pub(crate) fn command(&self, host: Ipv4Addr, command: Command) -> Command {
         match self {
             Self::Loopback(_) => command,

@@ -1,7 +1,6 @@
-//! A PostgreSQL server that belongs to one test or bench: `tests/postgres`, with its end tied to theirs.
+//! A PostgreSQL server for one test or benchmark. `tests/postgres` runs it, and it stops when its owner exits.
 //!
-//! Only people's tools ask it here, through `psql`: what a test claims about gcache does not lean on
-//! the driver that gcache uses.
+//! All queries use `psql`, so that assertions do not depend on the driver that gcache uses.
 
 use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader};
@@ -40,27 +39,26 @@ fn unused_template() -> Option<String> {
     (index < MAX_TEMPLATES).then(|| format!("{TEMPLATES}/{index}"))
 }
 
-/// The files of a certificate and its key, as PEM. With these the server takes TLS only.
+/// The PEM files of a certificate and its key. With these, the server accepts only TLS connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
 }
 
-/// A running server, or one that [`Postgres::crash`] or [`Postgres::stop`] ended and
-/// [`Postgres::resume`] can bring back: on the same port, with the same data. Gone when dropped, and
-/// gone if the test is killed.
+/// A server. After [`Postgres::crash`] or [`Postgres::stop`], [`Postgres::resume`] restarts it with the same port and
+/// data. It is removed when dropped, or when the test is killed.
 ///
-/// The calls block the thread: a start for about a second, a resume and an end for far less.
+/// The calls block the thread: a start for about a second, a resume or a stop for far less.
 #[derive(Debug)]
 pub(crate) struct Postgres {
-    /// The script, and the pipe whose end ends it. None while the server is down.
+    /// The script, and the pipe that stops it when closed. `None` while the server is down.
     running: Option<(Child, ChildStdin)>,
     dir: PathBuf,
     log: PathBuf,
     psql: PathBuf,
     settings: Vec<String>,
-    /// The server that this one follows.
+    /// The primary that this server replicates.
     follows: Option<String>,
     tls: Option<Tls>,
     url: String,
@@ -68,15 +66,15 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    /// Starts a server with its files in `dir` and settings of postgresql.conf, such as
-    /// `max_connections=20`; returns once it takes connections.
+    /// Starts a server with its files in `dir` and postgresql.conf settings such as `max_connections=20`. Returns once
+    /// it accepts connections.
     ///
-    /// Opens `dir` for passing through: where this runs as root, PostgreSQL does not.
+    /// Makes `dir` traversable by other users, because PostgreSQL does not run as root even if the test does.
     pub(crate) fn start(dir: &Path, settings: &[&str], tls: Option<Tls>) -> Self {
         Self::begin(dir, settings, tls, None)
     }
 
-    /// The same, as a replica of this one.
+    /// Starts a replica of this server.
     pub(crate) fn replica(&self, dir: &Path, settings: &[&str]) -> Self {
         Self::begin(dir, settings, None, Some(self.url.clone()))
     }
@@ -92,7 +90,7 @@ impl Postgres {
 
     fn begin(dir: &Path, settings: &[&str], tls: Option<Tls>, follows: Option<String>) -> Self {
         std::fs::set_permissions(dir, Permissions::from_mode(0o711))
-            .expect("the folder is its own");
+            .expect("the test owns the folder");
         let mut server = Self {
             running: None,
             dir: dir.join("postgres"),
@@ -138,10 +136,10 @@ impl Postgres {
         place
             .split('/')
             .next()
-            .expect("a split gives one part at least")
+            .expect("a split yields at least one part")
     }
 
-    /// What `text` selects, with `|` between columns. Panics if the server refuses it.
+    /// The result of the query `text`, with `|` between columns. Panics if the query fails.
     pub(crate) fn sql(&self, text: &str) -> String {
         let output = Command::new(&self.psql)
             .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", text, &self.url])
@@ -156,16 +154,16 @@ impl Postgres {
             .to_owned()
     }
 
-    /// What the server has logged since it was made.
+    /// The server's log since it was created.
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.join("log")).expect("it writes a log")
+        std::fs::read_to_string(self.dir.join("log")).expect("the server writes a log")
     }
 
-    /// How many statements the server has carried out whose text is `LIKE` this, for all users and
-    /// databases. Constants in the text are `$1`, `$2` and so on.
+    /// The number of executed statements whose text is `LIKE` this, for all users and databases. Constants in the text
+    /// are `$1`, `$2` and so on.
     pub(crate) fn statements(&self, like: &str) -> u64 {
         let like = like.replace('\'', "''");
-        // Not this question itself, in case that it is LIKE what it asks for.
+        // Exclude this query, which may match the pattern itself.
         let count = self.sql(&format!(
             "select coalesce(sum(calls), 0) from pg_stat_statements \
              where query like '{like}' and query not like '%pg_stat_statements%'"
@@ -173,7 +171,7 @@ impl Postgres {
         count.parse().expect("a sum of counts is a number")
     }
 
-    /// Ends it in order, as a restart by its operator does: connections end with a message.
+    /// Shuts the server down cleanly, as an operator's restart does. Connections are closed with a message.
     pub(crate) fn stop(&mut self) {
         self.end(Signal::SIGINT);
     }
@@ -183,18 +181,18 @@ impl Postgres {
         self.end(Signal::SIGTERM);
     }
 
-    /// Ends it at once, as a crash does: nothing is written, and the next start has to recover.
+    /// Stops the server immediately, as a crash does. Nothing is written, and the next start runs recovery.
     ///
-    /// What was committed before stays, although this server writes its log only now and then.
+    /// Earlier commits survive, although this server flushes its WAL asynchronously.
     pub(crate) fn crash(&mut self) {
         self.sql("checkpoint");
         self.end(Signal::SIGQUIT);
     }
 
-    /// Freezes it: connections stay and new ones are taken by the kernel, but nothing answers.
+    /// Freezes the server. Connections stay open and the kernel accepts new ones, but nothing responds.
     pub(crate) fn pause(&mut self) {
         self.frozen = true;
-        // First the one that starts the others, so that none is missed.
+        // Stop the postmaster first, so that it cannot start a process that would be missed.
         let server = self.server();
         send(server, Signal::SIGSTOP);
         for child in children(server) {
@@ -214,13 +212,13 @@ impl Postgres {
         } else {
             let port = self.port().to_owned();
             let url = self.spawn(&port);
-            assert_eq!(url, self.url, "the port was asked for");
+            assert_eq!(url, self.url, "the server uses the requested port");
         }
     }
 
-    /// Starts the script, and gives the URL that it prints.
+    /// Starts the script, and returns the URL that it prints.
     fn spawn(&mut self, port: &str) -> String {
-        assert!(self.running.is_none(), "the server runs already");
+        assert!(self.running.is_none(), "the server is already running");
         let mut command = Command::new(SCRIPT);
         command.args(["--until-eof", "--port", port, "--password", PASSWORD]);
         command.arg("--dir").arg(&self.dir);
@@ -243,12 +241,12 @@ impl Postgres {
             .stderr(File::create(&self.log).expect("the test's folder is writable"))
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {SCRIPT}: {error}"));
-        let stdin = script.stdin.take().expect("it is piped");
-        let stdout = script.stdout.take().expect("it is piped");
+        let stdin = script.stdin.take().expect("the stream is piped");
+        let stdout = script.stdout.take().expect("the stream is piped");
         self.running = Some((script, stdin));
         let url = in_time("PostgreSQL starts", move || {
             let mut url = String::new();
-            // The end without a line is told by the line that is missing.
+            // If the script exits without printing, the empty URL shows the failure.
             let _bytes = BufReader::new(stdout).read_line(&mut url);
             url.trim_end().to_owned()
         });
@@ -264,23 +262,23 @@ impl Postgres {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Sends the signal to the server itself, and returns once the script has seen it end.
+    /// Sends the signal to the postmaster, and returns once the script has seen it exit.
     fn end(&mut self, signal: Signal) {
         assert!(
             !self.frozen,
-            "a frozen server takes no signals: resume it first"
+            "a frozen server handles no signals: resume it first"
         );
         send(self.server(), signal);
-        // The pipe stays open: the data stays only if the server ends first.
-        let (mut script, stdin) = self.running.take().expect("the server runs");
-        in_time("PostgreSQL ends", move || script.wait()).expect("it was started by this process");
+        // Keep the pipe open: the script keeps the data only if the server exits first.
+        let (mut script, stdin) = self.running.take().expect("the server is running");
+        in_time("PostgreSQL exits", move || script.wait()).expect("it was started by this process");
         drop(stdin);
     }
 
-    /// The first process of the server, whose children are the others.
+    /// The postmaster, which is the parent of the server's other processes.
     pub(crate) fn server(&self) -> Pid {
         let file = std::fs::read_to_string(self.dir.join("data/postmaster.pid"));
-        let file = file.unwrap_or_else(|error| panic!("the server does not run: {error}"));
+        let file = file.unwrap_or_else(|error| panic!("the server is not running: {error}"));
         let pid = file.lines().next().and_then(|line| line.parse().ok());
         Pid::from_raw(pid.expect("PostgreSQL writes its pid first"))
     }
@@ -288,7 +286,7 @@ impl Postgres {
 
 fn send(pid: Pid, signal: Signal) {
     match kill(pid, signal) {
-        // A connection may have ended since its process was listed.
+        // A backend may have exited since it was listed.
         Ok(()) | Err(nix::errno::Errno::ESRCH) => {}
         Err(error) => panic!("{signal} to {pid}: {error}"),
     }
@@ -303,8 +301,7 @@ fn children(of: Pid) -> Vec<Pid> {
     ids.map(pid).collect()
 }
 
-/// What `work` gives; panics after [`PATIENCE`] with `claim`. The thread is lost then, and ends with
-/// the test.
+/// Returns the result of `work`, or panics with `claim` after [`PATIENCE`]. The thread then leaks until the test ends.
 fn in_time<T: Send + 'static>(claim: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
     let (tx, rx) = mpsc::channel();
     std::thread::spawn(move || tx.send(work()));
@@ -314,7 +311,7 @@ fn in_time<T: Send + 'static>(claim: &str, work: impl FnOnce() -> T + Send + 'st
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // A server that was frozen is woken by the script.
+        // The script resumes a frozen server.
         if let Some((mut script, stdin)) = self.running.take() {
             if std::thread::panicking() {
                 show(&self.said(), &self.dir.join("log"));

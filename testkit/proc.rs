@@ -1,21 +1,21 @@
-//! What Linux tells of processes and of the machine in `/proc`: processor time and memory.
+//! Reads the CPU time and memory of processes and of the machine from Linux's `/proc`.
 
 use std::time::Duration;
 
-/// The unit of processor time there: Linux's USER_HZ is 100 wherever this runs.
+/// The unit of CPU time in `/proc`. USER_HZ is 100 on every platform where this runs.
 const TICK_MS: u64 = 10;
 
-/// The processor time that a process has used so far; none if it is gone.
+/// The CPU time that a process has used so far, or `None` if it has exited.
 pub(crate) fn used(process: u32) -> Option<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name, in parentheses, may hold anything: what counts comes behind it.
+    // The name, in parentheses, may contain any character, so parse only what follows it.
     let (_, rest) = text.rsplit_once(") ")?;
     let fields: Vec<&str> = rest.split(' ').collect();
     let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
     Some(Duration::from_millis((number(11)? + number(12)?) * TICK_MS))
 }
 
-/// The processor time that a process and its children have used so far; of those that are gone, none.
+/// The CPU time that a process and its children have used so far, excluding those that have exited.
 pub(crate) fn used_with_children(process: u32) -> Duration {
     let all = std::iter::once(process).chain(children(process));
     all.filter_map(used).sum()
@@ -45,7 +45,7 @@ pub(crate) fn used_by_family(process: u32) -> Duration {
     Duration::from_nanos(running.sum()) + Duration::from_millis(exited * TICK_MS)
 }
 
-/// The processes that the first thread of this one has started and that still run.
+/// The running children of the process's main thread.
 pub(crate) fn children(of: u32) -> Vec<u32> {
     let list = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children"));
     let list = list.unwrap_or_default();
@@ -54,13 +54,12 @@ pub(crate) fn children(of: u32) -> Vec<u32> {
         .collect()
 }
 
-/// The processor time that this machine has used so far, whoever used it, and what the host under a virtual machine
-/// took for others.
+/// The CPU time that the whole machine has used so far, including steal time in a virtual machine.
 pub(crate) fn machine_used() -> Duration {
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let first = stat.lines().next().unwrap_or_default();
     let ticks = first.split_whitespace().skip(1).take(8).enumerate();
-    // All but the fourth and the fifth, which are idle and waiting for disks.
+    // All fields but the fourth and the fifth, which are idle and iowait.
     let busy = ticks.filter(|(at, _)| ![3, 4].contains(at));
     let busy: u64 = busy
         .filter_map(|(_, ticks)| ticks.parse::<u64>().ok())
@@ -68,12 +67,12 @@ pub(crate) fn machine_used() -> Duration {
     Duration::from_millis(busy * TICK_MS)
 }
 
-/// The memory that a process has resident; none if it is gone.
+/// The resident memory of a process, or `None` if it has exited.
 pub(crate) fn resident_bytes(process: u32) -> Option<u64> {
     status_bytes(process, "VmRSS:")
 }
 
-/// The most memory that a process has had resident so far; none if it is gone.
+/// The peak resident memory of a process, or `None` if it has exited.
 ///
 /// It can decrease: Linux reports at least the current size, but does not record it before reclaiming pages.
 pub(crate) fn peak_bytes(process: u32) -> Option<u64> {

@@ -1,4 +1,4 @@
-//! One process: started, signalled, waited for, and ended with its handle.
+//! A child process that can be signalled and awaited, and is stopped when its handle is dropped.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -16,13 +16,13 @@ use tokio::time::Instant;
 use super::proc;
 use super::wait::{pause, until};
 
-/// The executable that is tested or measured: the one that `GCACHE_TESTED` names, or else the one that Cargo has built.
+/// The executable under test: the one that `GCACHE_TESTED` names, or else the one that Cargo has built.
 pub(crate) static GCACHE: LazyLock<&str> = LazyLock::new(|| match std::env::var("GCACHE_TESTED") {
     Ok(path) => path.leak(),
     Err(_) => env!("CARGO_BIN_EXE_gcache"),
 });
 
-/// The commit of the oldest release that present nodes must live with.
+/// The commit of the oldest release that current nodes must interoperate with.
 pub(crate) const OLDEST_RELEASE: &str = include_str!("../tests/data/oldest-release");
 
 /// The last release without `follow` and `near_cache`. Its frontends hold per-key leases.
@@ -47,7 +47,7 @@ pub(crate) fn release_executable(commit: &str) -> PathBuf {
     let release = release.expect("tests/data/previous-release lists the commit");
     let target = Path::new(env!("CARGO_BIN_EXE_gcache")).ancestors().nth(2);
     let folder = target
-        .expect("it is in a folder of the target folder")
+        .expect("the executable is in a subfolder of the target folder")
         .join("oldest-release");
     let executable = folder.join(release).join("gcache");
     assert!(
@@ -58,25 +58,25 @@ pub(crate) fn release_executable(commit: &str) -> PathBuf {
     executable
 }
 
-/// How long a process may take to end once its handle has asked it to.
+/// How long a process may take to exit after its handle has signalled it.
 const END_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Between two looks at whether it has.
+/// The interval between checks for its exit.
 const END_POLL: Duration = Duration::from_millis(10);
 
-/// What a process does not outlive, beside its handle.
+/// What a process's lifetime is tied to, besides its handle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bond {
-    /// The process group of this program, which is ended as a whole: by Ctrl-C, or by who runs the tests.
+    /// This program's process group, which Ctrl-C or the test runner terminates as a whole.
     #[default]
     Group,
-    /// The thread that started it, whose end sends it this signal. It has a group of its own: Ctrl-C is for this
-    /// program, which ends the others in its own order.
+    /// The thread that started the process. When the thread exits, the process receives this signal. It has its own
+    /// process group, so that Ctrl-C reaches only this program, which stops its children in its own order.
     Thread(Signal),
 }
 
 impl Bond {
-    /// The command line that runs `program` with this bond, without arguments of the program.
+    /// The command that runs `program` with this bond, without the program's arguments.
     pub(crate) fn command(self, program: impl AsRef<OsStr>) -> Command {
         match self {
             Self::Group => Command::new(program),
@@ -90,7 +90,7 @@ impl Bond {
     }
 }
 
-/// A command line, before it runs.
+/// The options for starting a process.
 #[derive(Clone, Copy)]
 pub(crate) struct Start<'a> {
     name: &'a str,
@@ -99,7 +99,7 @@ pub(crate) struct Start<'a> {
     bond: Bond,
 }
 
-/// A process. It is ended when this is dropped; its log is shown if a test is failing.
+/// A process that is stopped when dropped. Its log is printed if the test is failing.
 #[derive(Debug)]
 pub(crate) struct Process {
     name: String,
@@ -112,15 +112,15 @@ pub(crate) struct Process {
 /// How a process ended.
 #[derive(Debug)]
 pub(crate) struct Ended {
-    /// None if a signal ended it.
+    /// `None` if a signal terminated the process.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
 impl<'a> Start<'a> {
-    /// A process that is called `name` in failures, and so are its output files in `dir`, which is also its
-    /// working directory. Its environment is empty.
+    /// `name` identifies the process in failures and names its output files in `dir`, which is also its working
+    /// directory. Its environment is empty.
     pub(crate) fn new(name: &'a str, dir: &'a Path) -> Self {
         Self {
             name,
@@ -130,12 +130,12 @@ impl<'a> Start<'a> {
         }
     }
 
-    /// With these variables as its environment.
+    /// Sets the environment.
     pub(crate) fn env(self, env: &'a [(&'a str, &'a str)]) -> Self {
         Self { env, ..self }
     }
 
-    /// With this bond.
+    /// Sets the bond.
     pub(crate) fn bond(self, bond: Bond) -> Self {
         Self { bond, ..self }
     }
@@ -156,8 +156,8 @@ impl<'a> Start<'a> {
         self.spawn(command)
     }
 
-    /// Starts `command`, which [`Bond::command`] has made or which runs such a one. It panics where the program is
-    /// missing or cannot be run.
+    /// Starts `command`, which comes from [`Bond::command`] or wraps such a command. Panics if the program is missing
+    /// or cannot be run.
     pub(crate) fn spawn(&self, mut command: Command) -> Process {
         let (out, stdout) = self.output("stdout");
         let (err, stderr) = self.output("stderr");
@@ -184,7 +184,7 @@ impl<'a> Start<'a> {
         }
     }
 
-    /// A file of its own for each start: a name that is started again keeps what it said before.
+    /// Creates a new file for each start, so that a restarted process keeps its earlier output.
     fn output(&self, ending: &str) -> (File, PathBuf) {
         (1..)
             .find_map(|start| {
@@ -199,12 +199,12 @@ impl<'a> Start<'a> {
 }
 
 impl Process {
-    /// What it is called in failures.
+    /// The name that failures show.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its id, as the kernel has it.
+    /// The process ID.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
@@ -219,7 +219,7 @@ impl Process {
         read(&self.stderr)
     }
 
-    /// The processor time that it and the children it has now have used so far; none of one that has ended.
+    /// The CPU time that the process and its current children have used so far, or zero if it has exited.
     pub(crate) fn cpu(&self) -> Duration {
         proc::used_with_children(self.id())
     }
@@ -235,22 +235,22 @@ impl Process {
         kill(pid, signal)
     }
 
-    /// Ends it as a crash would, and returns once it is gone.
+    /// Kills the process, as a crash would, and returns once it has exited.
     pub(crate) fn kill(&mut self) {
         self.child.kill().expect("it was started by this process");
         self.child.wait().expect("it was started by this process");
     }
 
-    /// None while it runs.
+    /// `None` while the process is running.
     pub(crate) fn status(&mut self) -> Option<ExitStatus> {
         self.child
             .try_wait()
             .expect("it was started by this process")
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub(crate) async fn ended(mut self) -> Ended {
-        let claim = format!("{} ends", self.name);
+        let claim = format!("{} exits", self.name);
         let status = until(&claim, async || self.status().ok_or_else(|| self.stderr())).await;
         Ended {
             code: status.code(),
@@ -267,11 +267,11 @@ fn read(path: &Path) -> String {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Some servers end their children only when they are asked to end.
+        // Some servers stop their children only on a graceful shutdown.
         if let Bond::Thread(signal) = self.bond
             && signal != Signal::SIGKILL
         {
-            // It may have ended by itself: then there is nobody to ask, and nothing to kill below.
+            // The process may have exited already, in which case this signal and the kill below have no effect.
             let _asked = self.try_signal(signal);
             let began = Instant::now();
             while self.status().is_none() && began.elapsed() < END_PATIENCE {

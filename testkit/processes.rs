@@ -1,5 +1,5 @@
-//! The processes of one cluster: nodes and frontends that are given seeds and nothing else, started and stopped one
-//! by one. What they are asked is in [`asked`](super::asked).
+//! The processes of one cluster: nodes and frontends that know only the seeds, and are started and stopped
+//! individually. [`asked`](super::asked) queries them.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
@@ -13,45 +13,45 @@ use super::place::Place;
 use super::process::{Bond, Ended, GCACHE, Process, Start};
 use super::wait::until;
 
-/// Runs its arguments with the file `hosts` of the working directory in place of the machine's: that is
-/// DNS without a server, for this process alone.
+/// Runs its arguments with the working directory's `hosts` file in place of `/etc/hosts`. This gives the process its
+/// own name resolution without a DNS server.
 const WITH_HOSTS: &str = "mount --bind hosts /etc/hosts && exec \"$@\"";
 
-/// Node and frontend processes, and how those are started that are started from now on. All that run are ended when
-/// it is dropped, before their addresses are given back.
+/// Node and frontend processes, and the options for those started later. Dropping it stops all processes before it
+/// releases their addresses.
 ///
 /// Node `n1` has the index 0, and so has frontend `f1`.
 pub(crate) struct Processes {
-    /// By index; none that is not started, or was taken.
+    /// By index. `None` if the node was not started, or was taken.
     pub(crate) nodes: Vec<Option<Process>>,
     pub(crate) frontends: Vec<Process>,
-    /// Where each node is.
+    /// The address of each node.
     pub(crate) hosts: Vec<Ipv4Addr>,
-    /// The data directory of each node; all share one unless told otherwise.
+    /// The data directory of each node. By default, all share one.
     pub(crate) data: Vec<PathBuf>,
-    /// Where nodes load from.
+    /// The nodes' origin.
     pub(crate) origin: String,
-    /// What is set at every process, `section.key=value`.
+    /// Settings for every process, as `section.key=value`.
     pub(crate) set: Vec<String>,
-    /// What is set at nodes only.
+    /// Settings for nodes only.
     pub(crate) set_nodes: Vec<String>,
-    /// What is set at frontends only.
+    /// Settings for frontends only.
     pub(crate) set_frontends: Vec<String>,
-    /// What nodes find in their environment.
+    /// The nodes' environment.
     pub(crate) env: Vec<(&'static str, &'static str)>,
-    /// What frontends find in theirs.
+    /// The frontends' environment.
     pub(crate) env_frontends: Vec<(&'static str, &'static str)>,
-    /// The bundle that operators' commands have, and who asks from here; none: plain text.
+    /// The mTLS bundle for operator commands and direct queries. `None` means plaintext.
     pub(crate) bundle: Option<&'static str>,
-    /// Who is told to processes as seeds.
+    /// The seeds passed to processes.
     pub(crate) seeds: Seeds,
-    /// Seeds beside these.
+    /// Additional seeds.
     pub(crate) more_seeds: Vec<Ipv4Addr>,
-    /// Zones that nodes and frontends are dealt to in turn, if not all are in the one that is usual.
+    /// The number of zones that nodes and frontends are assigned to in turn. `None` leaves all in the default zone.
     pub(crate) zones: Option<usize>,
-    /// What processes do not outlive.
+    /// What the processes' lifetime is tied to.
     pub(crate) bond: Bond,
-    /// What is started: the present executable, or that of another release.
+    /// The executable to start: the current one, or that of another release.
     pub(crate) executable: PathBuf,
     /// The executable that runs operators' commands.
     pub(crate) cli: PathBuf,
@@ -59,26 +59,26 @@ pub(crate) struct Processes {
     pub(crate) place: Place,
 }
 
-/// Who is told to processes as seeds.
+/// The seeds passed to processes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Seeds {
     /// All nodes.
     All,
-    /// So many of them.
+    /// This many nodes, from the first.
     First(usize),
-    /// This name, which has the addresses that [`Processes::resolve`] says.
+    /// A DNS name, whose addresses [`Processes::resolve`] sets.
     Name(&'static str),
-    /// As it stands here.
+    /// A literal value.
     Text(&'static str),
 }
 
-/// Where the files of processes are.
+/// The folder for the processes' files.
 enum Folder {
     Own(TempDir),
     Given(PathBuf),
 }
 
-/// Where operators' commands go, and where they run: for who gives some whatever else goes on meanwhile.
+/// The target and working directory of operator commands, for callers that run them concurrently with other work.
 #[derive(Clone)]
 pub(crate) struct Operator {
     cli: PathBuf,
@@ -87,7 +87,7 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    /// Runs a command, and blocks until its end.
+    /// Runs a command, and blocks until it exits.
     pub(crate) fn run(&self, args: &[&str]) -> std::io::Result<Output> {
         Command::new(&self.cli)
             .args(args)
@@ -100,11 +100,11 @@ impl Operator {
 }
 
 impl Processes {
-    /// Room for `nodes` nodes, none of which is started. Without a `folder`, their files are temporary.
+    /// Prepares `nodes` nodes without starting them. Without a `folder`, their files are temporary.
     pub(super) fn new(place: Place, nodes: usize, folder: Option<&Path>) -> Self {
         let folder = match folder {
             Some(folder) => Folder::Given(folder.to_owned()),
-            None => Folder::Own(tempfile::tempdir().expect("the machine has room for files")),
+            None => Folder::Own(tempfile::tempdir().expect("a temporary folder can be created")),
         };
         let mut processes = Self {
             nodes: Vec::new(),
@@ -133,7 +133,7 @@ impl Processes {
         processes
     }
 
-    /// Makes room for one more node; its index.
+    /// Adds a node without starting it, and returns its index.
     pub(crate) fn another(&mut self) -> usize {
         let node = self.nodes.len();
         self.nodes.push(None);
@@ -157,7 +157,7 @@ impl Processes {
         self.nodes[node] = Some(self.spawn(node, more));
     }
 
-    /// Starts a node on this data directory, with more arguments. Its next start is where it was.
+    /// Starts a node on this data directory, with more arguments. Later starts use its usual directory.
     pub(crate) fn run_in(&mut self, data: &str, node: usize, more: &[&str]) {
         let data = self.folder().join(data);
         let usual = std::mem::replace(&mut self.data[node], data);
@@ -165,7 +165,7 @@ impl Processes {
         self.data[node] = usual;
     }
 
-    /// A process of a node beside the one that runs, with the same directory and at another address.
+    /// Starts a second process for a running node, with the same directory and another address.
     pub(crate) fn beside(&mut self, node: usize) -> Process {
         let there = self.place.moved(node);
         let usual = std::mem::replace(&mut self.hosts[node], there);
@@ -193,7 +193,7 @@ impl Processes {
         self.nodes[node] = Some(self.gcache(&name, (at, node), &self.env, &args));
     }
 
-    /// Starts a process in the place of a node: with these arguments and what all processes are told.
+    /// Starts a process in a node's slot, with these arguments and the common ones.
     pub(crate) fn run_as(&mut self, node: usize, env: &[(&str, &str)], args: &[&str]) {
         let process = self.gcache(&name(node), (self.hosts[node], node), env, args);
         self.nodes[node] = Some(process);
@@ -205,12 +205,12 @@ impl Processes {
         self.frontends.push(process);
     }
 
-    /// Stops a frontend in order, and starts another in its place.
+    /// Stops a frontend gracefully, and starts a replacement.
     pub(crate) async fn replace_frontend(&mut self, index: usize) {
         self.frontends[index].signal(nix::sys::signal::Signal::SIGTERM);
-        until("the frontend has ended", async || {
+        until("the frontend has exited", async || {
             let ended = self.frontends[index].status();
-            ended.map(|_| ()).ok_or("it runs")
+            ended.map(|_| ()).ok_or("the process is running")
         })
         .await;
         self.frontends[index] = self.frontend(index);
@@ -224,7 +224,7 @@ impl Processes {
         self.gcache(&name, (at, index), &self.env_frontends, &args)
     }
 
-    /// Starts a process of the cluster, with what all of them are told.
+    /// Starts a process of the cluster with the common arguments.
     fn gcache(
         &self,
         name: &str,
@@ -237,7 +237,7 @@ impl Processes {
         command.args(args).args(["--seeds", &seeds]);
         command.args(zone.iter().flat_map(|zone| ["--zone", zone]));
         command.args(settings(&self.set));
-        // Hosts of their own are beyond this machine, as gcache sees it. An older release does not know the setting.
+        // gcache treats separate hosts as remote. An older release does not know the setting.
         if self.place.network().is_some()
             && self.bundle.is_none()
             && self.executable == Path::new(*GCACHE)
@@ -254,14 +254,14 @@ impl Processes {
         Some(format!("zone-{}", index % zones))
     }
 
-    /// The command line, with the folder's file `hosts` if the seeds have a name or that file exists.
+    /// Makes the command use the folder's `hosts` file, if the seeds are a DNS name or that file exists.
     fn with_names(&self, command: Command) -> Command {
         if !matches!(self.seeds, Seeds::Name(_)) && !self.folder().join("hosts").exists() {
             return command;
         }
         super::privilege::require();
         let mut named = Command::new("unshare");
-        let own = std::fs::metadata("/proc/self").expect("Linux tells of a process");
+        let own = std::fs::metadata("/proc/self").expect("the process is listed in /proc");
         if own.uid() != 0 {
             named.arg("--map-root-user");
         }
@@ -270,17 +270,17 @@ impl Processes {
         named
     }
 
-    /// From now on the name of the seeds has the addresses of these nodes, for every process.
+    /// Makes the seeds' DNS name resolve to these nodes, for every process.
     pub(crate) fn resolve(&self, nodes: &[usize]) {
         let Seeds::Name(name) = self.seeds else {
-            panic!("seeds have no name here");
+            panic!("the seeds are not a DNS name");
         };
         let line = |&node: &usize| format!("{} {name}\n", self.hosts[node]);
-        // Written in place: the processes see the file that was there when they were started.
+        // Write in place, because the processes have mounted the file that existed when they started.
         self.write("hosts", &nodes.iter().map(line).collect::<String>());
     }
 
-    /// The seeds, as `--seeds` has them.
+    /// The value of `--seeds`.
     pub(crate) fn seeds(&self) -> String {
         let most = match self.seeds {
             Seeds::All => self.hosts.len(),
@@ -293,14 +293,14 @@ impl Processes {
 
     /// Stops a node with SIGTERM, and asserts that it exits with status 0.
     pub(crate) async fn stop(&mut self, node: usize) -> Ended {
-        let process = self.nodes[node].take().expect("the node runs");
+        let process = self.nodes[node].take().expect("the node is running");
         process.signal(nix::sys::signal::Signal::SIGTERM);
         let ended = process.ended().await;
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
         ended
     }
 
-    /// Kills nodes, all of them before any is waited for.
+    /// Kills all these nodes before waiting for any of them.
     pub(crate) fn kill(&mut self, nodes: &[usize]) {
         for &node in nodes {
             self.process(node).signal(nix::sys::signal::Signal::SIGKILL);
@@ -310,7 +310,7 @@ impl Processes {
         }
     }
 
-    /// The process of a node that runs.
+    /// The process of a running node.
     pub(crate) fn process(&self, node: usize) -> &Process {
         self.nodes[node].as_ref().expect("the node was started")
     }
@@ -321,7 +321,7 @@ impl Processes {
         all.filter(|&node| self.nodes[node].is_some()).collect()
     }
 
-    /// Writes a file where processes and commands run.
+    /// Writes a file into the working directory of processes and commands.
     pub(crate) fn write(&self, name: &str, text: &str) {
         std::fs::write(self.folder().join(name), text).expect("the folder is writable");
     }
@@ -334,7 +334,7 @@ impl Processes {
         }
     }
 
-    /// HTTP of a frontend.
+    /// The HTTP address of a frontend.
     pub(crate) fn http(&self, frontend: usize) -> SocketAddr {
         (self.place.frontend(frontend), HTTP).into()
     }
@@ -344,7 +344,7 @@ impl Processes {
         (self.place.frontend(frontend), RESP).into()
     }
 
-    /// HTTP of all frontends.
+    /// The HTTP addresses of all frontends.
     pub(crate) fn all_http(&self) -> Vec<SocketAddr> {
         (0..self.frontends.len())
             .map(|index| self.http(index))
@@ -366,12 +366,12 @@ impl Processes {
         (self.hosts[node], GRPC).into()
     }
 
-    /// Where a node takes raft's messages.
+    /// The Raft address of a node.
     pub(crate) fn raft(&self, node: usize) -> SocketAddr {
         (self.hosts[node], RAFT).into()
     }
 
-    /// Who runs operators' commands against all seeds. Not where those have a name.
+    /// Returns a runner of operator commands against all seeds. The seeds must not be a DNS name.
     pub(crate) fn operator(&self) -> Operator {
         Operator {
             cli: self.cli.clone(),
@@ -408,7 +408,7 @@ impl Processes {
     }
 }
 
-/// What the node with this index is called.
+/// The name of the node with this index.
 pub(crate) fn name(node: usize) -> String {
     format!("n{}", node + 1)
 }

@@ -1,4 +1,4 @@
-//! Waiting for a condition, with a deadline: the only way a test here lets time pass.
+//! Waits for a condition with a timeout. Tests wait in no other way.
 
 use std::fmt::Debug;
 use std::ops::{RangeBounds, RangeInclusive};
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// Longer than anything here takes on a starved machine; reached only if it never happens. A test that waits
-/// this long fails before the runner ends it, and says what it has seen.
+/// Longer than any step takes on an overloaded machine, so only a condition that never holds reaches it. It expires
+/// before the test runner's timeout, so that the test can report what it last saw.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The shortest pause between two checks of a condition.
@@ -77,10 +77,10 @@ pub(crate) async fn in_time<T>(claim: &str, what: impl Future<Output = T>) -> T 
     }
 }
 
-/// Lets time pass on a thread that nothing else runs on.
+/// Sleeps on a dedicated thread.
 #[expect(
     clippy::disallowed_methods,
-    reason = "every thread that calls it is its own, and no runtime's"
+    reason = "it is called only on dedicated threads, outside any runtime"
 )]
 pub(crate) fn pause(time: Duration) {
     std::thread::sleep(time);

@@ -1,30 +1,30 @@
 //! Integration tests: real `gcache` processes on loopback, driven over real HTTP and gRPC.
 //!
-//! | room | what is tested there |
+//! | Module | What it tests |
 //! |---|---|
 //! | [`http`] | what a client sees: values, keys, bodies, deadlines, slow and greedy clients, gRPC |
 //! | [`resp`] | the Redis protocol port: commands, ordering, tokens, limits, drain |
 //! | [`near_cache`] | local hits at frontends, and invalidations that reach them through faults |
-//! | [`postgres`] | PostgreSQL as the origin: values, log-in, failures, changes, checks of groups |
-//! | [`control`] | the control plane: founding, seeds, moves, the log's disks, operators, upgrades |
+//! | [`postgres`] | PostgreSQL as the origin: values, login, failures, schema changes, group checks |
+//! | [`control`] | the control plane: bootstrap, seeds, moves, Raft storage, operators, upgrades |
 //! | [`faults`] | nodes, links and disks that fail under load, and histories with every fault |
-//! | [`security`] | who is let in: certificates between processes, tokens of clients |
-//! | [`cli`] | the executable: commands, mistakes, exit codes, `dev`, `loadgen`, SIGTERM |
+//! | [`security`] | authentication: certificates between processes, client tokens |
+//! | [`cli`] | the executable: commands, usage errors, exit codes, `dev`, `loadgen`, SIGTERM |
 //! | [`compat`] | behavior, public surface and stored data of releases |
-//! | [`harness`] | what they are driven with, on top of [`testkit`], which benches use too |
+//! | [`harness`] | test fixtures, built on [`testkit`], which benchmarks use too |
 //!
-//! Each test claims a block of loopback addresses of its own and starts what it needs there, with the
-//! standard ports, as ECS tasks have them. Nothing is shared between tests, so they run in parallel.
-//! Nothing sleeps to let time pass: [`testkit::wait`] waits for a condition, with a deadline.
+//! Each test reserves its own block of loopback addresses and starts its processes there, on the
+//! standard ports, as ECS tasks do. Tests share nothing, so they run in parallel.
+//! Tests do not sleep: [`testkit::wait`] waits for a condition, with a timeout.
 //!
 //! A test that fails shows the log of every process it started.
 
 mod harness;
-#[expect(dead_code, reason = "benches have more to do with it")]
+#[expect(dead_code, reason = "only benchmarks use some of it")]
 #[path = "../../testkit/mod.rs"]
 mod testkit;
 
-// For clippy, which is told so that claims are tests too: a test calls them.
+// `cfg(test)` makes Clippy treat claims, which tests call, as test code too.
 #[cfg(test)]
 mod cli;
 #[cfg(test)]

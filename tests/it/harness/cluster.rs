@@ -1,7 +1,7 @@
-//! A cluster that serves: started ready-made, with its groups applied and everything at rest.
+//! A serving cluster that starts with its groups applied and in a steady state.
 //!
-//! Its nodes find each other by seeds, as everywhere; the first is told to found the cluster, so that
-//! nobody waits until enough of them are there.
+//! Its nodes find each other through seeds, as usual. The first one bootstraps the cluster, so that no node waits for
+//! enough others to start.
 
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -20,7 +20,7 @@ use crate::testkit::process::Process;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::{poll, until};
 
-/// The processes, and who owned what when all of them were last at rest.
+/// The processes, and the partition ownership of the last steady state.
 pub(crate) struct Cluster {
     processes: Processes,
     pub(crate) layout: Layout,
@@ -41,8 +41,8 @@ impl DerefMut for Cluster {
 }
 
 impl Cluster {
-    /// Starts all processes and applies the groups; returns once the nodes are one cluster, act for what
-    /// they own, and every frontend reaches every node and goes by the latest topology.
+    /// Starts all processes and applies the groups. Returns once the nodes form one cluster and serve their partitions,
+    /// and every frontend reaches every node and uses the latest topology.
     pub(crate) async fn start(setup: Setup) -> Self {
         let processes = Builder::new(setup.nodes)
             .frontends(setup.frontends)
@@ -58,13 +58,13 @@ impl Cluster {
         for node in 0..setup.nodes {
             cluster.ready_node(node).await;
         }
-        // Once all is shared out: the command returns when everybody acts for what it owns.
+        // Balance the ring first: the command then returns when every node serves its partitions.
         cluster.complete().await;
         // Unchecked: some tests want groups that the origin lacks.
         cluster
             .must(&["group", "apply", "groups.toml", "--unchecked"])
             .await;
-        // Now with the groups.
+        // Wait again, now with the groups.
         cluster.complete().await;
         for frontend in 0..setup.frontends {
             let admin = cluster.frontend_admin(frontend);
@@ -74,8 +74,8 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until every node is up, owns its share and acts for it, and every frontend knows; then the
-    /// layout is what it is now.
+    /// Waits until every node is up and serves its share of the partitions, and every frontend knows that. Then updates
+    /// the layout.
     pub(crate) async fn complete(&mut self) {
         let state = poll(
             STATE_POLL,
@@ -90,7 +90,7 @@ impl Cluster {
         self.layout = Layout::of(&state);
     }
 
-    /// The state that all nodes show, if it is one and there is nothing to be done in it.
+    /// The state of all nodes, if they agree on it and no change is pending.
     async fn whole(&self) -> Result<State, String> {
         let nodes = self.nodes.len();
         let mut states = Vec::new();
@@ -116,7 +116,7 @@ impl Cluster {
         }
     }
 
-    /// Whether all that hold a lease, and all frontends, go by this state.
+    /// Checks that all lease holders and all frontends use this state.
     async fn settled(&self, state: &State) -> Result<(), String> {
         let (mut is_settled, mut frontends) = (false, 0);
         for node in 0..self.nodes.len() {
@@ -146,14 +146,14 @@ impl Cluster {
         ready(process, admin).await;
     }
 
-    /// Waits until each frontend says that it reaches this many nodes.
+    /// Waits until each frontend reports that it reaches this many nodes.
     pub(crate) async fn reached(&self, nodes: usize) {
         let line = match nodes {
             0 => "[-] nodes: 0 of ".to_owned(),
             some => format!("[+] nodes: {some} of "),
         };
         for http in self.all_http() {
-            until(&format!("{http} says {line:?}"), async || {
+            until(&format!("{http} reports {line:?}"), async || {
                 let said = get(http, "/readyz?verbose").await.text();
                 if said.contains(&line) {
                     Ok(())
@@ -165,37 +165,37 @@ impl Cluster {
         }
     }
 
-    /// How many keys all living nodes have asked of the origin.
+    /// The number of keys that all live nodes have loaded from the origin.
     pub(crate) async fn loaded_keys(&self) -> f64 {
         self.node_sum("gcache_origin_loaded_keys_total", &[]).await
     }
 
-    /// How many of them were of this group.
+    /// As [`Self::loaded_keys`], for one group.
     pub(crate) async fn loaded_in(&self, group: &str) -> f64 {
         let label = format!("group=\"{group}\"");
         self.node_sum("gcache_origin_loaded_keys_total", &[&label])
             .await
     }
 
-    /// How many calls of this group all living nodes have had.
+    /// The number of calls for this group that all live nodes have received.
     pub(crate) async fn calls_in(&self, group: &str) -> f64 {
         let label = format!("group=\"{group}\"");
         self.node_sum("gcache_node_calls_total", &[&label]).await
     }
 
-    /// How many calls one node has had, whatever became of them; 0 if it is dead.
+    /// The number of calls that one node has received, with any outcome. 0 if the node is dead.
     pub(crate) async fn calls(&self, node: usize) -> f64 {
         metrics::sum(self.node_admin(node), "gcache_node_calls_total", &[]).await
     }
 }
 
-/// Waits until the process says on its admin port that it is ready.
+/// Waits until the process reports readiness on its admin port.
 async fn ready(process: &mut Process, admin: SocketAddr) {
     let claim = format!("{} is ready", process.name());
     until(&claim, async || {
         if let Some(status) = process.status() {
             panic!(
-                "{} ended with {status}: {}",
+                "{} exited with {status}: {}",
                 process.name(),
                 process.stderr()
             );

@@ -1,4 +1,4 @@
-//! A collector of traces, which keeps what it gets.
+//! A trace collector that stores the spans it receives.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,14 +18,14 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-/// Clones keep the same spans.
+/// Clones share the spans.
 #[derive(Clone)]
 pub(crate) struct Collector {
     got: Arc<Mutex<Vec<Got>>>,
     address: SocketAddr,
 }
 
-/// A span, and the service that it is of.
+/// A span, and the service that sent it.
 #[derive(Clone, Debug)]
 pub(crate) struct Got {
     pub(crate) service: String,
@@ -67,12 +67,12 @@ impl TraceService for Collector {
 }
 
 impl Collector {
-    /// Starts one on loopback, which ends with the test.
+    /// Starts a collector on loopback. It runs until the test ends.
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let collector = Self {
             got: Arc::default(),
-            address: listener.local_addr().expect("it is bound"),
+            address: listener.local_addr().expect("the listener is bound"),
         };
         let server = tonic::transport::Server::builder()
             .add_service(TraceServiceServer::new(collector.clone()))
@@ -81,7 +81,7 @@ impl Collector {
         collector
     }
 
-    /// The setting by which a process sends its traces here.
+    /// The setting that makes a process send its traces here.
     pub(crate) fn setting(&self) -> String {
         format!("trace.endpoint=http://{}", self.address)
     }
@@ -91,12 +91,12 @@ impl Collector {
     }
 }
 
-/// An id as people see it.
+/// An id in hexadecimal.
 pub(crate) fn hex(id: &[u8]) -> String {
     id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The spans as trees, for people: each request, and below it what was done for it.
+/// Formats the spans as readable trees: each request, with its child spans below it.
 pub(crate) fn trees(spans: &[Got]) -> String {
     let mut text = String::new();
     let is_root = |got: &&Got| {

@@ -1,7 +1,7 @@
-//! Nodes that form one Raft cluster, by themselves: started, stopped and looked at one by one.
+//! Nodes that form one Raft cluster on their own, and are started, stopped and inspected individually.
 //!
-//! All share one data directory unless told otherwise. Nothing here starts a frontend: the control plane
-//! is looked at through its own service, `/readyz`, `/metrics` and the log.
+//! By default, all share one data directory. No frontend is started: the control plane is observed through its own
+//! service, `/readyz`, `/metrics` and the process log.
 
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
@@ -24,10 +24,10 @@ use crate::testkit::process::Process;
 use crate::testkit::processes::{Processes, name};
 use crate::testkit::wait::until;
 
-/// An address of this machine at which nobody listens.
+/// A local address on which nothing listens.
 pub(crate) const NOWHERE: &str = "127.255.255.1";
 
-/// The name of the member that exists in the log alone.
+/// The name of the member that exists only in the Raft log.
 const ABSENT: &str = "absent";
 
 /// The processes.
@@ -47,7 +47,7 @@ impl DerefMut for Controlled {
     }
 }
 
-/// A member of which there is no process: whatever the log says of it is what somebody committed.
+/// A member without a process, so its state changes only through commands that the test commits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Absent {
     id: u64,
@@ -58,18 +58,18 @@ pub(crate) struct Absent {
 }
 
 impl Controlled {
-    /// The files for this many nodes, none of which is started.
+    /// Prepares this many nodes without starting them.
     pub(crate) fn new(nodes: usize, set: &[&str]) -> Self {
         Self(with_rows(Builder::new(nodes).set(set)).build())
     }
 
-    /// This many nodes that have become one cluster.
+    /// Starts this many nodes, and waits until they form one cluster.
     pub(crate) async fn start(nodes: usize, set: &[&str]) -> Self {
         let mut controlled = Self::new(nodes, set);
         controlled.run_all();
         controlled.settled().await;
-        // The last thing that a leader does for a new cluster: from here on nothing changes by itself.
-        until("the partitions are shared out", async || {
+        // This is the leader's last step for a new cluster. Afterwards, the state does not change on its own.
+        until("the partitions are balanced", async || {
             let state = controlled.applied(0, RPC_TIMEOUT).await?;
             match state.plan_assign() {
                 None => Ok(()),
@@ -83,24 +83,24 @@ impl Controlled {
         controlled
     }
 
-    /// The directory of a node's own within its data directory.
+    /// A node's own subdirectory of its data directory.
     pub(crate) fn own(&self, node: usize) -> PathBuf {
         self.data[node].join(format!("nodes/{}", name(node)))
     }
 
-    /// From the next start on, all nodes are elsewhere.
+    /// Gives all nodes new addresses from their next start.
     pub(crate) fn move_all(&mut self) {
         for node in 0..self.nodes.len() {
             self.hosts[node] = self.place.moved(node);
         }
     }
 
-    /// What a node says of itself.
+    /// A node's own status.
     pub(crate) async fn status(&self, node: usize) -> Result<StatusReply, String> {
         self.0.status(node, RPC_TIMEOUT).await
     }
 
-    /// Asks a node for what its service can commit.
+    /// Submits a command to a node's control service.
     pub(crate) async fn enter(
         &self,
         node: usize,
@@ -118,11 +118,11 @@ impl Controlled {
         answer.outcome.ok_or_else(|| "no outcome".to_owned())
     }
 
-    /// Waits until all that run are one cluster at rest: one leader, the same state, everybody up and
-    /// enough voters. Gives what they said, in the order of [`Controlled::running`].
+    /// Waits until the running nodes form one stable cluster: one leader, the same state, all members up and enough
+    /// voters. Returns their statuses in the order of [`Controlled::running`].
     pub(crate) async fn settled(&self) -> Vec<StatusReply> {
         let running = self.running();
-        let claim = format!("nodes {running:?} are one cluster at rest");
+        let claim = format!("nodes {running:?} form one stable cluster");
         until(&claim, async || {
             let mut said = Vec::new();
             for &node in &running {
@@ -136,14 +136,14 @@ impl Controlled {
         .await
     }
 
-    /// The index of the node that all that run agree leads.
+    /// The index of the leader that all running nodes agree on.
     pub(crate) async fn leader(&self) -> usize {
         self.leader_among(&self.running()).await
     }
 
-    /// The index of the one of these nodes that they agree leads.
+    /// The index of the leader that these nodes agree on. It is one of them.
     pub(crate) async fn leader_among(&self, nodes: &[usize]) -> usize {
-        until(&format!("one of {nodes:?} leads"), async || {
+        until(&format!("one of {nodes:?} is the leader"), async || {
             let mut said = Vec::new();
             for &node in nodes {
                 said.push(self.status(node).await?);
@@ -161,7 +161,7 @@ impl Controlled {
         .await
     }
 
-    /// Commits one command through whichever of these nodes leads, and remembers what was acknowledged.
+    /// Commits one command through the leader among these nodes, and records what was acknowledged.
     pub(crate) async fn commit_at(&self, nodes: &[usize], absent: &mut Absent) {
         let wanted = absent.incarnation + 1;
         until("a command commits", async || {
@@ -173,7 +173,7 @@ impl Controlled {
                         absent.index = self.status(node).await?.commit;
                         return Ok(());
                     }
-                    // An earlier attempt, whose answer was lost, did it.
+                    // An earlier attempt succeeded, but its response was lost.
                     Outcome::Refused(why) if why.contains("is at incarnation") => {
                         absent.incarnation = wanted;
                         return Ok(());
@@ -182,7 +182,7 @@ impl Controlled {
                     other => return Err(format!("{other:?}")),
                 }
             }
-            Err("nobody leads".to_owned())
+            Err("there is no leader".to_owned())
         })
         .await;
     }
@@ -192,7 +192,7 @@ impl Controlled {
         self.commit_at(&self.running(), absent).await;
     }
 
-    /// Asserts that nothing that was acknowledged is lost.
+    /// Asserts that no acknowledged change is lost.
     pub(crate) fn assert_kept(said: &[StatusReply], absent: &Absent) {
         for status in said {
             assert!(status.commit >= absent.index, "{absent:?}, {status:#?}");
@@ -202,7 +202,7 @@ impl Controlled {
         }
     }
 
-    /// The line on Raft of `/readyz?verbose`.
+    /// The Raft line of `/readyz?verbose`.
     pub(crate) async fn told(&self, node: usize) -> String {
         let text = match try_ask(self.node_admin(node), "GET", "/readyz?verbose").await {
             Ok(answer) => answer.text(),
@@ -212,16 +212,16 @@ impl Controlled {
         line.map_or_else(|| text.clone(), str::to_owned)
     }
 
-    /// Waits until `/readyz?verbose` says this of Raft.
+    /// Waits until the Raft line of `/readyz?verbose` contains `words`.
     pub(crate) async fn tells(&self, node: usize, words: &str) {
-        until(&format!("n{} tells {words:?}", node + 1), async || {
+        until(&format!("n{} reports {words:?}", node + 1), async || {
             let told = self.told(node).await;
             told.contains(words).then_some(()).ok_or(told)
         })
         .await;
     }
 
-    /// Waits until the log of a node says this.
+    /// Waits until a node's log contains `words`.
     pub(crate) async fn logs(&self, node: usize, words: &str) {
         logs(self.process(node), words).await;
     }
@@ -235,7 +235,7 @@ impl Controlled {
         .await;
     }
 
-    /// Asserts that a node is ready: its data plane answers.
+    /// Asserts that a node is ready, which means that its data plane responds.
     pub(crate) async fn assert_serving(&self, node: usize) {
         let answer = get(self.node_admin(node), "/readyz").await;
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -244,7 +244,7 @@ impl Controlled {
         channel.expect("the node listens");
     }
 
-    /// Asserts that a node is alive and not ready: nobody may be stopped in its favour.
+    /// Asserts that a node is alive but not ready, so that a rollout would not stop another node.
     pub(crate) async fn assert_unready(&self, node: usize) {
         let answer = get(self.node_admin(node), "/readyz").await;
         assert_eq!(answer.status, 503, "{answer:?}");
@@ -256,7 +256,7 @@ impl Controlled {
     }
 }
 
-/// Waits until the log of a process says this.
+/// Waits until a process's log contains `words`.
 pub(crate) async fn logs(process: &Process, words: &str) {
     until(&format!("{} logs {words:?}", process.name()), async || {
         let log = process.stderr();
@@ -265,13 +265,13 @@ pub(crate) async fn logs(process: &Process, words: &str) {
     .await;
 }
 
-/// Who is a member and runs, or should.
+/// The members that are running, or should be.
 pub(crate) fn present(status: &StatusReply) -> Vec<&Member> {
     let members = status.members.iter();
     members.filter(|member| member.name != ABSENT).collect()
 }
 
-/// Why these are not one cluster of `nodes` members at rest.
+/// The reason why these statuses do not show one stable cluster of `nodes` members.
 fn unsettled(said: &[StatusReply], nodes: usize) -> Option<&'static str> {
     let first = &said[0];
     let same = |status: &StatusReply| {
@@ -289,16 +289,16 @@ fn unsettled(said: &[StatusReply], nodes: usize) -> Option<&'static str> {
                 .all(|member| member.incarnation == status.incarnation)
     };
     if said.iter().any(|status| status.cluster.is_empty()) {
-        Some("somebody has no cluster")
+        Some("a node has no cluster")
     } else if said
         .iter()
         .any(|status| status.cluster != first.cluster || !status.ended.is_empty())
     {
         Some("not one cluster")
     } else if first.leader == 0 || !said.iter().all(same) {
-        Some("not at rest")
+        Some("not stable")
     } else if members.len() != nodes || !said.iter().all(is_up) {
-        Some("not everybody is up")
+        Some("not all members are up")
     } else if voters.count() != VOTERS.min(nodes) {
         Some("not enough voters")
     } else {
@@ -312,7 +312,7 @@ impl Absent {
         self.command(self.incarnation + 1)
     }
 
-    /// What it says of itself when it joins.
+    /// The details that it sends when it joins.
     pub(crate) fn joiner() -> Joiner {
         Joiner {
             name: ABSENT.into(),
@@ -332,7 +332,7 @@ impl Absent {
         }
     }
 
-    /// The command that gives it this incarnation; its joining is the first.
+    /// The command that gives it this incarnation. The first one is its join.
     pub(crate) fn command(&self, incarnation: u64) -> Vec<u8> {
         let node = Joiner {
             incarnation: Incarnation(incarnation),

@@ -14,12 +14,12 @@ pub(crate) struct Dev {
     pub(crate) process: Process,
     pub(crate) http: SocketAddr,
     pub(crate) admin: SocketAddr,
-    /// Where operators' commands find it, as its banner says.
+    /// The seeds for operator commands, from the banner.
     pub(crate) seeds: String,
     pub(crate) folder: TempDir,
 }
 
-/// Starts one that may fail, with its output in `folder`.
+/// Starts `gcache dev` with its output in `folder`, and does not require it to succeed.
 pub(crate) fn spawn(folder: &TempDir, env: &[(&str, &str)], args: &[&str]) -> Process {
     let args = [&["dev", "--port", "0", "--admin-port", "0"], args].concat();
     // A killed `dev` cannot remove its temporary data directory.
@@ -30,18 +30,18 @@ pub(crate) fn spawn(folder: &TempDir, env: &[(&str, &str)], args: &[&str]) -> Pr
 }
 
 impl Dev {
-    /// Starts it and reads from its banner where it listens.
+    /// Starts `gcache dev`, and reads its addresses from the banner.
     pub(crate) async fn start(args: &[&str]) -> Self {
         Self::start_in(&[], args).await
     }
 
     /// As [`Dev::start`], with these variables as its environment.
     pub(crate) async fn start_in(env: &[(&str, &str)], args: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("the machine has room for files");
+        let folder = tempfile::tempdir().expect("a temporary folder can be created");
         let mut process = spawn(&folder, env, args);
         until("dev has printed its banner", async || {
             if let Some(status) = process.status() {
-                panic!("dev ended with {status}: {}", process.stderr());
+                panic!("dev exited with {status}: {}", process.stderr());
             }
             let text = process.stdout();
             if text.ends_with("Ctrl-C stops the cluster.\n") {
@@ -69,13 +69,13 @@ impl Dev {
         address(&self.process.stdout(), "RESP")
     }
 
-    /// Runs an operator's command that must succeed; what it prints as JSON.
+    /// Runs an operator's command that must succeed, and returns its JSON output.
     pub(crate) async fn json(&self, args: &[&str]) -> Value {
         let env = [("GCACHE_SEEDS", self.seeds.as_str())];
         let start = Start::new("command", self.folder.path()).env(&env);
         let ended = start.gcache(&[args, &["--json"]].concat()).ended().await;
         assert_eq!(ended.code, Some(0), "{args:?}: {}", ended.stderr);
-        serde_json::from_str(&ended.stdout).expect("it is JSON")
+        serde_json::from_str(&ended.stdout).expect("the output is JSON")
     }
 
     /// The sum of a metric; see [`metrics::sum`].

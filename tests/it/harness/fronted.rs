@@ -13,30 +13,30 @@ pub(crate) const GATE: &str = "create table closed (); \
     create function gate() returns text volatile language plpgsql as $$ begin \
     while exists (select from closed) loop perform pg_sleep(0.02); end loop; return ''; end $$;";
 
-/// The two of them. The server outlives gcache.
+/// The server and gcache. The server outlives gcache.
 pub(crate) struct Fronted {
     pub(crate) dev: Dev,
     pub(crate) postgres: Postgres,
     _folder: TempDir,
 }
 
-/// A server alone, with what `sql` creates in it.
+/// Starts only a server, and runs `sql` on it.
 pub(crate) fn server(sql: &str, settings: &[&str], tls: Option<Tls>) -> (TempDir, Postgres) {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder can be created");
     let postgres = Postgres::start(folder.path(), settings, tls);
     postgres.sql(sql);
     (folder, postgres)
 }
 
 impl Fronted {
-    /// A server with what `sql` creates in it, and a `gcache dev` of one node with these groups.
+    /// Starts a server, runs `sql` on it, and starts a single-node `gcache dev` with these groups.
     pub(crate) async fn start(sql: &str, groups: &str, set: &[&str]) -> Self {
         let (folder, postgres) = server(sql, &[], None);
         let url = postgres.url().to_owned();
         Self::before(folder, postgres, &url, groups, set).await
     }
 
-    /// A `gcache dev` in front of a server that may be down, which it is to find at `url`.
+    /// Starts a `gcache dev` in front of the server at `url`, which may be down.
     pub(crate) async fn before(
         folder: TempDir,
         postgres: Postgres,
@@ -52,7 +52,7 @@ impl Fronted {
         }
     }
 
-    /// Asks for one key, which is percent-encoded here.
+    /// Requests one key, which is percent-encoded here.
     pub(crate) async fn get(&self, group: &str, key: &str) -> Answer {
         get(self.dev.http, &path(group, key)).await
     }
@@ -66,7 +66,7 @@ impl Fronted {
         .await;
     }
 
-    /// Asks for many keys at once; gives a result for each, in their order.
+    /// Requests many keys at once, and returns their results in order.
     pub(crate) async fn get_many(&self, group: &str, keys: &[&str]) -> Vec<Value> {
         let body = json!({ "keys": keys }).to_string();
         let headers = [("content-type", "application/json")];
@@ -78,12 +78,12 @@ impl Fronted {
         results.as_array().expect("a result for each key").clone()
     }
 
-    /// Statements that loaded keys, by PostgreSQL's own count. It counts those that succeeded.
+    /// The number of successful load statements, according to PostgreSQL.
     pub(crate) fn loads(&self) -> u64 {
         self.postgres.statements("SELECT q.k, CASE%")
     }
 
-    /// Connections of gcache, by PostgreSQL's own count.
+    /// The number of gcache's connections, according to PostgreSQL.
     pub(crate) fn connections(&self) -> usize {
         let text = "select count(*) from pg_stat_activity where application_name like 'gcache/%'";
         let count = self.postgres.sql(text);
@@ -101,7 +101,7 @@ pub(crate) async fn dev(
 ) -> Dev {
     let file = folder.path().join("groups.toml");
     std::fs::write(&file, groups).expect("the test's folder is writable");
-    let file = file.to_str().expect("the folder's name is text");
+    let file = file.to_str().expect("the folder's name is UTF-8");
     let mut args = vec!["--nodes", "1", "--origin", url, "--groups", file];
     args.extend(set.iter().flat_map(|set| ["--set", set]));
     Dev::start_in(env, &args).await

@@ -1,5 +1,4 @@
-//! A cluster that found itself: nodes and frontends that were given seeds and nothing else, whose groups an operator
-//! applies.
+//! A cluster that forms on its own: nodes and frontends that know only the seeds, with groups that an operator applies.
 
 use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut};
@@ -28,7 +27,7 @@ impl DerefMut for Grown {
 }
 
 impl Grown {
-    /// The files for this many nodes, none of which is started.
+    /// Prepares this many nodes without starting them.
     pub(crate) fn new(nodes: usize) -> Self {
         Self::build(Builder::new(nodes))
     }
@@ -51,28 +50,30 @@ impl Grown {
         grown
     }
 
-    /// The same, where each process has a host of its own in a network that can be cut. The thread that
-    /// calls it is at home there from now on, and so is what it starts.
+    /// As [`Self::new`], with a separate host for each process in a network that can be partitioned. The calling
+    /// thread, and everything that it starts later, moves into that network.
     pub(crate) fn apart(nodes: usize, frontends: usize) -> Self {
         Self::build(Builder::at(Place::apart(nodes, frontends), nodes, None))
     }
 
-    /// This many nodes and frontends, which are one cluster, and ready.
+    /// Starts a cluster of this many nodes and frontends, and waits until it is ready.
     pub(crate) async fn start(nodes: usize, frontends: usize) -> Self {
         Self::start_over("memory:rows.jsonl", nodes, frontends).await
     }
 
-    /// The same, where the nodes load from `origin`.
+    /// As [`Self::start`], with nodes that load from `origin`.
     pub(crate) async fn start_over(origin: &str, nodes: usize, frontends: usize) -> Self {
         Self::start_with(Builder::new(nodes).frontends(frontends).origin(origin)).await
     }
 
-    /// The links of a cluster that was made [`apart`](Self::apart).
+    /// The network of a cluster created with [`apart`](Self::apart).
     pub(crate) fn network(&self) -> &Network {
-        self.place.network().expect("it was made apart")
+        self.place
+            .network()
+            .expect("the cluster was created with `apart`")
     }
 
-    /// Where the node with this index is after a move.
+    /// The address of the node with this index after a move.
     pub(crate) fn elsewhere(&self, node: usize) -> Ipv4Addr {
         self.place.moved(node)
     }

@@ -1,4 +1,4 @@
-//! Who owns which key in a cluster of the tests, as its nodes have agreed.
+//! The key ownership that the nodes of a test cluster have agreed on.
 
 use gcache::hash::KeyHash;
 use gcache::ids::ClusterId;
@@ -7,24 +7,24 @@ use gcache::topology::view::{MemberIndex, View};
 
 use crate::testkit::processes::index_of;
 
-/// The view of a cluster of the tests, as of one moment.
+/// A snapshot of a test cluster's view.
 pub(crate) struct Layout {
     view: View,
 }
 
 impl Layout {
-    /// Nobody owns anything yet.
+    /// A layout without owners.
     pub(crate) fn none() -> Self {
         Self::of(&State::unknown(ClusterId::default()))
     }
 
-    /// As the nodes have it in `state`, which go by the names `n1` and up.
+    /// The layout in `state`, whose nodes are named `n1` and up.
     pub(crate) fn of(state: &State) -> Self {
-        let view = state.view().expect("what nodes agree on is a view");
+        let view = state.view().expect("the committed state yields a view");
         Self { view }
     }
 
-    /// The epoch that it is of.
+    /// The layout's epoch.
     pub(crate) fn epoch(&self) -> u64 {
         self.view.epoch().0
     }
@@ -35,7 +35,7 @@ impl Layout {
         self.index(owner.expect("every partition has an owner"))
     }
 
-    /// The index of the node that stands by for the key, from 0.
+    /// The index of the key's standby, from 0.
     pub(crate) fn standby(&self, group: &str, key: &str) -> usize {
         let standby = self.view.route(self.hash(group, key)).standby;
         self.index(standby.expect("two nodes are enough for a standby"))

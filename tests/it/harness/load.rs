@@ -1,4 +1,4 @@
-//! A steady load: connections that each ask for one key after the other, in a closed loop.
+//! A steady closed-loop load: each connection requests one key after another.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,20 +12,20 @@ use super::setup::{ROWS, value};
 use crate::testkit::http::Connection;
 use crate::testkit::wait::{in_time, until};
 
-/// How many connections ask at once: enough to find a window in which a request would be lost.
+/// The number of concurrent connections: enough to hit any window in which a request would be lost.
 const CONNECTIONS: usize = 32;
 
-/// Failures that are kept to be shown.
+/// The number of failures kept for the report.
 const SHOWN: usize = 10;
 
-/// What the load has seen.
+/// The results so far.
 #[derive(Debug, Default)]
 struct Seen {
     stop: AtomicBool,
     answers: AtomicU64,
     failed: AtomicU64,
     failures: Mutex<Vec<String>>,
-    /// Answers by the `detail` of their Cache-Status; those without have an empty one.
+    /// Response counts by the `detail` of Cache-Status, which is empty if there is none.
     details: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -35,12 +35,12 @@ pub(crate) struct Load {
     connections: JoinSet<()>,
 }
 
-/// What became of a load's requests.
+/// The outcomes of a load's requests.
 #[derive(Debug)]
 pub(crate) struct Report {
     answers: u64,
     failed: u64,
-    /// The first of them.
+    /// The first few failures.
     failures: Vec<String>,
     details: BTreeMap<String, u64>,
 }
@@ -55,36 +55,36 @@ impl Report {
         } = self;
         assert_eq!(
             *failed, 0,
-            "beside {answers} answers ({details:?}); the first: {failures:#?}"
+            "with {answers} responses ({details:?}); first failures: {failures:#?}"
         );
     }
 
-    /// How many answers had this detail.
+    /// The number of responses with this detail.
     pub(crate) fn detailed(&self, detail: &str) -> u64 {
         self.details.get(detail).copied().unwrap_or(0)
     }
 }
 
 impl Load {
-    /// Asks these frontends for the rows of the group `scores`, in turn.
+    /// Requests the rows of the group `scores` from these frontends, round-robin.
     pub(crate) fn start(frontends: &[SocketAddr]) -> Self {
         let seen = Arc::new(Seen::default());
         let mut connections = JoinSet::new();
         for number in 0..CONNECTIONS {
             let frontend = frontends[number % frontends.len()];
-            // Spread over the rows, so that every connection meets every owner.
+            // Spread over the rows, so that every connection reaches every owner.
             let first_row = number * ROWS / CONNECTIONS;
             connections.spawn(ask_on(frontend, first_row, Arc::clone(&seen)));
         }
         Self { seen, connections }
     }
 
-    /// Waits until this many further requests have been answered or have failed.
+    /// Waits until this many more requests have completed or failed.
     pub(crate) async fn go_on_for(&self, requests: u64) {
         let asked =
             || self.seen.answers.load(Ordering::Relaxed) + self.seen.failed.load(Ordering::Relaxed);
         let goal = asked() + requests;
-        until("the load goes on", async || {
+        until("the load makes progress", async || {
             if asked() >= goal {
                 Ok(())
             } else {
@@ -94,12 +94,12 @@ impl Load {
         .await;
     }
 
-    /// How many answers have had this detail so far.
+    /// The number of responses with this detail so far.
     pub(crate) fn detailed(&self, detail: &str) -> u64 {
         self.seen.details.lock().get(detail).copied().unwrap_or(0)
     }
 
-    /// Lets every request end, and tells.
+    /// Waits for the in-flight requests, and returns the report.
     pub(crate) async fn stop(self) -> Report {
         self.seen.stop.store(true, Ordering::Relaxed);
         in_time("the load's last requests end", self.connections.join_all()).await;
@@ -135,7 +135,7 @@ async fn ask_on(frontend: SocketAddr, first_row: usize, seen: Arc<Seen>) {
     }
 }
 
-/// One request; the detail of its Cache-Status, or what was wrong with the answer.
+/// Sends one request. Returns the detail of its Cache-Status, or what was wrong with the response.
 async fn ask(
     connection: &mut Option<Connection>,
     frontend: SocketAddr,

@@ -1,4 +1,4 @@
-//! What only tests drive `gcache` with: clusters that are waited for, claims, load. What benches need too is in `testkit`.
+//! Helpers that only tests use: cluster fixtures, claims and load. Those shared with benchmarks are in `testkit`.
 
 pub(crate) mod claims;
 pub(crate) mod cluster;

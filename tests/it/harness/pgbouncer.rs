@@ -1,4 +1,4 @@
-//! A pooler in front of a test's PostgreSQL: `PgBouncer`, which gives each transaction any session.
+//! `PgBouncer` in transaction pooling mode, in front of a test's PostgreSQL server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -8,13 +8,13 @@ use std::process::{Child, Command, Stdio};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::wait::until;
 
-/// Where it listens, on an address of the test's own.
+/// Its port, on one of the test's own addresses.
 const PORT: u16 = 6432;
 
-/// Sessions that everybody shares: few, so that each is seen by many.
+/// The pool is small, so that many clients share each session.
 const SESSIONS: u32 = 2;
 
-/// A running pooler. It ends when dropped.
+/// A running pooler. It stops when dropped.
 #[derive(Debug)]
 pub(crate) struct PgBouncer {
     child: Child,
@@ -22,7 +22,7 @@ pub(crate) struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts it at `host`, with its files in `dir`; returns once it takes connections.
+    /// Starts it at `host`, with its files in `dir`. Returns once it accepts connections.
     pub(crate) async fn start(postgres: &Postgres, dir: &Path, host: Ipv4Addr) -> Self {
         Self::with_sessions(postgres, dir, host, SESSIONS).await
     }
@@ -43,11 +43,12 @@ impl PgBouncer {
             postgres.port()
         );
         std::fs::write(&file, text).expect("the test's folder is writable");
-        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).expect("it is ours");
+        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644))
+            .expect("the test owns the file");
         let mut command = Command::new("pgbouncer");
         let own = std::fs::metadata("/proc/self").expect("this is Linux");
         if own.uid() == 0 {
-            // It refuses to run as root, and becomes this user.
+            // It refuses to run as root, so it switches to this user.
             command.args(["-u", "nobody"]);
         }
         let child = command
@@ -60,7 +61,7 @@ impl PgBouncer {
             .expect("./justw build installs pgbouncer");
         let address = (host, PORT).into();
         let pooler = Self { child, address };
-        until("the pooler takes connections", async || {
+        until("the pooler accepts connections", async || {
             tokio::net::TcpStream::connect(address).await.map(drop)
         })
         .await;

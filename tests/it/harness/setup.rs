@@ -1,6 +1,6 @@
-//! What a cluster of the tests is made of: how many processes, their settings, groups and rows.
+//! The configuration of a test cluster: the number of processes, their settings, the groups and the rows.
 
-/// How many rows there are beside Tom's: `key-0` has the value `value-0`, and so on.
+/// The number of rows besides Tom's: `key-0` has the value `value-0`, and so on.
 pub(crate) const ROWS: usize = 1000;
 
 /// The value of this row.
@@ -16,7 +16,7 @@ pub(crate) struct Setup {
     pub(crate) set: Vec<String>,
     /// The groups file. The table is `rows` with the columns `k` and `v`.
     pub(crate) groups: String,
-    /// Rows beside the usual ones, as JSON lines.
+    /// Additional rows, as JSON lines.
     pub(crate) rows: String,
 }
 
@@ -40,7 +40,7 @@ impl Setup {
         usual + "{\"k\":\"Tom\",\"v\":630}\n" + &self.rows
     }
 
-    /// With these settings besides, `section.key=value`.
+    /// The default setup with these additional `section.key=value` settings.
     pub(crate) fn with(set: &[&str]) -> Self {
         Self {
             set: set.iter().map(|&set| set.to_owned()).collect(),
@@ -49,7 +49,7 @@ impl Setup {
     }
 }
 
-/// A group of the groups file, on the table of the rows, with these `rules`.
+/// A group for the groups file, on the table `rows`, with these `rules`.
 pub(crate) fn group(name: &str, rules: &str) -> String {
     format!(
         "[groups.{name}]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\ncontent_type = 'text/plain'\n{rules}\n"

@@ -1,13 +1,12 @@
-//! Rows that change all the time, and whether anybody is told an older value than promised.
+//! Changes rows continuously, and checks that no read returns an older value than is guaranteed.
 //!
-//! A writer for each row counts its value up in PostgreSQL and deletes the key until that is acknowledged;
-//! another one changes some rows of a group of their own, and resets that. Readers ask all frontends for all
-//! rows. Whoever begins to read after an acknowledgement must not be told less than what was acknowledged,
-//! unless the answer says that it may be old.
+//! A writer for each row increments its value in PostgreSQL, and deletes the key until that is acknowledged. Another
+//! writer changes the rows of a separate group, and resets that group. Readers request all rows from all frontends. A
+//! read that starts after an acknowledgment must not return an older version than the acknowledged one, unless the
+//! response is marked as possibly stale.
 //!
-//! A *history* is one change of one row: the acknowledgement, and the reads that begin after it until the
-//! next. It counts once enough of them were answered, one at least by somebody who does not say that his
-//! answer may be old.
+//! A *history* is one change of one row: the acknowledgment, and the reads that start between it and the next one. It
+//! counts once enough of those reads have completed, at least one of them without such a mark.
 
 mod pipelined;
 
@@ -36,7 +35,7 @@ use crate::testkit::wait::{in_time, pause, until};
 /// Enough for each of a few nodes to own some.
 const KEYS: usize = 12;
 
-/// Rows that are reset, after those that are deleted.
+/// The number of rows that are reset. They follow the rows that are deleted.
 const RESET_KEYS: usize = 6;
 
 /// The group of the rows that are reset.
@@ -45,25 +44,25 @@ pub(crate) const RESET_GROUP: &str = "teams";
 /// How many readers each frontend has.
 const READERS: usize = 3;
 
-/// Reads of a row between two of its changes, so that there are old values to be told.
+/// Reads of a row between two of its changes, so that old values are cached.
 const READS_BETWEEN: u32 = 8;
 
-/// How often a statement is tried while the server is away, and after which pauses.
+/// The number of attempts of a statement while the server is down, and the pause between them.
 const TRIES_MAX: u32 = 100;
 const TRY_EVERY: Duration = Duration::from_millis(100);
 
 /// How long a delete waits for one frontend before it is also sent to the next.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 
-/// Wrong answers that are kept to be shown.
+/// The number of wrong responses kept for the report.
 const SHOWN: usize = 10;
 
-/// How many reads may be told that the nodes do not agree on an owner, at a frontend whose network was
-/// cut: for the second after it heals, it may hear of owners whom it has not reached again yet, while all
-/// that it reaches is a node that is behind. That is honest, and for no longer.
+/// How many reads at a previously isolated frontend may fail because the nodes disagree on an owner. For a second after
+/// the network heals, it may learn of owners that it has not reconnected to, while it reaches only a node that is
+/// behind. The error is correct during that time, but no longer.
 const UNSETTLED_MAX: u64 = 100;
 
-/// What may be told with an older value.
+/// The marks that allow a response to have an older value.
 const EXCUSED: [&str; 2] = ["isolated", "standby"];
 
 /// The rows to start with.
@@ -90,17 +89,17 @@ struct Seen {
     /// The RESP addresses of the frontends, and the verified pipelines of a delete and reads.
     resp: OnceLock<Vec<SocketAddr>>,
     pipelined: AtomicU64,
-    /// How often a network was mended.
+    /// The number of times that the network has healed.
     heals: AtomicU64,
     reads: AtomicU64,
     refused: AtomicU64,
     /// Reads may fail.
     may_fail: AtomicBool,
-    /// Reads that were told so at the frontends whose network was cut.
+    /// Reads at previously isolated frontends that failed because the nodes disagreed on an owner.
     unsettled: AtomicU64,
     failed: Mutex<Vec<String>>,
     wrong: Mutex<Vec<String>>,
-    /// Answers by the frontend's index and the detail of their Cache-Status.
+    /// Response counts by the frontend's index and the detail of Cache-Status.
     details: Mutex<BTreeMap<(usize, String), u64>>,
     /// Acknowledged deletes by the frontend's index.
     acknowledged: Mutex<BTreeMap<usize, u64>>,
@@ -111,7 +110,7 @@ struct Key {
     acknowledged: AtomicU64,
     /// A permit for each read that began after that. Closed at the end.
     reads: Semaphore,
-    /// How many of these reads are excused by nothing.
+    /// How many of these reads have no mark that excuses an old value.
     exact: AtomicU64,
 }
 
@@ -126,13 +125,12 @@ impl Default for Key {
 }
 
 impl Versions {
-    /// Begins on `postgres`, where [`rows`] are, through the two frontends of `grown`, which get the group for
-    /// that first.
+    /// Applies the group, and starts on `postgres`, which has the [`rows`], through the two frontends of `grown`.
     pub(crate) async fn over(grown: &Grown, postgres: &Postgres) -> Self {
         Self::over_group(grown, postgres, "ttl = '60s'").await
     }
 
-    /// The same, where the group has these fields.
+    /// As [`Self::over`], with these fields in the group.
     pub(crate) async fn over_group(grown: &Grown, postgres: &Postgres, fields: &str) -> Self {
         grown.apply(&group("scores", fields)).await;
         for frontend in 0..2 {
@@ -142,13 +140,13 @@ impl Versions {
         Self::start(postgres.url(), &frontends)
     }
 
-    /// Begins, on the PostgreSQL at `url`, where [`rows`] are, through all these frontends. The first is
-    /// one that reaches the majority at all times.
+    /// Starts on the PostgreSQL server at `url`, which has the [`rows`], through all these frontends. The first one
+    /// must always reach the majority.
     pub(crate) fn start(url: &str, frontends: &[SocketAddr]) -> Self {
         Self::begin(url, frontends, None)
     }
 
-    /// The same, where the rows of [`RESET_GROUP`] change too, and `operator` resets it.
+    /// As [`Self::start`], but the rows of [`RESET_GROUP`] change too, and `operator` resets it.
     pub(crate) fn with_resets(url: &str, frontends: &[SocketAddr], operator: Operator) -> Self {
         Self::begin(url, frontends, Some(operator))
     }
@@ -183,12 +181,12 @@ impl Versions {
         [0, 1].map(|kind| self.seen.verified[kind].load(Ordering::Relaxed))
     }
 
-    /// A network is mended now: for a moment, more frontends may not be settled.
+    /// Records that the network has healed, which allows another [`UNSETTLED_MAX`] failed reads.
     pub(crate) fn healed(&self) {
         self.seen.heals.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits until this many further changes of every row that is deleted were acknowledged.
+    /// Waits until this many more changes of every deleted row are acknowledged.
     pub(crate) async fn go_on_for(&self, changes: u64) {
         let all = || self.seen.keys.iter().take(KEYS).map(Key::version);
         let goals: Vec<_> = all().map(|version| version + changes).collect();
@@ -203,7 +201,7 @@ impl Versions {
         .await;
     }
 
-    /// How many answers of this frontend have had this detail so far.
+    /// The number of this frontend's responses with this detail so far.
     pub(crate) fn detailed(&self, frontend: usize, detail: &str) -> u64 {
         let details = self.seen.details.lock();
         let count = details.get(&(frontend, detail.to_owned()));
@@ -216,20 +214,20 @@ impl Versions {
         acknowledged.get(&frontend).copied().unwrap_or(0)
     }
 
-    /// How many reads were answered, and changes and deletes carried out.
+    /// The number of completed reads, changes and deletes.
     pub(crate) fn operations(&self) -> u64 {
         let deletes: u64 = self.seen.acknowledged.lock().values().sum();
         self.seen.reads.load(Ordering::Relaxed) + 2 * deletes
     }
 
-    /// The same as [`assert_kept`](Self::assert_kept), where reads may fail: the database was away.
+    /// As [`assert_kept`](Self::assert_kept), but reads may fail because the database was down.
     pub(crate) async fn assert_none_older(self) {
         self.seen.may_fail.store(true, Ordering::Relaxed);
         self.assert_kept().await;
     }
 
-    /// Ends it, and asserts that there was something to see, that nobody was told an older value than
-    /// promised, and that no read failed.
+    /// Stops the workload, and asserts that it checked something, that no read returned an older value than is
+    /// guaranteed, and that no read failed.
     pub(crate) async fn assert_kept(self) {
         self.seen.stop.store(true, Ordering::Relaxed);
         self.seen.keys.iter().for_each(|key| key.reads.close());
@@ -246,7 +244,10 @@ impl Versions {
         );
         show(&told);
         let wrong = seen.wrong.lock();
-        assert!(wrong.is_empty(), "older than promised: {wrong:#?}; {told}");
+        assert!(
+            wrong.is_empty(),
+            "older than guaranteed: {wrong:#?}; {told}"
+        );
         let heals = seen.heals.load(Ordering::Relaxed).max(1);
         assert!(unsettled <= UNSETTLED_MAX * heals, "{told}");
         let failed = seen.failed.lock();
@@ -271,7 +272,7 @@ impl Key {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// From now on nobody may be told less than this.
+    /// From now on, no read may return a version older than this.
     fn promise(&self, version: u64) {
         self.exact.store(0, Ordering::SeqCst);
         self.acknowledged.store(version, Ordering::SeqCst);
@@ -279,8 +280,8 @@ impl Key {
         self.reads.forget_permits(usize::MAX);
     }
 
-    /// Waits until enough have read what was promised; none at the end. Whether one of them at least is
-    /// excused by nothing.
+    /// Waits for enough reads of the acknowledged version, and returns whether at least one had no mark that excuses an
+    /// old value. Returns `None` once the workload stops.
     async fn was_read(&self) -> Option<bool> {
         let reads = self.reads.acquire_many(READS_BETWEEN).await.ok()?;
         reads.forget();
@@ -317,7 +318,7 @@ async fn write(
             if seen.stops() {
                 return;
             }
-            let frontend = next.next().expect("it is a cycle");
+            let frontend = next.next().expect("a cycle never ends");
             if busy.insert(frontend) {
                 let (address, path, seen) = (frontends[frontend], &path, &*seen);
                 open.push(async move {
@@ -347,7 +348,7 @@ async fn write(
     }
 }
 
-/// Changes the rows that are reset, and has them reset until that is acknowledged.
+/// Changes the rows of the reset group, and resets it until that is acknowledged.
 async fn reset(seen: Arc<Seen>, session: Arc<Mutex<Session>>, operator: Operator) {
     for version in 1_u64.. {
         for key in KEYS..seen.keys.len() {
@@ -357,7 +358,7 @@ async fn reset(seen: Arc<Seen>, session: Arc<Mutex<Session>>, operator: Operator
             let operator = operator.clone();
             let is_reset = move || {
                 let reset = operator.run(&["group", "reset", RESET_GROUP]);
-                reset.expect("it was built").status.success()
+                reset.expect("the executable was built").status.success()
             };
             if tokio::task::spawn_blocking(is_reset)
                 .await
@@ -382,7 +383,7 @@ async fn reset(seen: Arc<Seen>, session: Arc<Mutex<Session>>, operator: Operator
     }
 }
 
-/// The statement that makes a row this version.
+/// The statement that sets a row to this version.
 fn change(key: usize, version: u64) -> String {
     format!("update rows set v = '{version}' where k = 'key-{key}' returning v;")
 }
@@ -448,7 +449,7 @@ async fn ask(
     in_time(&format!("{method} {path} at {frontend}"), exchange).await
 }
 
-/// A `psql` that is kept open: a statement costs no start of a process.
+/// A persistent `psql` session, so that a statement does not start a process.
 struct Session {
     url: String,
     psql: Child,
@@ -464,8 +465,8 @@ impl Session {
             .stdout(Stdio::piped())
             .spawn()
             .expect("psql is installed with PostgreSQL");
-        let stdin = psql.stdin.take().expect("it is piped");
-        let stdout = BufReader::new(psql.stdout.take().expect("it is piped"));
+        let stdin = psql.stdin.take().expect("the stream is piped");
+        let stdout = BufReader::new(psql.stdout.take().expect("the stream is piped"));
         Self {
             url: url.to_owned(),
             psql,
@@ -474,8 +475,7 @@ impl Session {
         }
     }
 
-    /// Carries out a statement that gives one line, and that may be carried out twice: where the server is away, until
-    /// it is back.
+    /// Executes an idempotent statement that prints one line. Retries while the server is down.
     fn ask(&mut self, statement: &str) {
         for _ in 0..TRIES_MAX {
             let mut line = String::new();
