@@ -37,7 +37,7 @@ async fn credential_services() -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a port is free");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("the listener is bound");
     tokio::spawn(axum::serve(listener, app).into_future());
     format!("http://{address}")
 }

@@ -67,7 +67,7 @@ async fn identical_nodes_form_one_cluster_and_a_wiped_node_creates_no_other() {
     };
     assert_eq!([0, 1, 2, 3].map(created), [true, false, false, false]);
 
-    // All nodes stop, and the founder starts first with an empty disk.
+    // All nodes stop, and the bootstrap node starts first with an empty disk.
     cluster.kill(&[0, 1, 2, 3]);
     std::fs::remove_dir_all(&cluster.data[0]).unwrap();
     start(&mut cluster, &[0]).await;
@@ -75,7 +75,7 @@ async fn identical_nodes_form_one_cluster_and_a_wiped_node_creates_no_other() {
     start(&mut cluster, &[1, 2, 3]).await;
     assert_eq!(formed(&cluster).await, id);
 
-    // Two initial members are lost for good. A recovered cluster accepts other nodes without them.
+    // Two initial members are lost permanently. A recovered cluster accepts other nodes without them.
     cluster.kill(&[0, 1, 2, 3]);
     std::fs::remove_dir_all(&cluster.data[3]).unwrap();
     let recover = ["cluster", "recover", "--data-dir", "data-1", "--force"];
@@ -118,7 +118,7 @@ async fn initial_members_wait_until_their_settings_agree() {
 #[tokio::test]
 async fn stored_votes_and_state_prevent_a_second_cluster() {
     let mut cluster = separate(3);
-    // The vote is for a founder that has since been replaced by a node with another name.
+    // The vote is for a bootstrap node that has since been replaced by a node with another name.
     std::fs::create_dir_all(cluster.own(1)).unwrap();
     let vote = cluster.own(1).join("VOTE");
     std::fs::write(&vote, "n0\n").unwrap();

@@ -1,4 +1,4 @@
-//! Groups of two copies: a lost node costs no hits, and no value comes back that was deleted.
+//! Groups with two copies: losing a node causes no misses, and no deleted value reappears.
 
 use nix::sys::signal::Signal;
 
@@ -32,7 +32,7 @@ async fn of(grown: &Grown, nodes: &[usize], metric: &str) -> f64 {
     all
 }
 
-/// How many keys these nodes have asked the origin for.
+/// The number of keys that these nodes have loaded from the origin.
 async fn loaded(grown: &Grown, nodes: &[usize]) -> f64 {
     of(grown, nodes, "gcache_origin_loaded_keys_total").await
 }
@@ -50,7 +50,7 @@ async fn copied(grown: &Grown) {
     .await;
 }
 
-/// Deletes a key, whatever it takes, and says how often it was refused before.
+/// Retries a delete until it succeeds, and returns the number of refusals.
 async fn delete(grown: &Grown, row: usize) -> u64 {
     let mut refused = 0;
     let path = format!("/v1/scores/key-{row}");
@@ -85,7 +85,7 @@ async fn a_killed_node_costs_not_one_hit() {
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(300).await;
     grown.kill(&[1]);
-    // At once the standbys answer, and then own.
+    // The standbys serve immediately, and then become owners.
     ask_for_all(&grown).await;
     assert_eq!(loaded(&grown, &[0, 2]).await, before);
     shared_out(&grown, 2).await;
@@ -101,7 +101,7 @@ async fn what_was_deleted_is_not_there_when_the_standby_takes_over() {
     fill(&grown, ask_for_all).await;
     copied(&grown).await;
     for row in 0..100 {
-        assert_eq!(delete(&grown, row).await, 0, "both are there");
+        assert_eq!(delete(&grown, row).await, 0, "both nodes are running");
     }
     let before = loaded(&grown, &[0, 2]).await;
     grown.kill(&[1]);
@@ -128,7 +128,7 @@ async fn a_standby_that_does_not_hear_keeps_nobody_from_deleting_for_long() {
     }
     frozen.signal(Signal::SIGCONT);
     shared_out(&grown, 3).await;
-    // What it has kept from before is of another time.
+    // The copies that it held before are now outdated.
     let before = loaded(&grown, &[0, 1, 2]).await;
     for row in 0..50 {
         let answer = grown.get(0, &format!("/v1/scores/key-{row}")).await;
@@ -143,7 +143,7 @@ async fn copies_are_kept_from_when_a_group_has_two_until_it_has_one() {
     apply(&grown, 1).await;
     ask_for_all(&grown).await;
     let sent = of(&grown, &[0, 1, 2], "gcache_node_copied_bytes_total").await;
-    assert_eq!(sent, 0.0, "nobody is to have copies");
+    assert_eq!(sent, 0.0, "no node should hold copies");
     apply(&grown, 2).await;
     copied(&grown).await;
     apply(&grown, 1).await;
@@ -162,7 +162,7 @@ async fn copies_are_kept_from_when_a_group_has_two_until_it_has_one() {
     assert_eq!(loaded(&grown, &[0, 2]).await - before, 50.0);
 }
 
-/// Waits until the standby of every one of these rows has a copy that counts.
+/// Waits until the standby of each of these rows has a valid copy.
 async fn all_copied(grown: &Grown, rows: std::ops::Range<usize>) {
     for row in rows {
         until(&format!("there is a copy of row {row}"), async || {
@@ -190,7 +190,7 @@ async fn who_owned_before_and_stands_by_now_has_copies_too() {
     grown.ready(0).await;
     grown.stop(1).await;
     ask_for_all(&grown).await;
-    // Each partition that moves is stood by for by whom it leaves: there is nobody else.
+    // The previous owner of each moved partition becomes its standby, because there is no other node.
     grown.run(1);
     shared_out(&grown, 2).await;
     all_copied(&grown, 0..40).await;

@@ -1,4 +1,4 @@
-//! Nodes that crash, freeze or move: the cluster stays the one it was, and keeps what it acknowledged.
+//! Nodes that crash, freeze or move: the cluster keeps its identity and every acknowledged change.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use crate::harness::control::{Absent, Controlled, present};
 
-/// An election takes one to four seconds; the rest is for a starved machine.
+/// An election takes one to four seconds; the rest is a margin for an overloaded machine.
 const ELECTED: Duration = Duration::from_secs(20);
 
 /// Longer than any election timeout.
 const FROZEN: Duration = Duration::from_secs(3);
 
-/// Asserts that it is the cluster it was, with the members it had, and has forgotten nothing.
+/// Asserts that the cluster has the same identity and members, and has lost no change.
 fn assert_same(before: &[StatusReply], after: &[StatusReply], absent: &Absent) {
     assert_eq!(before.len(), after.len());
     for (before, after) in before.iter().zip(after) {
@@ -48,7 +48,7 @@ async fn a_killed_leader_is_followed_by_another_and_comes_back_as_a_follower() {
     let after = controlled.settled().await;
     assert_same(&before, &after, &absent);
     assert_eq!(after[old].incarnation, before[old].incarnation + 1);
-    // On a starved machine there may have been another election since.
+    // On an overloaded machine there may have been another election since.
     assert!(after[old].term > term || after[old].leader == after[new].node);
     controlled.commit(&mut absent).await;
 }
@@ -89,7 +89,7 @@ async fn killed_followers_leaders_and_all_at_once_lose_nothing() {
     }
 }
 
-/// One of three never says that it has committed something.
+/// Asserts that one node out of three never acknowledges a commit.
 async fn assert_commits_nothing(controlled: &Controlled, alone: usize, absent: &Absent) {
     let command = absent.next();
     let outcome = controlled.enter(alone, &[], command).await;

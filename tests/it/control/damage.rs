@@ -1,14 +1,15 @@
-//! Logs that are lost, damaged, in use or somebody else's: never used, never repaired, and nobody harmed.
+//! Raft logs that are lost, corrupt, in use or from another cluster are never used or repaired, and do not affect other
+//! nodes.
 
 use std::path::{Path, PathBuf};
 
 use crate::harness::control::{Absent, Controlled, logs};
 
-/// The node that is harmed.
+/// The node whose data is damaged.
 const VICTIM: usize = 1;
 
-/// Asserts that the others go on without the victim, which is no member any more and says why: its name
-/// is held by the member that it was.
+/// Asserts that the others continue without the victim, which is no longer a member and reports why: its previous
+/// membership still holds its name.
 async fn assert_left_out(controlled: &mut Controlled, old: u64, absent: &mut Absent) {
     controlled
         .tells(VICTIM, "no cluster joined yet: rejected by")
@@ -17,8 +18,8 @@ async fn assert_left_out(controlled: &mut Controlled, old: u64, absent: &mut Abs
     let status = controlled
         .status(VICTIM)
         .await
-        .expect("its service answers");
-    assert_ne!(status.node, old, "never its old id: {status:#?}");
+        .expect("its service responds");
+    assert_ne!(status.node, old, "the old id is never reused: {status:#?}");
     assert_eq!(status.node, 0, "{status:#?}");
     controlled.logs(VICTIM, "not admitted to the cluster").await;
     controlled.assert_unready(VICTIM).await;
@@ -38,7 +39,7 @@ async fn a_node_without_its_directory_does_not_get_its_id_back() {
     assert_left_out(&mut controlled, old, &mut absent).await;
 }
 
-/// The only file of the log whose name ends so, or the largest of them.
+/// The largest file of the Raft log whose name has this suffix.
 fn file(controlled: &Controlled, ending: &str) -> PathBuf {
     let files = std::fs::read_dir(controlled.own(VICTIM).join("log"))
         .expect("the test's folder is readable");
@@ -55,11 +56,11 @@ fn flip(path: &Path, at: impl FnOnce(usize) -> usize) {
     std::fs::write(path, bytes).expect("the test's folder is writable");
 }
 
-/// What was noted beside the log that was set aside.
+/// The reason recorded beside the quarantined Raft log.
 fn reason(controlled: &Controlled) -> String {
     let aside = controlled.data[VICTIM].join("nodes/n2~1");
-    assert!(aside.join("log").is_dir(), "it is kept");
-    std::fs::read_to_string(aside.join("SET-ASIDE")).expect("a reason is noted")
+    assert!(aside.join("log").is_dir(), "the log is kept");
+    std::fs::read_to_string(aside.join("SET-ASIDE")).expect("a reason is recorded")
 }
 
 #[tokio::test]
@@ -82,7 +83,7 @@ async fn a_flipped_bit_in_a_table_sets_the_directory_aside() {
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let old = controlled.status(VICTIM).await.unwrap().node;
-    // A start writes the log of the last one into a table.
+    // A start flushes the previous run's write-ahead log into a table.
     controlled.kill(&[VICTIM]);
     controlled.run(VICTIM);
     controlled.settled().await;

@@ -1,4 +1,4 @@
-//! `gcache hotkeys` and `gcache sizing`: what callers ask the nodes for.
+//! `gcache hotkeys` and `gcache sizing`: reports on the keys that clients request.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::harness::dev::Dev;
 use crate::testkit::http::{ask_raw, request};
 use crate::testkit::process::Start;
 
-/// Look-ups of one key, and of each of the others.
+/// The number of lookups of the hot key, and of each other key.
 const OFTEN: usize = 900;
 const RARELY: usize = 50;
 

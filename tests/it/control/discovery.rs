@@ -1,4 +1,4 @@
-//! Clusters whose seeds are a DNS name, which stands for all its addresses.
+//! Clusters whose seeds are a DNS name that resolves to several addresses.
 
 use std::net::IpAddr;
 use tokio::time::Instant;
@@ -65,7 +65,7 @@ async fn a_name_without_addresses_is_a_hint_that_is_missing() {
 async fn nodes_that_dns_shows_alone_do_not_found_two_clusters() {
     let mut grown = Grown::named(3);
     for (node, data) in ["one", "two", "three"].into_iter().enumerate() {
-        // The first answer that each gets has itself alone.
+        // Each node's first DNS response contains only its own address.
         grown.resolve(&[node]);
         grown.run_in(data, node, &[]);
         grown
@@ -99,7 +99,7 @@ async fn initial_members_meet_by_names_that_resolve_late_and_wrongly() {
     grown.complete(3).await;
 }
 
-/// A cluster whose processes know nothing but this service of Cloud Map.
+/// A cluster whose processes discover each other only through this Cloud Map service.
 async fn of_cloud_map(nodes: usize) -> (Grown, CloudMap, Serving) {
     let cloud_map = CloudMap::default();
     let (address, serving) = cloud_map.serve(0).await;
@@ -143,7 +143,7 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
     }
     let (mut asked, began) = (0, Instant::now());
     cloud_map.calls();
-    until("every process has asked again", async || {
+    until("every process has polled again", async || {
         asked += cloud_map.calls().values().sum::<usize>();
         if asked >= NODES + FRONTENDS {
             Ok(())
@@ -153,8 +153,8 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
     })
     .await;
     let rate = asked as f64 / (NODES + FRONTENDS) as f64 / began.elapsed().as_secs_f64();
-    assert!(rate <= 1.0, "{rate} calls a second of each process at rest");
-    // Whatever Cloud Map says next, nobody forgets who lives.
+    assert!(rate <= 1.0, "{rate} calls per second per idle process");
+    // Whatever Cloud Map returns next, no process forgets the live nodes.
     cloud_map.is(Mood::Throttles);
     cloud_map.calls();
     until("every process is refused", async || {
@@ -168,7 +168,7 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
     .await;
     grown.complete(NODES).await;
     grown.ready(FRONTENDS - 1).await;
-    // Three are replaced, as by ECS: others come at new addresses. Of those who vote one may go at once.
+    // Replace three nodes as ECS does, at new addresses. At most one voter may fail at a time.
     let state = grown.agreed(PATIENCE).await.unwrap();
     let votes = |node: &usize| {
         let member = state.members().find(|it| *it.name == *name(*node));
@@ -183,7 +183,7 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
     let left = (0..NODES + 3).filter(|node| !gone.contains(node));
     cloud_map.register(at(&grown, left));
     cloud_map.is(Mood::Answers);
-    until("all that live are up", async || {
+    until("all live nodes are up", async || {
         let state = grown.agreed(PATIENCE).await?;
         let up = state
             .members()
@@ -196,7 +196,7 @@ async fn twelve_nodes_and_fifty_frontends_form_and_heal_by_cloud_map_alone() {
         }
     })
     .await;
-    // Frontends that come now know none of the first nodes.
+    // Frontends that start now know none of the original nodes.
     grown.front();
     grown.ready(FRONTENDS).await;
 }

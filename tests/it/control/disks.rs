@@ -1,4 +1,4 @@
-//! Disks that cannot be written: the node says so, and goes on serving what it can until others do.
+//! Unwritable disks: the node reports the failure, and serves what it can until others take over.
 
 use std::path::PathBuf;
 
@@ -19,10 +19,10 @@ async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
     disk.fill();
     let mut absent = Absent::default();
     let mut sick = controlled.nodes[FULL].take().expect("it was started");
-    // It serves on until others own what it owned; commits go on all the while.
-    until("the sick node stops", async || {
+    // It keeps serving until others own its partitions. Commits continue meanwhile.
+    until("the unhealthy node stops", async || {
         controlled.commit_at(&[0, 1], &mut absent).await;
-        sick.status().ok_or("it runs")
+        sick.status().ok_or("the process is running")
     })
     .await;
     let ended = sick.ended().await;
@@ -36,7 +36,7 @@ async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
     }
     controlled.commit_at(&[0, 1], &mut absent).await;
 
-    // With room again, a start is all that it takes.
+    // Once there is free space, a restart is enough.
     disk.empty();
     controlled.run(FULL);
     let after = controlled.settled().await;
@@ -45,7 +45,7 @@ async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
     controlled.kill(&[0, 1, FULL]);
 }
 
-/// Nobody can take over from it, so it serves on, and no other start is needed: its cache stays.
+/// No other node can take over, so it keeps serving. It needs no restart, and keeps its cache.
 #[tokio::test]
 async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
     let mut controlled = Controlled::new(1, &[]);
@@ -58,9 +58,9 @@ async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
     let mut absent = Absent::default();
     let log = |controlled: &Controlled| controlled.nodes[0].as_ref().map(Process::stderr);
     until("its log fails", async || {
-        // Only a write notices that.
+        // Only a write detects the full disk.
         let refused = controlled.enter(0, &[], absent.command(1)).await;
-        let log = log(&controlled).expect("it runs");
+        let log = log(&controlled).expect("the process is running");
         if log.contains("control plane ended") {
             Ok(())
         } else {
@@ -79,12 +79,12 @@ async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
     controlled.kill(&[0]);
 }
 
-/// A node alone whose data directory is `data`.
+/// Runs a single node whose data directory is `data`.
 async fn alone(data: impl FnOnce(&Controlled) -> PathBuf, words: &[&str]) {
     let mut controlled = Controlled::new(1, &[]);
     controlled.data[0] = data(&controlled);
     controlled.run(0);
-    // It can become nobody's member: whoever runs it has to know.
+    // It cannot join any cluster, so it exits to alert the operator.
     let process = controlled.nodes[0].take().expect("it was started");
     let ended = process.ended().await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
@@ -102,7 +102,7 @@ async fn a_data_directory_that_is_a_file_is_said_to_be_none() {
 
 #[tokio::test]
 async fn a_data_directory_that_cannot_be_written_is_named() {
-    // Not even root makes a directory there.
+    // Not even root can create a directory there.
     alone(
         |_| "/proc/gcache".into(),
         &["failed to create /proc/gcache"],

@@ -1,4 +1,4 @@
-//! Who there is to look at: `/targets` for Prometheus, `gcache top` and the page of a process for people.
+//! Process discovery: `/targets` for Prometheus, and `gcache top` and a process's status page for operators.
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

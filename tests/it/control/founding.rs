@@ -1,4 +1,4 @@
-//! Nodes that start on an empty data directory become one cluster, whoever comes first.
+//! Nodes that start on an empty data directory form one cluster, in any start order.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ const ORDERS: [[usize; 3]; 6] = [
     [2, 1, 0],
 ];
 
-/// Asserts that all are members of the one cluster that the data directory belongs to, each under a name
-/// and an id of its own, and that no log was set aside.
+/// Asserts that all nodes are members of the data directory's cluster, with distinct names and ids, and that no Raft
+/// log was quarantined.
 async fn assert_one(controlled: &Controlled) {
     let said = controlled.settled().await;
-    let latch =
-        std::fs::read_to_string(controlled.data[0].join("CLUSTER")).expect("one was founded");
-    let latch = uuid::Uuid::parse_str(latch.trim()).expect("it holds an id");
+    let latch = std::fs::read_to_string(controlled.data[0].join("CLUSTER"))
+        .expect("a cluster was bootstrapped");
+    let latch = uuid::Uuid::parse_str(latch.trim()).expect("the file contains an id");
     let mut ids = BTreeSet::new();
     for (node, status) in said.iter().enumerate() {
         assert_eq!(status.cluster, latch.as_bytes().as_slice(), "{status:#?}");
@@ -37,8 +37,9 @@ async fn assert_one(controlled: &Controlled) {
         assert_eq!(status.incarnation, 1, "{status:#?}");
     }
     assert_eq!(ids.last(), Some(&(said.len() as u64)), "{said:#?}");
-    let kept = std::fs::read_dir(controlled.data[0].join("nodes")).expect("all have one");
-    assert_eq!(kept.count(), said.len(), "no log was set aside");
+    let kept =
+        std::fs::read_dir(controlled.data[0].join("nodes")).expect("the nodes have directories");
+    assert_eq!(kept.count(), said.len(), "no log was quarantined");
 }
 
 #[tokio::test]
@@ -57,7 +58,10 @@ async fn three_nodes_started_in_any_order_are_one_cluster() {
         let mut controlled = Controlled::new(3, &[]);
         for node in order {
             controlled.run(node);
-            until("it answers", async || controlled.status(node).await).await;
+            until("the process responds", async || {
+                controlled.status(node).await
+            })
+            .await;
         }
         assert_one(&controlled).await;
     }
@@ -67,7 +71,7 @@ async fn three_nodes_started_in_any_order_are_one_cluster() {
 async fn a_node_that_comes_late_joins_the_cluster_of_the_others() {
     let mut controlled = Controlled::new(3, &[]);
     controlled.run(2);
-    // Alone it is no member, and nobody may be stopped in its favour.
+    // On its own it is not a member, so it must not report readiness, which would let another node be stopped.
     controlled.tells(2, "[-] raft: no cluster joined yet").await;
     controlled.tells(2, "no response from 127.").await;
     controlled.assert_unready(2).await;

@@ -130,7 +130,7 @@ async fn health_checks_pass_while_clients_overfill_the_http_ports() {
             client.send(&request("GET", "/", &[], b"")).await.unwrap();
             clients.push(client);
         }
-        let health = in_time("a health check is answered", get(port, "/livez")).await;
+        let health = in_time("a health check gets a response", get(port, "/livez")).await;
         assert_eq!(health.status, 200, "{health:?}");
     }
 }

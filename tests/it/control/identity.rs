@@ -1,4 +1,4 @@
-//! Processes that take who they are from the metadata of an ECS task.
+//! Processes that take their identity from ECS task metadata.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::testkit::address::{ADMIN, Block};
 use crate::testkit::process::{Ended, Process, Start};
 use crate::testkit::wait::until;
 
-/// The variable in which ECS tells where the metadata are.
+/// The variable in which ECS passes the metadata endpoint.
 pub(super) const VARIABLE: &str = "ECS_CONTAINER_METADATA_URI_V4";
 
 /// The id of the task.
@@ -30,10 +30,12 @@ struct Tasked {
 }
 
 impl Tasked {
-    /// A task in zone `us-west-2b` with the first node's address. Its endpoint fails twice before it
-    /// answers.
+    /// A task in zone `us-west-2b` with the first node's address. Its endpoint fails twice before it responds.
     async fn start() -> Self {
-        let (folder, block) = (tempfile::tempdir().expect("room for files"), Block::claim());
+        let (folder, block) = (
+            tempfile::tempdir().expect("a temporary folder"),
+            Block::claim(),
+        );
         std::fs::write(
             folder.path().join("rows.jsonl"),
             Setup::default().all_rows(),
@@ -51,7 +53,7 @@ impl Tasked {
         Start::new(name, self.folder.path()).env(env).gcache(args)
     }
 
-    /// Starts a frontend, and waits until it says that it is in `zone`.
+    /// Starts a frontend, and waits until it reports that it is in `zone`.
     async fn front(&self, number: usize, more: &[&str], zone: &str) {
         let host = self.block.frontend(number);
         let name = format!("f{number}");
@@ -100,7 +102,7 @@ async fn serve(task: Value, own: Value) -> SocketAddr {
         .route("/v4/abc", answer(own));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("the listener is bound");
     tokio::spawn(async move { axum::serve(listener, app).await });
     address
 }
@@ -122,7 +124,7 @@ async fn a_node_takes_its_name_its_zone_and_its_address_from_its_task() {
     ]
     .concat();
     let node = tasked.gcache("node", &[(VARIABLE, &tasked.endpoint)], &args);
-    let member = until("it is a member", async || {
+    let member = until("the node is a member", async || {
         let args = ["cluster", "status", "--json", "--seeds", &seed];
         let ended: Ended = tasked.gcache("status", &[], &args).ended().await;
         let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
@@ -133,7 +135,7 @@ async fn a_node_takes_its_name_its_zone_and_its_address_from_its_task() {
     })
     .await;
     assert_eq!(member["name"], TASK);
-    // Nobody reads its log as it is.
+    // On ECS, programs read the log, so it is JSON.
     let log = node.stderr();
     let first = log.lines().next().unwrap_or_default();
     assert!(serde_json::from_str::<Value>(first).is_ok(), "{log}");
@@ -178,7 +180,7 @@ async fn a_process_that_cannot_learn_who_it_is_says_what_it_tried() {
         &["--data-dir", "data", "--origin", "memory:rows.jsonl"],
     ]
     .concat();
-    // Nobody listens there: the port belongs to no process.
+    // Nothing listens on this port.
     let closed = format!("http://{}:1/v4/abc", tasked.block.node(0));
     for (env, code, words) in [
         (&[][..], 2, &["process.id", VARIABLE, "pass --id NAME"][..]),
@@ -212,7 +214,7 @@ async fn only_the_default_memory_is_lowered_to_fit_the_limit() {
         let line = format!("serve --id n1 --host {host} --origin memory:rows.jsonl {more}");
         let args: Vec<_> = line.split_whitespace().collect();
         let process = tasked.gcache("serve", &[(VARIABLE, &endpoint)], &args);
-        let member = until("it is a member", async || {
+        let member = until("the node is a member", async || {
             let args = ["cluster", "members", "--json", "--seeds", &host];
             let ended = tasked.gcache("members", &[], &args).ended().await;
             let status: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();

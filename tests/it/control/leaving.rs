@@ -1,4 +1,4 @@
-//! Nodes that are stopped give away what they own before they go, and go for good if they are told to.
+//! Stopped nodes hand over their partitions before they exit, and leave the cluster permanently if configured to.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +39,7 @@ async fn a_node_that_is_stopped_owns_nothing_by_then_and_has_its_share_when_it_i
     }
 }
 
-/// How long a node of an idle cluster may take to end once it is told to.
+/// How long a node of an idle cluster may take to exit after SIGTERM.
 const ENDS_WITHIN: Duration = Duration::from_secs(45);
 
 #[tokio::test]
@@ -47,7 +47,7 @@ async fn on_an_idle_cluster_every_node_ends_soon_after_it_is_told_to_alone_and_w
     let mut grown = Grown::start(3, 0).await;
     for node in [0, 1, 2] {
         let stopped = tokio::time::timeout(ENDS_WITHIN, grown.stop(node)).await;
-        let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not ended"));
+        let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not exited"));
         assert!(stopped.stderr.contains("left the ring"), "{stopped:?}");
         grown.run(node);
         grown.complete(3).await;
@@ -56,12 +56,12 @@ async fn on_an_idle_cluster_every_node_ends_soon_after_it_is_told_to_alone_and_w
     all.iter().for_each(|node| node.signal(SIGTERM));
     let ended = futures_util::future::join_all(all.into_iter().map(Process::ended));
     let ended = tokio::time::timeout(ENDS_WITHIN, ended).await;
-    for ended in ended.expect("all end") {
+    for ended in ended.expect("all nodes exit") {
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     }
 }
 
-/// Operators who reset a group again and again.
+/// The number of operators that reset a group repeatedly.
 const RESETTERS: usize = 3;
 
 #[tokio::test]
@@ -69,21 +69,21 @@ async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
     let mut grown = Grown::start(3, 1).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     let is_over = Arc::new(AtomicBool::new(false));
-    // Each makes an epoch, and waits until all know it: with several there is always one on its way.
+    // Each reset creates an epoch and waits for it to propagate. With several operators, one is always in flight.
     let resets = (0..RESETTERS).map(|_| {
         let (operator, is_over) = (grown.operator(), Arc::clone(&is_over));
         tokio::task::spawn_blocking(move || {
             while !is_over.load(Ordering::Relaxed) {
                 operator
                     .run(&["group", "reset", "scores"])
-                    .expect("it was built");
+                    .expect("the executable was built");
             }
         })
     });
     let resets: Vec<_> = resets.collect();
     for node in [1, 2] {
         let stopped = tokio::time::timeout(ENDS_WITHIN, grown.stop(node)).await;
-        let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not ended"));
+        let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not exited"));
         assert!(stopped.stderr.contains("left the ring"), "{stopped:?}");
         grown.run(node);
         grown.complete(3).await;
@@ -107,28 +107,31 @@ async fn who_leaves_for_good_is_removed_and_its_vote_is_another_s() {
         grown.run_in("data", node, &["--set", "node.leave_on_term=true"]);
     }
     grown.complete(4).await;
-    // Here the leader is called so, and no voter.
+    // This output labels the leader as leader, not as voter.
     let told = grown.json(&["cluster", "status"]).await;
     let told = told["members"].as_array().cloned().unwrap_or_default();
     let follower = told.iter().find(|member| member["role"] == "voter");
-    let name = follower.expect("two vote and follow")["name"].clone();
+    let name = follower.expect("two voters are followers")["name"].clone();
     let number: usize = name.as_str().expect("a name")[1..]
         .parse()
-        .expect("n1 and up");
+        .expect("nodes are numbered from n1");
     grown.stop(number - 1).await;
-    until(&format!("{name} is gone and three vote"), async || {
-        let members = members(&grown).await;
-        let voters = members.iter().filter(|member| member["role"] == "voter");
-        if members.len() == 3 && voters.count() == 3 {
-            Ok(())
-        } else {
-            Err(members)
-        }
-    })
+    until(
+        &format!("{name} is removed and there are three voters"),
+        async || {
+            let members = members(&grown).await;
+            let voters = members.iter().filter(|member| member["role"] == "voter");
+            if members.len() == 3 && voters.count() == 3 {
+                Ok(())
+            } else {
+                Err(members)
+            }
+        },
+    )
     .await;
     let told = grown.json(&["cluster", "members"]).await;
     assert_eq!(told["tombstones"][0]["name"], name);
-    // Its directory is worth nothing any more: it is another member of the same name.
+    // Its directory is now obsolete, so it joins as a new member with the same name.
     grown.run_in("data", number - 1, &[]);
     grown.complete(4).await;
 }

@@ -1,5 +1,5 @@
-//! A cluster of tasks, whose names never come back, after the loss of all of them: recovered by one command, which is
-//! a task as well, while their successors wait.
+//! Recovery after the loss of all ECS tasks, whose names are never reused. One command, itself a task, recovers the
+//! cluster while the replacement tasks wait.
 
 use nix::sys::signal::Signal;
 
@@ -11,7 +11,7 @@ use crate::testkit::wait::until;
 /// The id of the task that recovers the cluster.
 const RESCUER: &str = "0f6c1d7a9b2e4c5d8e3f1a2b3c4d5e6f";
 
-/// As tasks of ECS have it.
+/// The setting that ECS tasks use.
 const LEAVES: &str = "node.leave_on_term=true";
 
 async fn serves(grown: &Grown) {
@@ -47,12 +47,14 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
             .folder()
             .join(format!("data/nodes/{name}/log/CURRENT"));
         until("the new task waits on an empty log", async || {
-            log.exists().then_some(()).ok_or("there is none")
+            log.exists()
+                .then_some(())
+                .ok_or("the log does not exist yet")
         })
         .await;
     }
 
-    // In no service, so that no name of DNS leads to it.
+    // It belongs to no service, so no DNS name resolves to it.
     let rescuer = grown.another();
     let metadata = endpoint(RESCUER, grown.hosts[rescuer]).await;
     let data = grown.data[rescuer].display().to_string();
@@ -70,9 +72,13 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
     grown.complete(4).await;
     serves(&grown).await;
 
-    // It is a task like any other: stopped, it leaves.
+    // Like any other task, it leaves the cluster when stopped.
     grown.process(rescuer).signal(Signal::SIGTERM);
-    let ended = grown.nodes[rescuer].take().expect("it runs").ended().await;
+    let ended = grown.nodes[rescuer]
+        .take()
+        .expect("the process is running")
+        .ended()
+        .await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     assert!(
         ended

@@ -1,4 +1,4 @@
-//! Partitions that move: nobody notices, the origin least of all, and no value that was deleted comes back.
+//! Partition moves are invisible to clients and to the origin, and no deleted value reappears.
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use crate::harness::versions::{Versions, rows};
 use crate::testkit::http::Answer;
 use crate::testkit::wait::until;
 
-/// Three nodes and a frontend, which serve `scores`, with these settings besides.
+/// Three nodes and a frontend that serve `scores`, with these additional settings.
 async fn serving(set: &[&str]) -> Grown {
     let mut grown = Grown::new(3);
     grown.set = set.iter().map(|set| (*set).to_owned()).collect();
@@ -35,7 +35,7 @@ async fn serving(set: &[&str]) -> Grown {
 
 /// Waits until `owners` members own all partitions evenly, each with a standby.
 pub(crate) async fn shared_out(grown: &Grown, owners: usize) {
-    until(&format!("{owners} members share all"), async || {
+    until(&format!("{owners} equal owners"), async || {
         let ended = grown.operate(&["ring", "show", "--json"]).await;
         let ring: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
         let members = ring["members"].as_array().cloned().unwrap_or_default();
@@ -56,7 +56,7 @@ pub(crate) async fn shared_out(grown: &Grown, owners: usize) {
     .await;
 }
 
-/// Asks for every row; how many of them another member than the owner has answered for.
+/// Requests every row, and returns how many were served by a member other than the owner.
 pub(crate) async fn ask_for_all(grown: &Grown) -> usize {
     let mut others = 0;
     for row in 0..ROWS {
@@ -72,17 +72,17 @@ fn is_others(answer: &Answer) -> bool {
     told.is_some_and(|told| told.contains("detail="))
 }
 
-/// Asks until the owners keep all that is asked for. Who answers for an owner that is not reached yet keeps nothing
-/// for long, and then it would be loaded again.
+/// Repeats the requests until the owners have cached every key. A member that substitutes for a not yet reachable owner
+/// caches only briefly, so the key would be loaded again.
 pub(crate) async fn fill(grown: &Grown, ask_for: impl AsyncFn(&Grown) -> usize) {
-    until("all owners answer", async || match ask_for(grown).await {
+    until("owners serve all", async || match ask_for(grown).await {
         0 => Ok(()),
         others => Err(others),
     })
     .await;
 }
 
-/// How many keys all nodes together have asked the origin for.
+/// The number of keys that all nodes together have loaded from the origin.
 async fn loaded(grown: &Grown) -> f64 {
     let mut loaded = 0.0;
     for node in 0..grown.hosts.len() {
@@ -91,8 +91,8 @@ async fn loaded(grown: &Grown) -> f64 {
     loaded
 }
 
-/// Fails if more was loaded than `before`, but for keys that the owner before was asked for and answered late: it has ten
-/// milliseconds, which may pass by themselves where processors are scarce.
+/// Fails if more keys were loaded than `before`, except those for which the previous owner responded late. Its timeout
+/// is 10 ms, which can expire on a machine that is short of CPU.
 async fn assert_none_again(grown: &Grown, before: f64) {
     let (now, mut late) = (loaded(grown).await, 0.0);
     for node in grown.running() {
@@ -103,7 +103,7 @@ async fn assert_none_again(grown: &Grown, before: f64) {
     let again = now - before;
     assert!(
         (0.0..=late).contains(&again),
-        "{again} keys were loaded again, {late} of them after a late answer"
+        "{again} keys were loaded again, {late} of them after a late response"
     );
 }
 
@@ -154,7 +154,7 @@ async fn without_transfers_a_newcomer_begins_empty() {
     assert_eq!(kept(&grown, newcomer).await, 0.0);
 }
 
-/// Rows that are too much to be sent in time at the lowest rate.
+/// Too many rows to transfer in time at the lowest rate.
 const BIG_ROWS: usize = 400;
 
 async fn ask_for_big(grown: &Grown) -> usize {
@@ -184,8 +184,8 @@ async fn what_is_not_sent_in_time_is_asked_of_the_owner_before() {
     )
     .await;
     let kept = kept(&grown, newcomer).await;
-    assert!(found > 10.0, "{found} asked for, {kept} sent");
-    assert!(found + kept > 70.0, "{found} asked for, {kept} sent");
+    assert!(found > 10.0, "{found} fetched, {kept} transferred");
+    assert!(found + kept > 70.0, "{found} fetched, {kept} transferred");
     let again = loaded(&grown).await - before;
     assert!(again < 20.0, "{again} were loaded again");
 }
@@ -196,8 +196,8 @@ async fn who_leaves_hands_over_and_who_comes_back_is_warmed() {
     fill(&grown, ask_for_all).await;
     let load = Load::start(&[grown.http(0)]);
     let mut before = loaded(&grown).await;
-    let leaver = grown.nodes[1].take().expect("it runs");
-    // What it has loaded itself is not counted any more once it is gone.
+    let leaver = grown.nodes[1].take().expect("the process is running");
+    // Its own loads are no longer counted once it has exited.
     let own = loaded_by(&grown, 1).await;
     leaver.signal(Signal::SIGTERM);
     let ended = leaver.ended().await;
@@ -219,7 +219,7 @@ async fn who_leaves_hands_over_all_that_it_keeps_however_long_that_takes() {
     let mut grown = serving(&["transfer.max_rate=64KiB", "node.leave_timeout=60s"]).await;
     fill(&grown, ask_for_big).await;
     let own = loaded_by(&grown, 1).await;
-    // Two go on, at the lowest rate each: some eight times as much as may be sent in two seconds.
+    // Two nodes remain, each receiving at the lowest rate. This is about eight times what can be sent in two seconds.
     assert!(own > BIG_ROWS as f64 / 5.0, "{own}");
     let before = loaded(&grown).await - own;
     let ended = grown.stop(1).await;
@@ -248,14 +248,14 @@ async fn who_is_ended_while_it_leaves_costs_no_read_and_what_it_had_sent_is_kept
     let mut grown = serving(&["transfer.max_rate=64KiB", "node.leave_timeout=60s"]).await;
     fill(&grown, ask_for_big).await;
     let own = loaded_by(&grown, 1).await;
-    let leaver = grown.nodes[1].take().expect("it runs");
+    let leaver = grown.nodes[1].take().expect("the process is running");
     leaver.signal(Signal::SIGTERM);
-    let sent = until("some of it is sent", async || {
+    let sent = until("some entries are transferred", async || {
         let sent = kept(&grown, 0).await + kept(&grown, 2).await;
         if sent > 20.0 { Ok(sent) } else { Err(sent) }
     })
     .await;
-    // Not before: what it asks for would be sent first.
+    // The load starts only now, because the keys that it requests would be transferred first.
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(500).await;
     leaver.signal(Signal::SIGTERM);
@@ -290,7 +290,7 @@ async fn what_was_deleted_stays_deleted_while_partitions_move_to_and_fro() {
         grown.stop(fourth).await;
         versions.go_on_for(3).await;
     }
-    // A member that dies in the middle of it, and one that freezes.
+    // One member dies during a move, and another freezes.
     grown.run(fourth);
     versions.go_on_for(1).await;
     grown.kill(&[fourth]);

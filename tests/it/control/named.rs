@@ -1,4 +1,4 @@
-//! The name of the cluster: processes of another name are refused everywhere and say so, and so are old logs.
+//! The cluster name: processes and old Raft logs with another name are refused everywhere, and the refusal is reported.
 
 use std::process::Command;
 
@@ -13,7 +13,7 @@ use crate::testkit::wait::until;
 
 const WEST: [&str; 2] = ["--cluster-name", "west"];
 
-/// The refusal that a process of the cluster `west` reads.
+/// The error that a process of the cluster `west` receives.
 const REFUSED: &str = "this node belongs to cluster \"east\", but the caller belongs to \"west\"";
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
     })
     .await;
 
-    // A node of another environment, whose seeds lead here.
+    // A node of another environment, whose seeds point to this cluster.
     grown.set.clear();
     grown.data[2] = grown.folder().join("of-the-west");
     grown.run_with(2, &WEST);
@@ -52,7 +52,7 @@ async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
     let http = grown.http(0);
     assert_eq!(get(http, "/v1/scores/Tom").await.status, 503);
 
-    // An operator's command, also one that is only asked to look.
+    // An operator's command, even a read-only one.
     for args in [&["cluster", "status"][..], &["ring", "pause"]] {
         let refused = grown.operate(&[args, &WEST].concat()).await;
         assert_eq!(refused.code, Some(1), "{}", refused.stderr);
@@ -76,7 +76,11 @@ async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
 async fn a_log_of_another_name_is_not_run_and_a_recovery_may_rename_it() {
     let mut grown = Grown::start(1, 0).await;
     grown.process(0).signal(Signal::SIGTERM);
-    let _stopped = grown.nodes[0].take().expect("it runs").ended().await;
+    let _stopped = grown.nodes[0]
+        .take()
+        .expect("the process is running")
+        .ended()
+        .await;
     grown.run_with(0, &WEST);
     let ended = grown.nodes[0].take().expect("it was started").ended().await;
     let why = "contains a Raft log of cluster \"gcache\", but cluster.name is \"west\"";
@@ -94,11 +98,11 @@ async fn a_log_of_another_name_is_not_run_and_a_recovery_may_rename_it() {
     let renamed = Command::new(*GCACHE)
         .args([&recover[..], &WEST].concat())
         .output()
-        .expect("it runs");
+        .expect("the process is running");
     let renamed = String::from_utf8_lossy(&renamed.stdout).into_owned();
     assert!(renamed.contains("\"cluster\": \"west\""), "{renamed}");
     grown.run_with(0, &WEST);
-    until("the renamed cluster answers", async || {
+    until("the renamed cluster responds", async || {
         let status = grown
             .operate(&[&["cluster", "status"][..], &WEST].concat())
             .await;

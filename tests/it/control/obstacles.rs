@@ -1,5 +1,5 @@
-//! What keeps a node from being up is told in `/readyz`, in its log and by a metric; others are in `founding`,
-//! `named`, `old_copies` and `refused`.
+//! The reason why a node cannot come up is reported in `/readyz`, in its log and by a metric. More reasons are tested
+//! in `founding`, `named`, `old_copies` and `refused`.
 
 use gcache::ids::Incarnation;
 use gcache::rpc::control_proto::enter_reply::Outcome;
@@ -14,17 +14,14 @@ use crate::testkit::http::get;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
-/// Waits until a node is kept out for this reason, and says so everywhere.
+/// Waits until a node is blocked for this reason, and reports it in all three places.
 async fn is_kept_out(processes: &Processes, node: usize, reason: &str, words: &str) {
     let admin = processes.node_admin(node);
     let label = format!("reason=\"{reason}\"");
-    until(
-        &format!("n{} is kept out: {reason}", node + 1),
-        async || {
-            let told = metrics::sum(admin, "gcache_node_obstacle_info", &[&label]).await;
-            if told > 0.0 { Ok(()) } else { Err(told) }
-        },
-    )
+    until(&format!("n{} is blocked: {reason}", node + 1), async || {
+        let told = metrics::sum(admin, "gcache_node_obstacle_info", &[&label]).await;
+        if told > 0.0 { Ok(()) } else { Err(told) }
+    })
     .await;
     until(&format!("the readiness has {words:?}"), async || {
         let ready = get(admin, "/readyz?verbose").await;

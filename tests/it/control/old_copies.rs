@@ -1,4 +1,4 @@
-//! Directories that are put back as they were some time ago: their member has gone on since, so they are not run.
+//! Data directories restored from an old copy are not used, because their member has advanced since.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -31,10 +31,10 @@ impl Copied {
         copy(&self.copy, &self.own);
     }
 
-    /// Waits until it was set aside, with the reason beside it.
+    /// Waits until the copy is quarantined, with the reason recorded beside it.
     async fn is_set_aside(&self) {
         let note = PathBuf::from(format!("{}~1/SET-ASIDE", self.own.display()));
-        until("the copy is set aside", async || {
+        until("the copy is quarantined", async || {
             let reason = std::fs::read_to_string(&note).map_err(|error| error.to_string())?;
             if reason.contains("is an outdated copy: ") {
                 Ok(())
@@ -65,8 +65,8 @@ async fn an_old_copy_of_the_founder_does_not_lead_a_cluster_of_its_own() {
     grown.run(0);
     alone.is_set_aside().await;
     logs(grown.process(0), "reason=\"stale_copy\"").await;
-    // The same cluster, in which it is a new member.
-    until("the member that it was is gone", async || {
+    // It joins the same cluster as a new member.
+    until("its previous member is removed", async || {
         let state = grown.agreed(Duration::from_secs(5)).await?;
         match state.member(NodeId(1)) {
             Some(member) => Err(format!("{member:?}")),

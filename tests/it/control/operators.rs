@@ -1,4 +1,4 @@
-//! What operators do about members that are gone, and about a cluster that is lost.
+//! How operators remove lost members and recover a lost cluster.
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -40,11 +40,11 @@ async fn serves(grown: &Grown, frontend: usize) {
     .await;
 }
 
-/// Runs a command that needs no seeds; what it prints as JSON.
+/// Runs a command that needs no seeds, and returns its JSON output.
 async fn offline(grown: &Grown, args: &[&str]) -> Value {
     let ended = grown.operate(args).await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
-    serde_json::from_str(&ended.stdout).expect("it is JSON")
+    serde_json::from_str(&ended.stdout).expect("the output is JSON")
 }
 
 fn assert_refused(ended: &Ended, code: i32, words: &[&str]) {
@@ -55,7 +55,7 @@ fn assert_refused(ended: &Ended, code: i32, words: &[&str]) {
     }
 }
 
-/// The status of a member, as the leader's state has it.
+/// The status of a member in the leader's state.
 async fn status(grown: &Grown, name: &str) -> Value {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
@@ -176,7 +176,7 @@ async fn a_lost_cluster_is_recovered_and_frontends_follow() {
     let listed = grown.json(&["group", "list"]).await;
     assert_eq!(listed["groups"][0]["name"], "scores");
     assert_eq!(listed["groups"][0]["generation"], 2);
-    // The frontend was never started again.
+    // The frontend was never restarted.
     until("the frontend follows", async || {
         let readiness = grown.readiness(0).await?;
         let log = grown.frontends[0].stderr();
@@ -253,7 +253,7 @@ async fn nodes_with_directories_of_their_own_follow_a_recovery() {
     let told = offline(&grown, &recover).await;
     assert_eq!(told["founder"], "n2");
     grown.run_in("two", 1, &[]);
-    until("the founder leads", async || {
+    until("the bootstrap node is the leader", async || {
         let ended = grown.operate(&["cluster", "status", "--json"]).await;
         if ended.stdout.contains("\"quorum\": true") {
             Ok(())
@@ -262,7 +262,7 @@ async fn nodes_with_directories_of_their_own_follow_a_recovery() {
         }
     })
     .await;
-    // Each has a log and a latch of the old cluster, of which two would be a majority.
+    // Each has a Raft log and a latch of the old cluster, in which two nodes would be a majority.
     grown.run_in("one", 0, &[]);
     grown.run_in("three", 2, &[]);
     let after = grown.completed(3).await;
@@ -292,10 +292,10 @@ async fn who_joined_and_never_came_is_removed_for_ever() {
                 return Ok(());
             }
         }
-        Err("nobody leads".to_owned())
+        Err("there is no leader".to_owned())
     })
     .await;
-    // It is asked for by whatever node answers first, and done by the one that leads.
+    // The request goes to the first node that responds, and the leader executes it.
     let removed = grown.json(&["cluster", "remove", "absent"]).await;
     assert_eq!(removed["id"], 4);
     assert_eq!(removed["was_gone"], false);
@@ -316,7 +316,7 @@ async fn a_member_that_joined_and_went_is_removed() {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
     let learner = members.iter().find(|member| member["role"] == "learner");
-    let name = learner.expect("three of four vote")["name"].as_str();
+    let name = learner.expect("three of four are voters")["name"].as_str();
     let name = name.expect("members have names").to_owned();
     let node: usize = name[1..].parse().expect("nodes are numbered");
     grown.kill(&[node - 1]);
@@ -334,7 +334,7 @@ async fn a_member_that_joined_and_went_is_removed() {
     assert_eq!(again["was_gone"], true);
     let told = grown.json(&["cluster", "members"]).await;
     assert_eq!(told["tombstones"][0]["name"], json!(name));
-    // Its node finds that it is no member any more, and joins anew.
+    // The node detects that it is no longer a member, and rejoins.
     grown.run(node - 1);
     grown.complete(4).await;
 }

@@ -1,4 +1,4 @@
-//! Nodes in ECS tasks, whose agent a test plays.
+//! Nodes in ECS tasks, with a mock ECS agent.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -14,7 +14,7 @@ use crate::harness::setup::group;
 use crate::testkit::process::{GCACHE, Start};
 use crate::testkit::wait::until;
 
-/// What the agent was asked last, and whether ECS does it.
+/// The agent's last request, and whether ECS grants requests.
 #[derive(Clone, Default)]
 struct Agent(Arc<Mutex<(Option<Value>, bool)>>);
 
@@ -34,12 +34,12 @@ impl Agent {
         let app = Router::new().route("/api/task-protection/v1/state", put(answer));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
         let listener = listener.expect("a free port");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the listener is bound");
         tokio::spawn(async move { axum::serve(listener, app).await });
         address
     }
 
-    /// Waits until the task is to be protected, or is not.
+    /// Waits until the requested task protection is `wanted`.
     async fn protects(&self, wanted: bool) {
         until(&format!("protected: {wanted}"), async || {
             match self.0.lock().0.clone() {
@@ -57,7 +57,7 @@ async fn a_voter_is_protected_while_another_is_missing_whatever_ecs_says() {
     let uri: &'static str = format!("http://{}/api", agent.serve().await).leak();
     let mut grown = Grown::new(3);
     grown.env = vec![("ECS_AGENT_URI", uri)];
-    // The first voter is let go first.
+    // The first voter is the first to release its protection.
     grown.run_with(0, &["--bootstrap"]);
     grown.complete(1).await;
     grown.env = Vec::new();
@@ -65,7 +65,7 @@ async fn a_voter_is_protected_while_another_is_missing_whatever_ecs_says() {
     grown.run(2);
     grown.complete(3).await;
     grown.kill(&[2]);
-    // It is refused at first, and asked for again.
+    // The request is refused at first, and retried.
     agent.protects(true).await;
     agent.0.lock().1 = true;
     let shown = ["gcache_node_task_protection_info"];

@@ -1,4 +1,4 @@
-//! Nodes that cannot be members are told why not, and so is who operates the cluster.
+//! A node that cannot join receives the reason, and so does the operator.
 
 use std::net::Ipv4Addr;
 
@@ -34,7 +34,7 @@ fn joiner(name: &str) -> Joiner {
     }
 }
 
-/// What the leader says to a node that asks for this, and the kind of refusal.
+/// The leader's refusal of this command, and its kind.
 async fn refusal(target: &Target, command: &Command, cluster: u128) -> (String, String) {
     let request = EnterRequest {
         command: command.encode(),
@@ -44,7 +44,7 @@ async fn refusal(target: &Target, command: &Command, cluster: u128) -> (String, 
     };
     let reply = control::enter(target, request, PATIENCE)
         .await
-        .expect("it answers");
+        .expect("the process responds");
     match reply.outcome {
         Some(Outcome::Refused(why)) => (why, reply.kind),
         other => panic!("{other:?} for {command:?}"),
@@ -90,8 +90,8 @@ async fn who_cannot_be_a_member_is_told_why_and_so_is_the_leaders_log() {
         ..joiner("old")
     };
     let status = control::status(&target, PATIENCE).await;
-    let cluster = control::from_wire(&status.expect("it answers").cluster);
-    let cluster = cluster.expect("it is in one");
+    let cluster = control::from_wire(&status.expect("the process responds").cluster);
+    let cluster = cluster.expect("the node is in a cluster");
     let cases = [
         (Command::Join(joiner("n1")), "\"n1\"", "name_taken"),
         (Command::Join(other_hash), "md5", "other_settings"),
@@ -106,7 +106,7 @@ async fn who_cannot_be_a_member_is_told_why_and_so_is_the_leaders_log() {
         let (why, kind) = refusal(&target, command, cluster).await;
         assert_eq!(kind, *expected, "{why}");
         assert!(why.contains(words), "{words} in {why:?}");
-        until("the leader's log has it", async || {
+        until("the leader logs the refusal", async || {
             let log = grown.nodes[leader].as_ref().map(|node| node.stderr());
             let log = log.unwrap_or_default();
             let mut told = log

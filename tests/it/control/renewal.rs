@@ -113,7 +113,7 @@ async fn no_stream_breaks_when_the_certificate_of_either_end_expires() {
     assert_eq!(breaks(&grown), breaks_before);
     let lost = total(&grown, "gcache_node_unheard_copies_events_total", &[]).await;
     assert_eq!(lost, 0.0);
-    // A standby may ask again for a key that is being reloaded, but not for the whole cache.
+    // A standby may request a key again while it is being reloaded, but not the whole cache.
     let resent = sent().await - sent_before - reloads as f64;
     assert!(resent < ROWS as f64 / 4.0, "{resent} entries were resent");
 }

@@ -1,4 +1,4 @@
-//! `gcache ring explain` tells who answers for a key and what they hold of it, and touches nothing.
+//! `gcache ring explain` shows which nodes serve a key and what they have cached for it, without side effects.
 
 use serde_json::{Value, json};
 
@@ -80,14 +80,14 @@ async fn a_key_is_explained_before_and_after_it_is_cached() {
 
     let absent = explained(&grown, "nobody").await;
     assert_eq!(absent["members"][0]["kind"], "absent");
-    // What is only looked at is still loaded by the first who asks for it.
+    // Explaining a key does not load it, so the first request is still a miss.
     explained(&grown, "key-1").await;
     let missed = grown.get(0, "/v1/scores/key-1").await;
     let status = missed.header("cache-status").unwrap_or_default();
     assert!(status.contains("fwd=miss"), "{missed:?}");
 
     let deleted = try_ask(grown.http(0), "DELETE", "/v1/scores/Tom").await;
-    assert_eq!(deleted.expect("the frontend answers").status, 204);
+    assert_eq!(deleted.expect("the frontend responds").status, 204);
     assert_eq!(
         explained(&grown, "Tom").await["members"][0]["cached"],
         false

@@ -1,5 +1,4 @@
-//! A ring that an operator has paused: whoever lives keeps what it owns, whoever dies is stood in for, and
-//! afterwards everybody gets its share.
+//! A paused ring: live members keep their partitions, dead ones are failed over, and resuming rebalances the ring.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +12,10 @@ use crate::harness::setup::group;
 use crate::testkit::address::ADMIN;
 use crate::testkit::wait::{until, until_eq};
 
-/// How long a node may take to answer one question.
+/// The timeout of one request to a node.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Three nodes and a frontend, which serve `scores` and may not move anything.
+/// Three nodes and a frontend that serve `scores`, with the ring paused.
 async fn paused() -> Grown {
     let grown = Grown::start(3, 1).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
@@ -29,7 +28,7 @@ async fn paused() -> Grown {
     grown
 }
 
-/// What every member owns and its status, by name.
+/// The status and partition count of every member, by name.
 async fn members(grown: &Grown) -> BTreeMap<String, (String, u64)> {
     let ring = grown.json(&["ring", "show"]).await;
     let members = ring["members"].as_array().cloned().unwrap_or_default();
@@ -41,7 +40,7 @@ async fn members(grown: &Grown) -> BTreeMap<String, (String, u64)> {
     members.iter().map(of).collect()
 }
 
-/// Waits until these members are up and own so much, to a partition: who gets the odd ones is not said.
+/// Waits until these members are up and own this many partitions, give or take one: any member may get the remainder.
 async fn owns(grown: &Grown, wanted: &[(&str, u64)]) {
     until(&format!("{wanted:?} are owned"), async || {
         let members = members(grown).await;
@@ -84,7 +83,7 @@ async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_th
     is_without(&grown, "n2", "down").await;
     load.go_on_for(1_000).await;
     load.stop().await.assert_none_failed();
-    // Its standbys are among those who were there when it was given its share.
+    // Its standbys are among the members that existed when it was assigned its partitions.
     let after = members(&grown).await;
     assert_eq!(after["n4"], ("up".into(), 0), "{after:?}");
     for name in ["n1", "n3"] {
@@ -95,7 +94,7 @@ async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_th
     let removed = grown.operate(&["cluster", "remove", "n2"]).await;
     assert_eq!(removed.code, Some(1), "{removed:?}");
     assert!(removed.stderr.contains("gcache ring resume"), "{removed:?}");
-    // Back, it is a member like the fourth.
+    // After its restart it owns nothing, like the fourth node.
     grown.run(1);
     is_without(&grown, "n2", "up").await;
     for args in [&["ring", "show"][..], &["ring", "plan", "--leave", "n1"]] {
@@ -137,8 +136,8 @@ async fn a_node_that_is_stopped_goes_without_handing_over_and_a_pause_outlives_a
     for node in 0..3 {
         grown.run(node);
     }
-    // Before that there is nothing to show.
-    until("one of them leads", async || {
+    // There is no state to show until a leader is elected.
+    until("a leader is elected", async || {
         grown.agreed(PATIENCE).await.map(|_| ())
     })
     .await;

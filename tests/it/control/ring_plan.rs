@@ -1,4 +1,4 @@
-//! `gcache ring plan` tells what a change of the members would move, and that is what it moves.
+//! `gcache ring plan` correctly predicts what a membership change moves.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +24,9 @@ async fn filled() -> Grown {
     grown
 }
 
-/// The plan, once all that was cached is in what the members count.
+/// The plan, once the members' statistics include every cached entry.
 async fn planned(grown: &Grown, args: &[&str]) -> Value {
-    until("the members count what they have", async || {
+    until("the members report their entries", async || {
         let plan = grown.json(&[&["ring", "plan"], args].concat()).await;
         let out = of_members(&plan, "bytes_out");
         let is_counted = out.values().sum::<u64>() > 0;
@@ -36,9 +36,12 @@ async fn planned(grown: &Grown, args: &[&str]) -> Value {
 }
 
 fn of_members(shown: &Value, field: &str) -> BTreeMap<String, u64> {
-    let members = shown["members"].as_array().expect("members are told");
+    let members = shown["members"].as_array().expect("the members are listed");
     let of = |member: &Value| {
-        let name = member["name"].as_str().expect("they have names").to_owned();
+        let name = member["name"]
+            .as_str()
+            .expect("members have names")
+            .to_owned();
         (name, member[field].as_u64().unwrap_or_default())
     };
     members.iter().map(of).collect()
@@ -62,7 +65,7 @@ async fn what_is_planned_for_a_join_and_a_leave_is_what_they_move() {
     assert_eq!(
         Some(bytes),
         moved["bytes"].as_u64(),
-        "all of it goes to the new one"
+        "everything moves to the new node"
     );
     assert_eq!(plan["silent"], serde_json::json!([]));
     let fourth = grown.another();

@@ -1,7 +1,7 @@
-//! All voters are stopped within seconds while new nodes start, as a deployment stops the tasks of a service: the
-//! quorum lives on, and no read fails.
+//! All voters are stopped within seconds while new nodes start, as in a deployment of an ECS service. The quorum
+//! survives, and no read fails.
 //!
-//! `GCACHE_ROLLOVERS` says how often in a row.
+//! `GCACHE_ROLLOVERS` sets the number of consecutive rollovers.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
 use crate::testkit::wait::{in_time, pause};
 
-/// How many nodes a service has: all of them vote.
+/// The number of nodes in a service. All are voters.
 const NODES: usize = 3;
 
-/// How often in a row, where nobody says.
+/// The default number of consecutive rollovers.
 const ROLLOVERS: usize = 1;
 
-/// Within so many milliseconds all nodes of a service are stopped.
+/// All nodes of a service are stopped within this time.
 const STOPPED_WITHIN_MS: u64 = 5_000;
 
-/// Stops all of them, in any order and with any gaps. They end whenever they do.
+/// Signals all processes to stop, in random order and at random intervals. Does not wait for them to exit.
 async fn stop(mut processes: Vec<Process>) -> Vec<Process> {
     fastrand::shuffle(&mut processes);
     let last = processes.len() as u64 - 1;
@@ -32,7 +32,7 @@ async fn stop(mut processes: Vec<Process>) -> Vec<Process> {
         .map(|_| fastrand::u64(0..STOPPED_WITHIN_MS / last))
         .collect();
     let (answer, stopped) = oneshot::channel();
-    // A thread of its own: the load goes on meanwhile.
+    // A separate thread lets the load continue meanwhile.
     std::thread::spawn(move || {
         let mut gaps = gaps.into_iter();
         for process in &processes {
@@ -43,9 +43,9 @@ async fn stop(mut processes: Vec<Process>) -> Vec<Process> {
         }
         let _asked = answer.send(processes);
     });
-    in_time("they are stopped", stopped)
+    in_time("all processes are signalled", stopped)
         .await
-        .expect("the thread sends them")
+        .expect("the thread returns the processes")
 }
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn all_voters_are_replaced_within_seconds_and_no_read_fails() {
             let ended = process.ended().await;
             assert_eq!(ended.code, Some(0), "{}", ended.stderr);
         }
-        // Also who has left is forgotten, and as many vote as before.
+        // The nodes that left are removed, and the number of voters is unchanged.
         grown.complete(NODES).await;
     }
     versions.go_on_for(1).await;

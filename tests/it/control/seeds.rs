@@ -1,4 +1,4 @@
-//! Clusters that find themselves by seeds, whose groups come from the log.
+//! Clusters that form through seeds, and whose groups come from the Raft log.
 
 use serde_json::json;
 
@@ -10,7 +10,7 @@ fn scores(rules: &str) -> String {
     group("scores", rules)
 }
 
-/// Waits until a frontend serves this.
+/// Waits until a frontend responds to `path` with `status`.
 async fn served(grown: &Grown, frontend: usize, path: &str, status: u16) {
     until(&format!("{path} is {status}"), async || {
         let answer = grown.get(frontend, path).await;
@@ -84,7 +84,7 @@ async fn groups_come_from_the_log_and_are_served() {
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     let listed = grown.json(&["group", "list"]).await;
     assert_eq!(listed["groups"][0]["ttl_ms"], 60_000);
-    // It is another group of the same name: nothing of the first one is served.
+    // This is a new group with the same name, so no entry of the first one is served.
     assert_eq!(listed["groups"][0]["id"], 3);
     let ended = grown.operate(&["group", "rollback", "9"]).await;
     assert!(ended.stderr.contains("[1, 2, 3, 4, 5]"), "{}", ended.stderr);
@@ -109,7 +109,7 @@ async fn the_leadership_goes_where_an_operator_wants_it() {
         ended.stderr
     );
 
-    // The standbys are shared out once nothing moves any more.
+    // Standbys are assigned once all moves have finished.
     until("all partitions have an owner and a standby", async || {
         let ring = grown.json(&["ring", "show"]).await;
         let members = ring["members"].as_array().expect("members").iter();
@@ -175,7 +175,7 @@ async fn without_a_shared_directory_one_node_is_told_to_found() {
     grown.kill(&[1]);
     grown.run_in("two", 1, &["--bootstrap"]);
     grown.complete(3).await;
-    // Said again it founds nothing: there is a log, and a cluster.
+    // Repeating the flag has no effect, because a Raft log and a cluster exist.
     grown.kill(&[1]);
     grown.run_in("two", 1, &["--bootstrap"]);
     let status = grown.completed(3).await;
@@ -186,7 +186,7 @@ async fn without_a_shared_directory_one_node_is_told_to_found() {
 async fn a_frontend_is_not_ready_before_it_holds_a_topology() {
     let mut grown = Grown::new(3);
     grown.front();
-    until("the frontend says what it lacks", async || {
+    until("the frontend reports what it is waiting for", async || {
         let answer = grown.readiness(0).await?;
         if answer.status == 503 && answer.text().contains("topology: not received yet") {
             Ok(())
@@ -265,7 +265,7 @@ async fn without_a_quorum_nothing_is_written_and_everything_is_read() {
         let answer = grown.get(0, &format!("/v1/scores/{key}")).await;
         assert!(matches!(answer.status, 200 | 404), "{answer:?}");
     }
-    // Who starts now begins with the newest that any node shows.
+    // A frontend that starts now uses the newest state of any node.
     grown.front();
     grown.ready(1).await;
     grown.get(1, "/v1/scores/Tom").await.assert_value("630");

@@ -1,5 +1,4 @@
-//! The times of leases, which operators set on a running cluster, and how long a node that was killed is waited
-//! for.
+//! The lease timings that operators set on a running cluster, and how long it takes to declare a killed node down.
 
 use std::time::Duration;
 
@@ -9,18 +8,20 @@ use tokio::time::Instant;
 use crate::harness::grown::Grown;
 use crate::testkit::wait::until;
 
-/// How long a node that was killed is waited for at least while the down time is 8 s: its last renewal was half a
-/// second before, and clocks differ.
+/// The minimum time until a killed node is down, with a down time of 8 s. Its last renewal was half a second earlier,
+/// and clocks differ.
 const LATER: Duration = Duration::from_secs(7);
 
-/// The lease, the down time and the one that is pending, in milliseconds.
+/// The lease, the down time and the pending down time, in milliseconds.
 fn times(told: &Value) -> (u64, u64, Option<u64>) {
-    let rows = told["settings"].as_array().expect("it has settings");
+    let rows = told["settings"]
+        .as_array()
+        .expect("the output has settings");
     let of = |name: &str, field: &str| {
         let row = rows.iter().find(|row| row["setting"] == name);
         row.and_then(|row| row[field].as_u64())
     };
-    let now = |name| of(name, "value_ms").expect("it has a value");
+    let now = |name| of(name, "value_ms").expect("the setting has a value");
     (
         now("lease"),
         now("down_after"),
@@ -28,7 +29,7 @@ fn times(told: &Value) -> (u64, u64, Option<u64>) {
     )
 }
 
-/// The times that the cluster has.
+/// The cluster's current timings.
 async fn shown(grown: &Grown) -> (u64, u64, Option<u64>) {
     times(&grown.json(&["settings", "show"]).await)
 }
@@ -96,14 +97,14 @@ async fn times_are_set_both_ways_and_a_killed_node_is_waited_for_as_long_as_they
         let ended = grown
             .operate_at(&seeds, &["settings", "show", "--json"])
             .await;
-        let told: Value = serde_json::from_str(&ended.stdout).expect("it is JSON");
+        let told: Value = serde_json::from_str(&ended.stdout).expect("the output is JSON");
         assert_eq!(times(&told), (5_000, 8_000, None), "{host}");
     }
 
     if grown.leader().await == 2 {
         grown.json(&["cluster", "transfer", "n1"]).await;
     }
-    // Every renewal from now on is granted by these times.
+    // Every renewal from now on uses these timings.
     let took = is_down_after(&mut grown, 2).await;
     assert!(took > LATER, "{took:?}");
     grown.run(2);
@@ -121,7 +122,7 @@ async fn times_are_set_both_ways_and_a_killed_node_is_waited_for_as_long_as_they
     is_down_after(&mut grown, 2).await;
     grown.run(2);
     grown.complete(3).await;
-    // A cluster that was started anew has them still.
+    // The timings survive a restart of the whole cluster.
     for node in 0..3 {
         grown.kill(&[node]);
     }

@@ -1,11 +1,11 @@
-//! The log stays short, and a snapshot takes the place of what it has lost.
+//! The Raft log is compacted, and a snapshot replaces the removed entries.
 
 use crate::harness::control::{Absent, Controlled};
 use crate::harness::metrics;
 use crate::testkit::wait::{until, until_in};
 
-/// The log's length after which a snapshot is taken: `SHORT`, what is kept before one, and what comes
-/// while it is taken.
+/// The maximum length of the log: the snapshot threshold and the retained entries of `SHORT`, plus those appended while
+/// a snapshot is taken.
 const LONGEST: f64 = 12.0;
 
 const SHORT: [&str; 2] = ["raft.snapshot_entries=5", "raft.kept_entries=2"];
@@ -34,7 +34,7 @@ async fn the_log_stays_short_and_snapshots_take_its_place() {
         .await;
     }
 
-    // Whoever was away when the log was cut gets a snapshot.
+    // A node that was down during the compaction receives a snapshot.
     let leader = controlled.leader().await;
     let late = (leader + 1) % 3;
     controlled.kill(&[late]);
@@ -50,7 +50,7 @@ async fn the_log_stays_short_and_snapshots_take_its_place() {
     })
     .await;
 
-    // All begin with a snapshot.
+    // All nodes restart from a snapshot.
     controlled.kill(&[0, 1, 2]);
     controlled.run_all();
     let again = controlled.settled().await;

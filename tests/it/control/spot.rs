@@ -1,15 +1,15 @@
-//! Nodes on capacity that may be taken away at any moment vote only while nobody else can.
+//! Spot nodes, which may be reclaimed at any moment, are voters only while no other node can be.
 
 use crate::harness::control::{Controlled, present};
 use crate::testkit::wait::until;
 
-/// What such a node is told.
+/// The arguments of a spot node.
 const ON_SPOT: [&str; 2] = ["--set", "raft.may_vote=false"];
 
-/// Waits until exactly these nodes vote, and one of them leads.
+/// Waits until exactly these nodes are voters, and one of them is the leader.
 async fn vote(controlled: &Controlled, nodes: &[usize]) {
     let names: Vec<_> = nodes.iter().map(|node| format!("n{}", node + 1)).collect();
-    until(&format!("{names:?} vote"), async || {
+    until(&format!("{names:?} are the voters"), async || {
         let said = controlled.status(nodes[0]).await?;
         let members = present(&said);
         let voters = members.iter().filter(|member| member.role == "voter");
@@ -33,7 +33,7 @@ async fn nodes_that_may_not_vote_do_so_until_others_can() {
     for node in 1..3 {
         controlled.run_with(node, &ON_SPOT);
     }
-    // Nothing else is left.
+    // There are no other candidates.
     vote(&controlled, &[0, 1, 2]).await;
     let status = controlled.operate(&["cluster", "status"]).await;
     let text =
@@ -42,6 +42,6 @@ async fn nodes_that_may_not_vote_do_so_until_others_can() {
     for node in 3..6 {
         controlled.run(node);
     }
-    // Also the one that leads gives its vote away.
+    // The leader gives up its vote too.
     vote(&controlled, &[3, 4, 5]).await;
 }

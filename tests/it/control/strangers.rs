@@ -1,4 +1,4 @@
-//! Strangers at the ports of the control plane: each is told why not, and harms nobody.
+//! Unknown peers at the control plane's ports: each is refused with a reason, and has no effect on the cluster.
 
 use std::net::Ipv4Addr;
 
@@ -15,7 +15,7 @@ use crate::harness::control::{Absent, Controlled};
 use crate::testkit::http::{Connection, request};
 use crate::testkit::wait::{in_time, until};
 
-/// What a stranger sends of `gcache.raft.v1.Envelope`.
+/// The fields of `gcache.raft.v1.Envelope` that an unknown peer sends.
 #[derive(Clone, prost::Message)]
 struct Envelope {
     #[prost(bytes = "bytes", tag = "1")]
@@ -43,13 +43,13 @@ const PROTO: &str = include_str!("../../../proto/control.proto");
 const WRONG_CLUSTER: i32 = 1;
 const UNACCEPTABLE: i32 = 5;
 
-/// Sends one envelope, again and again, until something comes back: a refusal, or the stream's end.
+/// Sends one envelope repeatedly, until it is refused or the stream ends.
 async fn told(controlled: &Controlled, node: usize, envelope: Envelope) -> Result<i32, String> {
     let caller = Caller::from(Ipv4Addr::LOCALHOST);
     told_as(&caller, controlled, node, envelope).await
 }
 
-/// The same from this caller.
+/// As [`told`], from this caller.
 async fn told_as(
     caller: &Caller,
     controlled: &Controlled,
@@ -72,9 +72,11 @@ async fn told_as(
         .await;
     let answers = answers.map_err(|status| status.message().to_owned());
     let mut answers = answers?.into_inner();
-    let answer = in_time("a stranger is answered", answers.message()).await;
+    let answer = in_time("an unknown peer gets a response", answers.message()).await;
     match answer {
-        Ok(nack) => Ok(nack.expect("a reason comes before the end").reason),
+        Ok(nack) => Ok(nack
+            .expect("a reason is sent before the stream ends")
+            .reason),
         Err(status) => Err(status.message().to_owned()),
     }
 }
@@ -125,7 +127,7 @@ async fn every_method_of_control_looks_at_its_caller() {
     for method in methods {
         client.ready().await.expect("the connection is open");
         let path = format!("/gcache.control.v1.Control/{method}");
-        let path = path.parse().expect("it is a path");
+        let path = path.parse().expect("the path is valid");
         let nothing = tonic::Request::new(());
         let codec = ProstCodec::<(), ()>::default();
         let answer = client.unary(nothing, path, codec).await;
@@ -134,7 +136,7 @@ async fn every_method_of_control_looks_at_its_caller() {
             refused.push(method);
         }
     }
-    // An older executable asks by the other two, and is told that it is too old.
+    // An older executable calls the other two methods, which report that it is too old.
     let all = "Watch Commit Transfer Renew Settle Reach CheckGroups Followers Remove";
     assert_eq!(refused.join(" "), all);
 }
@@ -179,20 +181,20 @@ async fn whoever_speaks_raft_and_is_no_member_is_told_why_not() {
     let counted = controlled.metric(0, "gcache_raft_refused_messages_total");
     assert!(counted.await >= 2.0);
 
-    // What is not even HTTP/2 is hung up on.
+    // Connections that do not speak HTTP/2 are closed.
     for words in [
         request("GET", "/", &[], b""),
         b"\x00garbage\xff".repeat(100),
     ] {
         let mut stranger = Connection::open(controlled.raft(0)).await.unwrap();
         stranger.send(&words).await.unwrap();
-        // Closed or reset: either is an end.
-        let _rest = in_time("it is hung up on", stranger.rest()).await;
+        // Both a close and a reset are acceptable.
+        let _rest = in_time("the connection is closed", stranger.rest()).await;
     }
 
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
-    let after = until("the same leader leads", async || {
+    let after = until("the leader is unchanged", async || {
         let said = controlled.settled().await;
         if said[0].term == before[0].term {
             Ok(said)

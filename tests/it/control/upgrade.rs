@@ -1,5 +1,5 @@
-//! A rolling upgrade: nothing is committed that an older node does not understand, nobody older comes once it is, and
-//! until an operator finalizes it every node can go back to the oldest release.
+//! A rolling upgrade: no command is committed that an older node does not understand, and no older node joins once one
+//! is. Until an operator finalizes the upgrade, every node can roll back to the oldest release.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::testkit::wait::until;
 /// How long the two releases run side by side.
 const MIXED: Duration = Duration::from_secs(60);
 
-/// Makes a node say that it knows no command of a later version.
+/// Makes a node report that it supports no command of a later version.
 const OLD: (&str, &str) = ("GCACHE_SIMULATED_VERSION", "1");
 
 #[tokio::test]
@@ -58,7 +58,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
         grown.run(node);
         grown.complete(3).await;
     }
-    until("all have said that they are newer", async || {
+    until("all nodes report the newer version", async || {
         let told = grown.json(&["cluster", "members"]).await;
         let members = told["members"].as_array().cloned().unwrap_or_default();
         let is_new = |member: &serde_json::Value| member["command_version"] == COMMAND_VERSION;
@@ -73,7 +73,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     assert_eq!(applied["revision"], 2);
     let shown = grown.json(&["group", "show", "scores"]).await;
     assert_eq!(shown["on_isolated"], "refuse");
-    // What is newer than the oldest release waits for the operator's word.
+    // Commands newer than the oldest release are refused until the operator finalizes the upgrade.
     let early = ["settings", "set", "lease=5s", "down_after=8s"];
     for args in [&early[..], &[&early[..], &["--dry-run"]].concat()] {
         let refused = grown.operate(args).await;
@@ -82,14 +82,14 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
         assert!(refused.stderr.contains(reason), "{}", refused.stderr);
     }
 
-    // Back again is not possible: whoever leads refuses it.
+    // A downgrade is no longer possible: the leader refuses it.
     if grown.leader().await == 2 {
         grown.json(&["cluster", "transfer", "n1"]).await;
     }
     grown.stop(2).await;
     grown.env = vec![OLD];
     grown.run(2);
-    until("the leader's log tells of it", async || {
+    until("the leader logs the refusal", async || {
         let others = grown.nodes[..2].iter().flatten();
         let logs: String = others.map(|node| node.stderr()).collect();
         if logs.contains("supports command versions up to 1, but version 2 is in use") {
@@ -102,7 +102,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     grown.get(0, "/v1/scores/Tom").await.assert_value("630");
 }
 
-/// Ends a node in order and starts it with this executable.
+/// Stops a node gracefully and restarts it with this executable.
 async fn start_as(grown: &mut Grown, node: usize, executable: &Path) {
     grown.stop(node).await;
     grown.executable = executable.into();
@@ -165,7 +165,7 @@ async fn upgrade_from(commit: &str, version: u32) {
     for node in 0..3 {
         start_as(&mut grown, node, &new).await;
     }
-    until("all have said that they are newer", async || {
+    until("all nodes report the newer version", async || {
         let planned = grown.operate(&["cluster", "finalize", "--dry-run"]).await;
         if planned.stdout.contains(&format!(
             "every member supports cluster version {COMMAND_VERSION}"
@@ -194,7 +194,7 @@ async fn upgrade_from(commit: &str, version: u32) {
     let strict = grown.json(&["group", "show", "strict"]).await;
     assert_eq!(strict["on_oversize"], "refuse");
 
-    // Back again is not possible, and nothing is lost by trying.
+    // A downgrade is no longer possible, and attempting one loses nothing.
     grown.stop(2).await;
     grown.executable = old;
     grown.run(2);
@@ -210,7 +210,7 @@ async fn upgrade_from(commit: &str, version: u32) {
         }
     })
     .await;
-    // What it met was an entry and no snapshot: it serves on without a control plane until it is stopped.
+    // It received a log entry, not a snapshot, so it keeps serving without a control plane until it is stopped.
     refused.signal(SIGTERM);
     let _ended = refused.ended().await;
     grown.executable = new;

@@ -1,5 +1,5 @@
-//! Data directories of a cluster that serves: wiped, copied and full. No read fails, nothing that was
-//! acknowledged is lost, and nobody acts under an identity that is another's.
+//! Wiped, copied and full data directories in a serving cluster. No read fails, no acknowledged change is lost, and no
+//! node acts under another's identity.
 
 use std::path::Path;
 
@@ -19,10 +19,10 @@ use crate::testkit::disk::Disk;
 use crate::testkit::process::Process;
 use crate::testkit::wait::{PATIENCE, until};
 
-/// Where each node has its data: nobody shares.
+/// A separate data directory for each node.
 const OWN: [&str; 3] = ["one", "two", "three"];
 
-/// A node that does not found, and is harmed.
+/// The node whose directory is damaged. It is not the bootstrap node.
 const VICTIM: usize = 1;
 
 /// Three nodes with a directory each, and a frontend, which serve `scores`.
@@ -39,7 +39,7 @@ async fn serving(data: [&str; 3]) -> Grown {
     grown
 }
 
-/// The members of this name, as the leader's state has them.
+/// The members with this name in the leader's state.
 async fn members(grown: &Grown, name: &str) -> Vec<Value> {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
@@ -48,14 +48,17 @@ async fn members(grown: &Grown, name: &str) -> Vec<Value> {
 }
 
 async fn says(process: &Process, words: &str) {
-    until(&format!("{} says {words:?}", process.name()), async || {
-        let log = process.stderr();
-        if log.contains(words) {
-            Ok(())
-        } else {
-            Err(log)
-        }
-    })
+    until(
+        &format!("{} reports {words:?}", process.name()),
+        async || {
+            let log = process.stderr();
+            if log.contains(words) {
+                Ok(())
+            } else {
+                Err(log)
+            }
+        },
+    )
     .await;
 }
 
@@ -68,8 +71,8 @@ async fn a_member_whose_directory_is_wiped_comes_back_as_another_and_costs_no_re
     grown.kill(&[VICTIM]);
     std::fs::remove_dir_all(grown.folder().join(OWN[VICTIM])).unwrap();
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
-    // Its name is free as soon as the member that it was is down.
-    let new = until("it is another member", async || {
+    // Its name is free as soon as its previous member is down.
+    let new = until("the node is a new member", async || {
         let named = members(&grown, "n2").await;
         let new = named
             .iter()
@@ -98,10 +101,10 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Starts the victim, and waits until the others know that start by its number.
+/// Starts the victim, and waits until the cluster has recorded this incarnation.
 async fn goes_on(grown: &mut Grown, incarnation: u64) {
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
-    until("its start is known", async || {
+    until("the incarnation is recorded", async || {
         let member = members(grown, "n2").await.remove(0);
         if member["incarnation"] == incarnation && member["status"] == "up" {
             Ok(())
@@ -120,7 +123,7 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_harms_nobody() {
         &grown.folder().join(OWN[VICTIM]),
         &grown.folder().join("copy"),
     );
-    // The member goes on twice, so that the next start of the copy is an older one.
+    // The member restarts twice, so that the copy's next incarnation is an older one.
     goes_on(&mut grown, 2).await;
     grown.kill(&[VICTIM]);
     goes_on(&mut grown, 3).await;
@@ -145,11 +148,11 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_harms_nobody() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
     const SMALL: &str = "small";
-    // Not in the cluster's folder, which goes first when a test ends.
+    // Not in the cluster's folder, which is removed first when a test ends.
     let place = tempfile::tempdir().unwrap();
     let at = place.path().join(SMALL);
     let Some(disk) = Disk::mount(&at) else {
-        panic!("this test fills a disk of its own, which needs root");
+        panic!("this test needs root to mount a disk");
     };
     let small = at.to_string_lossy();
     let mut grown = serving(["one", &small, "three"]).await;
@@ -161,7 +164,7 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
     load.go_on_for(500).await;
     disk.fill();
     let mut resets = 0;
-    until("its raft ends", async || {
+    until("its Raft stops", async || {
         grown.json(&["group", "reset", "scores"]).await;
         resets += 1;
         let log = grown.process(VICTIM).stderr();
@@ -174,7 +177,7 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
     .await;
     grown.tells(VICTIM, "No space left on device").await;
     // It serves until others own its partitions, and then exits.
-    until("it is failed over", async || {
+    until("the node is failed over", async || {
         let named = members(&grown, "n2").await;
         if named[0]["status"] == "down" {
             Ok(())
@@ -189,7 +192,7 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
     grown.run_in(&small, VICTIM, &[]);
     grown.complete(3).await;
     load.stop().await.assert_none_failed();
-    let generation = u32::try_from(resets + 1).expect("few resets");
+    let generation = u32::try_from(resets + 1).expect("the number of resets is small");
     grown.applies(VICTIM, "scores", generation).await;
     grown.kill(&[VICTIM]);
     drop(disk);
@@ -200,7 +203,7 @@ async fn a_member_of_a_newer_version_joins_and_the_others_go_on() {
     let grown = serving(OWN).await;
     let command = Command::decode(&Absent::default().next()).unwrap();
     let Command::Join(joiner) = command else {
-        panic!("it joins first: {command:?}");
+        panic!("expected a join first: {command:?}");
     };
     let newer = Command::Join(Joiner {
         version: COMMAND_VERSION + 1,
@@ -224,12 +227,12 @@ async fn a_member_of_a_newer_version_joins_and_the_others_go_on() {
                 return Ok(());
             }
         }
-        Err("nobody leads".to_owned())
+        Err("there is no leader".to_owned())
     })
     .await;
     let joined = members(&grown, "absent").await.remove(0);
     assert_eq!(joined["command_version"], json!(COMMAND_VERSION + 1));
-    // What is proposed from now on is still what the older members can apply.
+    // New proposals are still limited to commands that the older members can apply.
     let reset = grown.json(&["group", "reset", "scores"]).await;
     assert_eq!(reset["group"], "scores");
     for node in 0..grown.hosts.len() {

@@ -1,4 +1,4 @@
-//! A process that is frozen, so that its connections stay open and nothing answers.
+//! A frozen process, whose connections stay open while nothing responds.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ async fn a_frozen_node_costs_no_request_and_is_used_again_when_it_thaws() {
     cluster.process(VICTIM).signal(Signal::SIGSTOP);
     cluster.reached(2).await;
     load.go_on_for(4_000).await;
-    assert!(load.detailed("standby") > 0, "standbys take its place");
+    assert!(load.detailed("standby") > 0, "standbys serve its keys");
     cluster.process(VICTIM).signal(Signal::SIGCONT);
     cluster.reached(3).await;
     let before = cluster.calls(VICTIM).await;
-    until("the thawed node is asked again", async || {
+    until("the thawed node receives requests again", async || {
         let calls = cluster.calls(VICTIM).await;
         if calls > before {
             Ok(())
@@ -41,7 +41,7 @@ async fn a_frozen_node_costs_no_request_and_is_used_again_when_it_thaws() {
 
 #[tokio::test]
 async fn a_frontend_that_was_frozen_does_not_blame_the_nodes() {
-    // Longer than a ping may stay unanswered; the pause is what is tried, not waited for.
+    // Longer than the ping timeout. This pause is the fault under test, not a wait for a condition.
     const PAUSE: Duration = Duration::from_secs(1);
     let cluster = Cluster::start(Setup {
         frontends: 1,
@@ -77,7 +77,7 @@ async fn a_node_that_stays_frozen_until_its_stream_is_given_up_is_used_again() {
     let path = "/v1/scores/key-1";
     let owner = cluster.layout.owner("scores", "key-1");
     cluster.process(owner).signal(Signal::SIGSTOP);
-    until("the frontend gives the stream up", async || {
+    until("the frontend closes the stream", async || {
         let log = cluster.frontends[0].stderr();
         let said = get(cluster.http(0), path).await;
         assert_eq!(said.status, 200, "{said:?}");
@@ -92,7 +92,7 @@ async fn a_node_that_stays_frozen_until_its_stream_is_given_up_is_used_again() {
     })
     .await;
     cluster.process(owner).signal(Signal::SIGCONT);
-    until("the owner answers again", async || {
+    until("the owner responds again", async || {
         let answer = get(cluster.http(0), path).await;
         assert_eq!(answer.status, 200, "{answer:?}");
         if answer.cache_status().contains("detail=") {

@@ -1,10 +1,10 @@
-//! Thousands of histories: rows change, are deleted and are reset, while members join, leave, die and freeze
-//! and links carry in one direction or in none. Nobody is told less than what was acknowledged, and no read
-//! fails. A read that follows a `DEL` in one RESP pipeline never returns the old row.
+//! Thousands of histories: rows are updated, deleted and reset while members join, leave, die and freeze, and links
+//! fail in one or both directions. No read fails or returns a version older than an acknowledged one. A read that
+//! follows a `DEL` in one RESP pipeline never returns the old row.
 //!
 //! One of the two groups has the near cache: with one copy the group that is reset, with two the one with deletes.
 //!
-//! `GCACHE_HISTORIES` says how many are to be verified: rounds of all faults go on until so many are.
+//! `GCACHE_HISTORIES` sets the number of histories to verify. Rounds of all faults repeat until it is reached.
 
 use std::net::Ipv4Addr;
 
@@ -21,25 +21,25 @@ use crate::testkit::network::HUB;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::resp;
 
-/// Histories to verify, where nobody says how many.
+/// The default number of histories to verify.
 const HISTORIES: u64 = 1_000;
 
-/// Histories that are verified at least while one kind of thing happens.
+/// The minimum number of histories verified during each kind of event.
 const EACH_MIN: u64 = 50;
 
-/// Histories of resets that there are at least in one round.
+/// The minimum number of reset histories in one round.
 const RESETS_MIN: u64 = 50;
 
 /// Reads that each frontend must serve from its near cache in one round.
 const LOCAL_HITS_MIN: u64 = 50;
 
-/// Nodes that are there from the start. One more comes and goes.
+/// The initial number of nodes. One more joins and leaves.
 const NODES: usize = 3;
 
-/// Changes of every row before and after each thing that happens.
+/// The number of changes to every row before and after each event.
 const CHANGES: u64 = 4;
 
-/// What happens to the cluster, in the order of a round.
+/// The events of a round, in order.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Happening {
     Join,
@@ -47,18 +47,18 @@ enum Happening {
     /// A member dies while partitions move to it.
     KilledNewcomer,
     Freeze(usize),
-    /// A member hears nobody.
+    /// A member receives no packets.
     Deaf(usize),
-    /// Nobody hears a member.
+    /// A member's outgoing packets are dropped.
     Mute(usize),
-    /// Neither.
+    /// Packets are dropped in both directions.
     CutOff(usize),
     Killed(usize),
 }
 
 use Happening::{CutOff, Deaf, Freeze, Join, Killed, KilledNewcomer, Leave, Mute};
 
-/// Whoever is failed over owns nothing for some ten seconds: so another one each time.
+/// A failed-over node owns nothing for about ten seconds, so each fault targets a different node.
 const ROUND: [Happening; 8] = [
     Join,
     Leave,
@@ -70,7 +70,7 @@ const ROUND: [Happening; 8] = [
     Killed(2),
 ];
 
-/// Nodes and frontends on hosts of their own, over a PostgreSQL that all reach.
+/// Nodes and frontends on separate hosts, with a PostgreSQL server that all can reach.
 struct Stage {
     grown: Grown,
     versions: Versions,
@@ -79,7 +79,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// With groups of so many copies.
+    /// Starts a cluster whose groups have this many copies.
     async fn set(copies: u8) -> Self {
         let mut grown = Grown::apart(NODES + 1, 2);
         let (folder, postgres) = server(&rows(), &["listen_addresses=*"], None);
@@ -111,7 +111,7 @@ impl Stage {
         }
     }
 
-    /// Everything that happens, with changes of all rows before, meanwhile and after.
+    /// Runs one event, with changes to all rows before, during and after it.
     async fn happens(&mut self, happening: Happening) {
         match happening {
             Join => {
@@ -148,8 +148,8 @@ impl Stage {
         self.versions.go_on_for(CHANGES).await;
     }
 
-    /// Cuts a node off for as long as it takes to be failed over. One frontend reaches everybody; the other
-    /// reaches that node alone, and goes on believing in it.
+    /// Isolates a node until it is failed over. One frontend reaches every node; the other reaches only that node, and
+    /// keeps treating it as an owner.
     async fn is_cut(&self, how: Happening, node: usize) {
         owns_partitions(&self.grown, node).await;
         let network = self.grown.network();

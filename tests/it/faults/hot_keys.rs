@@ -1,5 +1,5 @@
-//! Keys that frontends are asked for all the time and answer for by themselves: nobody is told an older value than was
-//! acknowledged to be gone, whatever happens to nodes and frontends.
+//! Hot keys that frontends serve from the near cache: no read returns a value whose invalidation was acknowledged,
+//! whatever happens to nodes and frontends.
 
 use nix::sys::signal::Signal;
 
@@ -14,15 +14,18 @@ use crate::testkit::http::{Connection, ask};
 use crate::testkit::resp;
 use crate::testkit::wait::{until, until_in};
 
-/// What lets frontends borrow.
+/// The setting that enables the near cache for hot keys.
 const HOT: &str = "hot.max_age=500ms";
 
 const PATH: &str = "/v1/scores/Tom";
 
-/// Asks on this connection until the frontend answers by itself.
+/// Repeats a request on this connection until the near cache serves it.
 async fn heat(connection: &mut Connection) {
-    until("the frontend answers by itself", async || {
-        let answer = connection.ask("GET", PATH).await.expect("it is answered");
+    until("the near cache serves the key", async || {
+        let answer = connection
+            .ask("GET", PATH)
+            .await
+            .expect("the request gets a response");
         answer.assert_value("630");
         if answer.cache_status().ends_with("; detail=hot") {
             Ok(())
@@ -39,9 +42,12 @@ async fn delete(cluster: &Cluster, frontend: usize) {
     assert_eq!(deleted.status, 204, "{deleted:?}");
 }
 
-/// The next answer on this connection is loaded: there is nothing left of what was borrowed.
+/// Asserts that the next response on this connection is a load, so the near-cache entry is gone.
 async fn is_loaded(connection: &mut Connection) {
-    let answer = connection.ask("GET", PATH).await.expect("it is answered");
+    let answer = connection
+        .ask("GET", PATH)
+        .await
+        .expect("the request gets a response");
     assert!(answer.cache_status().contains("fwd=miss"), "{answer:?}");
 }
 
@@ -49,7 +55,7 @@ async fn a_delete_takes_a_hot_key_from_every_core_of_every_frontend(cluster: &Cl
     let mut connections = Vec::new();
     for frontend in cluster.all_http().into_iter().cycle().take(6) {
         let connection = Connection::open(frontend).await;
-        connections.push(connection.expect("it listens"));
+        connections.push(connection.expect("the server is listening"));
     }
     for asked in 0..connections.len() {
         for connection in &mut connections {
@@ -65,7 +71,7 @@ async fn a_delete_takes_a_hot_key_from_every_core_of_every_frontend(cluster: &Cl
 
 async fn a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value(cluster: &Cluster) {
     let connection = Connection::open(cluster.http(1)).await;
-    let mut connection = connection.expect("it listens");
+    let mut connection = connection.expect("the server is listening");
     heat(&mut connection).await;
     cluster.frontends[1].signal(Signal::SIGSTOP);
     delete(cluster, 0).await;
@@ -82,11 +88,11 @@ async fn hot_keys_are_answered_by_frontends_until_they_are_deleted() {
     );
 }
 
-/// Waits until both frontends have answered by themselves once more.
+/// Waits until both frontends have had another near-cache hit.
 async fn are_hot(versions: &Versions) {
     for frontend in 0..2 {
         let before = versions.detailed(frontend, "hot");
-        let claim = format!("frontend {frontend} answers by itself");
+        let claim = format!("frontend {frontend} has a near-cache hit");
         until(&claim, async || {
             if versions.detailed(frontend, "hot") > before {
                 Ok(())
@@ -114,12 +120,12 @@ async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die
         grown.stop(fourth).await;
         versions.go_on_for(3).await;
     }
-    // An owner that is back at once, and knows nothing of what it has lent.
+    // An owner restarts immediately, and has forgotten the near-cache leases that it granted.
     are_hot(&versions).await;
     grown.kill(&[1]);
     grown.run(1);
     versions.go_on_for(5).await;
-    // One that freezes with all that it has lent, while others take over.
+    // An owner freezes with near-cache leases outstanding, and others take over.
     are_hot(&versions).await;
     let frozen = grown.process(0);
     frozen.signal(Signal::SIGSTOP);

@@ -139,7 +139,7 @@ async fn a_dead_node_and_a_database_outage_neither_hold_requests_nor_isolate() {
     let (_folder, mut postgres, mut grown) = start("2s").await;
     grown.kill(&[2]);
     postgres.stop();
-    // On a starved machine the other nodes can fall silent for a moment, and requests are then rightly held.
+    // On an overloaded machine the other nodes can be briefly unresponsive, and requests are then correctly held.
     until("a miss fails without being held", async || {
         let before = held(grown.frontend_admin(0)).await;
         let answer = grown.get(0, "/v1/scores/key-1").await;

@@ -1,4 +1,4 @@
-//! A node that is killed under load costs no request, and is used again when it is back.
+//! Killing a node under load fails no request, and the node is used again after its restart.
 
 use tokio::task::JoinSet;
 
@@ -28,18 +28,18 @@ async fn a_killed_node_costs_no_request_and_is_used_again_when_it_is_back() {
     load.go_on_for(2_000).await;
     assert!(cluster.calls(VICTIM).await > 0.0, "the victim is in use");
     cluster.kill(&[VICTIM]);
-    // Also while it stays dead.
+    // No request fails while it stays dead either.
     load.go_on_for(4_000).await;
     cluster.restart_node(VICTIM).await;
     cluster.reached(3).await;
-    // After three seconds away it has been failed over, and gets no request until its partitions are back.
+    // After three seconds of downtime it has been failed over, and gets no request until it owns partitions again.
     cluster.complete().await;
     load.go_on_for(2_000).await;
     let report = load.stop().await;
     report.assert_none_failed();
     assert!(
         report.detailed("standby") > 0,
-        "standbys took its place: {report:#?}"
+        "standbys served its keys: {report:#?}"
     );
 
     let calls = cluster.calls(VICTIM).await;
@@ -81,7 +81,7 @@ async fn none_of_the_many_requests_that_wait_for_a_killed_owner_fails() {
     })
     .await;
     cluster.kill(&[0]);
-    let answers = in_time("all of them are answered", asking.join_all()).await;
+    let answers = in_time("all of them complete", asking.join_all()).await;
     let failed: Vec<_> = answers
         .iter()
         .filter(|answer| answer.status != 200)
@@ -136,7 +136,7 @@ async fn the_standby_of_a_dead_owner_coalesces_and_keeps_what_it_loads_for_a_mom
     let kept = ask_for(&cluster, row).await;
     assert!(kept.cache_status().contains("hit"), "{kept:?}");
     assert_eq!(cluster.loaded_keys().await, 1.0);
-    // Two seconds after its load began it is too old to stand for the owner's.
+    // Two seconds after its load began, the entry is too old to substitute for the owner's.
     until("the standby's copy is loaded again", async || {
         let answer = ask_for(&cluster, row).await;
         if answer.cache_status().contains("fwd=") {

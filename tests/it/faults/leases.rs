@@ -1,4 +1,4 @@
-//! Members that fall silent lose what they own, and get it back when they are heard again.
+//! Unresponsive members lose their partitions, and regain them when they respond again.
 
 use std::net::SocketAddr;
 
@@ -25,7 +25,7 @@ async fn serving() -> Grown {
     grown
 }
 
-/// What the members are, by name.
+/// The member record of a node.
 async fn member(grown: &Grown, node: usize) -> Result<Value, String> {
     let ended = grown.operate(&["cluster", "status", "--json"]).await;
     let status: Value = serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr)?;
@@ -35,7 +35,7 @@ async fn member(grown: &Grown, node: usize) -> Result<Value, String> {
     found.ok_or_else(|| status.to_string())
 }
 
-/// Waits until a node is of this status, and owns partitions or none.
+/// Waits until a node has this status, and owns partitions or not, according to `owns`.
 async fn is(grown: &Grown, node: usize, status: &str, owns: bool) {
     until(&format!("node {node} is {status}"), async || {
         let member = member(grown, node).await?;
@@ -55,7 +55,7 @@ fn detail(answer: &Answer) -> Option<String> {
     Some(detail.to_owned())
 }
 
-/// Deletes many keys, so that every node owns some; those that were refused.
+/// Deletes enough keys that every node owns some, and returns the refusals.
 async fn refused_deletes(http: SocketAddr) -> Vec<Answer> {
     let mut refused = Vec::new();
     for key in 0..32 {
@@ -101,8 +101,8 @@ async fn what_a_dead_member_owned_is_others_and_its_own_again_when_it_is_back() 
     }
     is(&grown, victim, "down", false).await;
     deletes_go_on(&grown).await;
-    // Its standbys own by now: nobody stands in for anybody.
-    until("all answers are an owner's", async || {
+    // Its standbys are owners by now, so no request falls back to a standby.
+    until("all responses come from owners", async || {
         for key in 0..64 {
             let answer = grown.get(0, &path(key)).await;
             if detail(&answer).is_some() {
@@ -156,7 +156,7 @@ async fn without_a_quorum_the_rest_is_isolated_and_says_so() {
     for node in frozen {
         grown.process(node).signal(SIGSTOP);
     }
-    until("the node that is left is isolated", async || {
+    until("the remaining node is isolated", async || {
         let mut details = Vec::new();
         for key in 0..32 {
             let answer = grown.get(0, &path(key)).await;
@@ -196,7 +196,7 @@ async fn without_a_quorum_the_rest_is_isolated_and_says_so() {
         assert!(answer.status == 503 || answer.status == 504, "{answer:?}");
     }
     assert_eq!(ended.code, Some(1));
-    // It may have reached a node that is frozen, and be carried out when that thaws.
+    // The command may have reached a frozen node, which can execute it after thawing.
     let is_unknown = ended.stderr.contains("outcome unknown");
     assert!(
         is_unknown || ended.stderr.contains("no quorum"),

@@ -1,4 +1,4 @@
-//! What is left when more than one node is gone: the last resort, refused deletes, honest errors.
+//! The loss of more than one node: the last resort, refused deletes and accurate errors.
 
 use std::time::Duration;
 
@@ -50,14 +50,17 @@ async fn nobody_stands_in_for_a_dead_owner_when_a_key_is_to_be_deleted() {
         );
         assert_eq!(refused.header("retry-after"), Some("3"), "{refused:?}");
     }
-    until("the standby owns it, and deletes", async || {
-        let answer = ask(cluster.http(0), "DELETE", TOM).await;
-        if answer.status == 204 {
-            Ok(())
-        } else {
-            Err(answer)
-        }
-    })
+    until(
+        "the standby becomes the owner and deletes the key",
+        async || {
+            let answer = ask(cluster.http(0), "DELETE", TOM).await;
+            if answer.status == 204 {
+                Ok(())
+            } else {
+                Err(answer)
+            }
+        },
+    )
     .await;
     cluster.restart_node(owner).await;
     cluster.reached(3).await;
@@ -90,7 +93,7 @@ async fn without_any_node_the_answer_is_503_at_once_until_one_is_back() {
     assert_eq!(
         get(http, "/livez").await.status,
         200,
-        "it is alive all the same"
+        "the frontend is still alive"
     );
     // Long before the deadline of 10 s.
     let asked = Instant::now();
@@ -109,7 +112,7 @@ async fn without_any_node_the_answer_is_503_at_once_until_one_is_back() {
     for index in 0..3 {
         cluster.run(index);
     }
-    // None of them is ready alone.
+    // No node is ready on its own.
     cluster.reached(3).await;
     let answer = get(http, TOM).await;
     assert_eq!(

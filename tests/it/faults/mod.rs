@@ -1,4 +1,4 @@
-//! Nodes, links and disks that fail under a cluster which serves, and how it heals.
+//! Failures of nodes, links and disks in a serving cluster, and its recovery.
 
 mod directories;
 mod frozen_node;

@@ -1,5 +1,5 @@
-//! Clusters whose network is cut: who is cut off says so and acknowledges nothing, the others go on, and
-//! afterwards there is one history.
+//! Network partitions: isolated nodes report it and acknowledge nothing, the others continue, and afterwards there is a
+//! single history.
 
 use std::cell::Cell;
 use std::net::Ipv4Addr;
@@ -22,7 +22,7 @@ use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Ended;
 use crate::testkit::wait::until;
 
-/// Three nodes and frontends on hosts of their own, which serve `scores` from a PostgreSQL that all reach.
+/// Three nodes and frontends on separate hosts. They serve `scores` from a PostgreSQL server that all can reach.
 struct Parted {
     grown: Grown,
     postgres: Postgres,
@@ -56,26 +56,26 @@ impl Parted {
         others.filter(|host| *host != own).collect()
     }
 
-    /// Runs an operator's command at these nodes alone.
+    /// Runs an operator's command against only these nodes.
     async fn at(&self, nodes: &[Ipv4Addr], args: &[&str]) -> Ended {
         let seeds: Vec<_> = nodes.iter().map(Ipv4Addr::to_string).collect();
         self.grown.operate_at(&seeds.join(","), args).await
     }
 }
 
-/// Which way to a node is cut, between it and the other nodes.
+/// The direction in which a node's links to the other nodes are cut.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cut {
     Both,
-    /// It hears nobody.
+    /// It receives no packets.
     Deaf,
-    /// Nobody hears it.
+    /// Its outgoing packets are dropped.
     Mute,
 }
 
-/// Cuts one node off from the others for as long as it takes to be failed over, while all rows change.
+/// Isolates one node from the others until it is failed over, while all rows change.
 ///
-/// One frontend reaches everybody. The other reaches that node alone, and goes on believing in it.
+/// One frontend reaches every node. The other reaches only that node, and keeps treating it as an owner.
 async fn a_cut_breaks_no_promise(cut: Cut, is_leader: bool) {
     let parted = Parted::start(2, &rows()).await;
     let grown = &parted.grown;
@@ -133,7 +133,7 @@ async fn a_member_that_nobody_hears_breaks_no_promise() {
     a_cut_breaks_no_promise(Cut::Mute, false).await;
 }
 
-/// The revisions of the groups, as these nodes' states have them.
+/// The revisions of the groups in these nodes' states.
 async fn revisions(parted: &Parted, nodes: &[Ipv4Addr]) -> Result<Value, String> {
     let listed = parted.at(nodes, &["group", "list", "--json"]).await;
     let listed: Value = serde_json::from_str(&listed.stdout).map_err(|_| listed.stderr)?;
@@ -155,8 +155,8 @@ async fn a_minority_with_a_frontend_is_read_and_not_written_and_joins_the_others
         &[&others[..], &[network.frontend(0)]].concat(),
     );
     grown.tells(victim, "isolated").await;
-    // What its node acknowledged while its lease ran is over, and reads go on for all rows.
-    let acknowledged = until("no acknowledgement is on its way any more", async || {
+    // Its node stops acknowledging once its lease has expired, and reads of all rows continue.
+    let acknowledged = until("no acknowledgment is in flight", async || {
         let before = versions.acknowledged(APART);
         versions.go_on_for(3).await;
         let after = versions.acknowledged(APART);
@@ -180,21 +180,21 @@ async fn a_minority_with_a_frontend_is_read_and_not_written_and_joins_the_others
     assert_eq!(applied.code, Some(0), "{applied:?}");
     network.heal();
     grown.complete(3).await;
-    // From here on nobody is isolated: whatever is read is what the majority acknowledged.
+    // From here on no node is isolated, so every read reflects what the majority acknowledged.
     versions.go_on_for(5).await;
     versions.assert_kept().await;
     let told = revisions(&parted, &others).await;
-    let told = told.expect("the majority answers");
+    let told = told.expect("the majority responds");
     assert_eq!(told[0]["name"], "scores");
     assert_eq!(
         (&told[0]["generation"], &told[1]["id"]),
         (&json!(1), &json!(2))
     );
-    // Not as the leader has it: what the node that was apart has applied itself.
+    // Check the state that the previously isolated node has applied locally, not the leader's.
     grown.applies(victim, "teams", 1).await;
     grown.applies(victim, "scores", 1).await;
     for frontend in [0, APART] {
-        until("the owner answers for the new group", async || {
+        until("the owner serves the new group", async || {
             let answer = grown.get(frontend, "/v1/teams/key-1").await;
             if answer.status == 200 && !answer.cache_status().contains("detail=") {
                 Ok(())
@@ -217,7 +217,7 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
         &[grown.hosts[victim], network.frontend(1)],
         &[&others[..], &[network.frontend(0)]].concat(),
     );
-    until("the frontend that is cut off is unready", async || {
+    until("the isolated frontend is unready", async || {
         let answer = grown.readiness(1).await?;
         if answer.status == 503 && answer.text().contains("origin is unreachable from there") {
             Ok(())
@@ -227,7 +227,7 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
     })
     .await;
     grown.ready(0).await;
-    // It can load again, although it is still cut off, and although nobody asks it for anything.
+    // It can load again, although it is still isolated and receives no requests.
     parted.postgres.resume();
     parted.grown.ready(1).await;
 }
@@ -242,7 +242,7 @@ async fn a_frontend_that_is_cut_off_with_two_of_six_nodes_fails_no_read() {
     let network = grown.network();
     let own = [grown.hosts[4], grown.hosts[5], network.frontend(0)];
     network.cut(&own, &grown.hosts[..4]);
-    // Owner, standby and whoever ranks first after them may all be lost, and not be known to be.
+    // The owner, the standby and the next node in rank may all be unreachable before that is detected.
     load.go_on_for(2_000).await;
     let report = load.stop().await;
     report.assert_none_failed();

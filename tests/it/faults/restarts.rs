@@ -1,4 +1,4 @@
-//! Clusters whose nodes are stopped, killed, frozen and moved while they are read.
+//! Nodes that are stopped, killed, frozen and moved under read load.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::harness::load::Load;
 use crate::harness::setup::group;
 use crate::testkit::wait::until;
 
-/// How long a leader is frozen: well beyond a lease and a fail-over. A longer one is asked for by name.
+/// How long a leader is frozen by default: well beyond a lease and a failover.
 const FROZEN: Duration = Duration::from_secs(8);
 
-/// Seconds to freeze a leader for, in place of [`FROZEN`].
+/// The variable that overrides [`FROZEN`], in seconds.
 const FROZEN_BY: &str = "GCACHE_FROZEN_SECONDS";
 
 /// Three nodes and this many frontends, which serve `scores`.
@@ -31,7 +31,7 @@ fn load(grown: &Grown) -> Load {
     Load::start(&frontends)
 }
 
-/// The member of this name, as the leader's state has it.
+/// The member with this name in the leader's state.
 async fn member(grown: &Grown, name: &str) -> Value {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
@@ -47,7 +47,7 @@ async fn groups(grown: &Grown) -> (Value, Value) {
 
 async fn is_down(grown: &Grown, name: &str) {
     until(&format!("{name} is down"), async || {
-        // While nobody leads the command fails after its deadline.
+        // Without a leader, the command fails after its deadline.
         let told = grown.operate(&["cluster", "members", "--json"]).await;
         let members: Value = serde_json::from_str(&told.stdout).map_err(|_| told.stderr)?;
         let mut members = members["members"].as_array().into_iter().flatten();
@@ -86,17 +86,14 @@ async fn a_rolling_restart_costs_no_read_and_no_group() {
     assert_eq!(groups(&grown).await, kept);
     for node in 0..3 {
         let name = format!("n{}", node + 1);
-        until(
-            &format!("{name} has said that it started again"),
-            async || {
-                let member = member(&grown, &name).await;
-                if member["incarnation"] == 2 {
-                    Ok(())
-                } else {
-                    Err(member)
-                }
-            },
-        )
+        until(&format!("{name} has reported its restart"), async || {
+            let member = member(&grown, &name).await;
+            if member["incarnation"] == 2 {
+                Ok(())
+            } else {
+                Err(member)
+            }
+        })
         .await;
     }
 }
@@ -125,7 +122,7 @@ async fn a_leader_that_is_frozen_for_long_costs_no_read_and_leads_no_more() {
     assert_ne!(status["leader"], json!(format!("n{}", leader + 1)));
     load.go_on_for(500).await;
     load.stop().await.assert_none_failed();
-    // It took over what was decided without it.
+    // It has applied what was committed while it was frozen.
     grown.applies(leader, "teams", 1).await;
 }
 
@@ -149,7 +146,7 @@ async fn nodes_that_are_all_killed_and_start_elsewhere_are_the_same_cluster() {
     }
     for (node, host) in grown.hosts.iter().enumerate() {
         let name = format!("n{}", node + 1);
-        until(&format!("{name} says where it is"), async || {
+        until(&format!("{name} reports its new address"), async || {
             let member = member(&grown, &name).await;
             if member["host"] == json!(host.to_string()) && member["incarnation"] == 2 {
                 Ok(())
@@ -162,7 +159,7 @@ async fn nodes_that_are_all_killed_and_start_elsewhere_are_the_same_cluster() {
     let after = grown.completed(3).await;
     assert_eq!(after["cluster_id"], before["cluster_id"]);
     assert_eq!(groups(&grown).await, kept);
-    // The frontend was never started again.
+    // The frontend was never restarted.
     serves(&grown, 0).await;
     grown.get(0, "/v1/scores/Tom").await.assert_value("630");
 }
@@ -175,12 +172,13 @@ async fn founders_that_race_are_one_cluster_each_time() {
         let rounds = (0..AT_ONCE).map(|_| Grown::start(3, 0));
         for grown in join_all(rounds).await {
             let latch = std::fs::read_to_string(grown.folder().join("data/CLUSTER"));
-            let latch = latch.expect("one was founded");
+            let latch = latch.expect("a cluster was bootstrapped");
             for host in &grown.hosts {
                 let status = grown
                     .operate_at(&host.to_string(), &["cluster", "status", "--json"])
                     .await;
-                let status: Value = serde_json::from_str(&status.stdout).expect("it is JSON");
+                let status: Value =
+                    serde_json::from_str(&status.stdout).expect("the output is JSON");
                 assert_eq!(status["cluster_id"], json!(latch.trim()));
                 assert_eq!(status["members"].as_array().map(Vec::len), Some(3));
             }

@@ -1,4 +1,4 @@
-//! A disk that hangs costs its node its part in agreement, and nobody a read or a commit.
+//! A stalled disk removes its node from consensus, but fails no read or commit.
 
 use serde_json::json;
 
@@ -29,7 +29,7 @@ async fn read_all(grown: &Grown) {
 async fn a_disk_that_hangs_costs_no_read_and_no_commit_and_its_node_comes_back() {
     let mut grown = Grown::new(3);
     let at = grown.folder().join("sick");
-    // Declared last: it thaws before the processes are killed, which could not die of it otherwise.
+    // Declared last, so that it thaws before the processes are killed. They could not exit otherwise.
     let disk = Freezer::mount(&at).expect("mounting a disk needs root and loop devices");
     for node in 0..3 {
         let data = if node == SICK { "sick/data" } else { "data" };
@@ -37,7 +37,7 @@ async fn a_disk_that_hangs_costs_no_read_and_no_commit_and_its_node_comes_back()
     }
     grown.front();
     grown.complete(3).await;
-    // Who hangs must not lead, or the first of what follows would wait for another leader.
+    // The stalled node must not be the leader, or the next step would wait for an election.
     if grown.leader().await == SICK {
         grown.json(&["cluster", "transfer", "n1"]).await;
     }
@@ -46,11 +46,11 @@ async fn a_disk_that_hangs_costs_no_read_and_no_commit_and_its_node_comes_back()
     read_all(&grown).await;
 
     disk.freeze();
-    // Commits go on; this one is known to all once the sick node has lost its lease.
+    // Commits continue. This one has reached all nodes once the stalled node has lost its lease.
     grown.write("groups.toml", &group("scores", "ttl = '50s'"));
     let applied = grown.json(&["group", "apply", "groups.toml"]).await;
     assert_eq!(applied["revision"], 2);
-    until("the sick node is down", async || {
+    until("the stalled node is down", async || {
         read_all(&grown).await;
         let status = status_of(&grown, SICK).await;
         if status == "\"down\"" {

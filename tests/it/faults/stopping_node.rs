@@ -1,4 +1,4 @@
-//! A node that stops answers what it was asked, waits for nobody else, and may still die on the way.
+//! A stopping node completes its in-flight requests, waits for no other client, and may still fail during shutdown.
 
 use nix::sys::signal::Signal;
 use tokio::task::JoinSet;
@@ -18,14 +18,14 @@ use crate::testkit::wait::{in_time, until};
 const CALLERS: usize = 30;
 
 async fn slow_cluster(frontends: usize) -> Cluster {
-    // What is looked at here is how a node stops, not how it gives away what it owns before.
+    // These tests cover the shutdown itself, not the partition handover that precedes it.
     let set = ["origin.memory_latency=2s", "node.leave_timeout=0ms"];
     let mut setup = Setup::with(&set);
     setup.frontends = frontends;
     Cluster::start(setup).await
 }
 
-/// Waits until so many calls have reached their nodes.
+/// Waits until this many calls have reached their nodes.
 async fn calls_have_begun(cluster: &Cluster, calls: usize) {
     until("the loads have begun", async || {
         let begun = cluster.node_sum("gcache_node_calls_total", &[]).await;
@@ -49,10 +49,16 @@ async fn a_unary_look_up_that_waits_for_its_load_is_answered() {
     };
     let asked = tokio::spawn(async move { client.get(request).await });
     calls_have_begun(&cluster, 1).await;
-    let node = cluster.nodes[owner].take().expect("it runs");
+    let node = cluster.nodes[owner].take().expect("the process is running");
     node.signal(Signal::SIGTERM);
-    let reply = in_time("the look-up ends", asked).await.unwrap();
-    assert_eq!(reply.expect("it is answered").into_inner().value, "630");
+    let reply = in_time("the lookup completes", asked).await.unwrap();
+    assert_eq!(
+        reply
+            .expect("the request gets a response")
+            .into_inner()
+            .value,
+        "630"
+    );
     let ended = node.ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
 }
@@ -66,18 +72,18 @@ async fn whoever_watches_its_health_learns_of_the_stop_and_does_not_hold_it_up()
     };
     let mut watching = health.watch(request).await.unwrap().into_inner();
     let mut next = async || {
-        let told = in_time("the health service tells", watching.message()).await;
+        let told = in_time("the health service sends an update", watching.message()).await;
         told.unwrap().map(|told| told.status())
     };
     assert_eq!(next().await, Some(ServingStatus::Serving));
-    // A service that nobody offers is no error: it may come (grpc.health.v1).
+    // An unknown service is not an error, because it may be registered later (grpc.health.v1).
     let service = "gcache.v1.Nothing".into();
     let unknown = health.watch(HealthCheckRequest { service }).await;
     let mut unknown = unknown.unwrap().into_inner();
-    let told = in_time("the health service tells", unknown.message()).await;
+    let told = in_time("the health service sends an update", unknown.message()).await;
     let told = told.unwrap().map(|told| told.status());
     assert_eq!(told, Some(ServingStatus::ServiceUnknown));
-    let node = cluster.nodes[0].take().expect("it runs");
+    let node = cluster.nodes[0].take().expect("the process is running");
     node.signal(Signal::SIGTERM);
     assert_eq!(next().await, Some(ServingStatus::NotServing));
     let ended = node.ended().await;
@@ -109,10 +115,10 @@ async fn one_that_freezes_while_it_stops_is_replaced_by_the_standbys() {
     })
     .await;
     node.signal(Signal::SIGSTOP);
-    let answers = in_time("all are answered", asking.join_all()).await;
+    let answers = in_time("all requests complete", asking.join_all()).await;
     let mut from_standby = 0;
     for answer in answers {
-        let answer = answer.expect("it is answered");
+        let answer = answer.expect("the request gets a response");
         assert_eq!(answer.status, 200, "{answer:?}");
         from_standby += usize::from(answer.cache_status().contains("detail=standby"));
     }

@@ -90,7 +90,7 @@ impl MonitoredCluster {
 
     /// Stops a node with SIGTERM.
     pub(super) async fn stop_node(&mut self, node: usize) {
-        let process = self.grown.nodes[node].take().expect("the node runs");
+        let process = self.grown.nodes[node].take().expect("the node is running");
         self.terminate(process).await;
     }
 

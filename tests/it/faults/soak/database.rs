@@ -43,7 +43,7 @@ struct Server {
 
 impl Server {
     fn start(upstream: Option<&Self>, setting: &str) -> Self {
-        let folder = tempfile::tempdir().expect("the machine has room for files");
+        let folder = tempfile::tempdir().expect("a temporary folder can be created");
         let settings = [&SETTINGS[..], &[setting]].concat();
         let postgres = match upstream {
             Some(upstream) => upstream.postgres.replica(folder.path(), &settings),
