@@ -1,4 +1,4 @@
-//! Addresses and ports that cannot be had: exit 1 and which it was, or 2 if the files say otherwise.
+//! Unusable addresses and ports: the error names them, with exit status 1, or 2 for a configuration error.
 
 use std::net::TcpListener;
 
@@ -53,7 +53,7 @@ async fn a_port_in_use_is_named_and_exits_1() {
 #[tokio::test]
 async fn an_address_of_another_machine_exits_1() {
     let files = files();
-    // TEST-NET-1 belongs to nobody's machine.
+    // TEST-NET-1 is not assigned to any machine.
     let ended = run_in(files.path(), &[], "dev --host 192.0.2.1 --set tls.mode=off").await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
     assert!(

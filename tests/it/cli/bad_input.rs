@@ -1,4 +1,4 @@
-//! Mistakes on the command line and in files: exit 2, every one listed, with what would be right.
+//! Errors on the command line and in files: exit status 2, with every error and its remedy listed.
 
 use std::path::Path;
 
@@ -10,9 +10,9 @@ const GROUPS: &str =
     "[groups.scores]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n";
 const ROWS: &str = "k,v\nTom,630\n";
 
-/// A folder with valid files, for a test to spoil.
+/// A folder with valid files, for a test to corrupt.
 pub(crate) fn files() -> TempDir {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder can be created");
     for (name, text) in [("groups.toml", GROUPS), ("rows.csv", ROWS)] {
         std::fs::write(folder.path().join(name), text).expect("the folder is writable");
     }
@@ -25,7 +25,7 @@ pub(crate) async fn run_in(dir: &Path, env: &[(&str, &str)], command: &str) -> E
     start.gcache(&args).ended().await
 }
 
-/// Exits 2, says each of these on stderr, and nothing on stdout.
+/// Asserts exit status 2, each string of `told` on stderr, and nothing on stdout.
 pub(crate) fn assert_usage(command: &str, ended: &Ended, told: &[&str]) {
     let said = (ended.code, ended.stdout.as_str());
     assert_eq!(said, (Some(2), ""), "{command}: {}", ended.stderr);
@@ -156,7 +156,7 @@ async fn print_config_shows_what_applies_and_where_it_comes_from() {
         assert!(line.contains(source), "{source} in {line}");
     }
     assert!(!ended.stdout.contains("secret"), "{}", ended.stdout);
-    // It can be given back as a file.
+    // The output is a valid configuration file.
     std::fs::write(files.path().join("printed.toml"), &ended.stdout).unwrap();
     let again = run_in(
         files.path(),

@@ -7,12 +7,12 @@ use crate::testkit::http::get;
 use crate::testkit::process::{Ended, Start};
 
 async fn run(args: &[&str]) -> Ended {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder can be created");
     let start = Start::new("command", folder.path());
     start.gcache(args).ended().await
 }
 
-/// Exits 1 with one line that says this, and nothing on stdout.
+/// Asserts exit status 1, one line on stderr that contains `told`, and nothing on stdout.
 fn assert_failed(ended: &Ended, told: &str) {
     assert_eq!(
         (ended.code, ended.stdout.as_str()),
@@ -124,7 +124,8 @@ async fn a_command_that_prints_json_fails_in_json() {
     ] {
         let ended = run(&[args, &["--json"]].concat()).await;
         assert_eq!((ended.code, ended.stdout.as_str()), (Some(code), ""));
-        let error: serde_json::Value = serde_json::from_str(&ended.stderr).expect("it is JSON");
+        let error: serde_json::Value =
+            serde_json::from_str(&ended.stderr).expect("the output is JSON");
         assert_eq!(error["exit_code"], code);
         let text = error["error"].as_str().unwrap_or_default();
         assert!(text.contains(told), "{told:?} in {text}");

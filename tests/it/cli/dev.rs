@@ -15,7 +15,7 @@ use crate::testkit::http::{Connection, ask, get};
 use crate::testkit::process::Ended;
 use crate::testkit::wait::until_eq;
 
-/// Below the grace of 10 s, also on a starved machine.
+/// Less than the grace period of 10 s, even on an overloaded machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(8);
 
 async fn interrupt(dev: Dev) -> Ended {
@@ -92,7 +92,7 @@ async fn its_nodes_are_three_voters_that_operators_commands_reach(dev: &Dev) {
         let owned = member["partitions"].as_u64().unwrap();
         assert!((1365..=1366).contains(&owned), "{status}");
     }
-    // Whoever was told that it is ready asks owners that may act.
+    // Once it reports readiness, the owners can serve requests.
     for name in ["Tom", "Jack", "Sam", "Ada", "Grace", "Edsger"] {
         let answer = get(dev.http, &format!("/v1/scores/{name}")).await;
         assert!(!answer.cache_status().contains("detail="), "{answer:?}");
@@ -101,7 +101,7 @@ async fn its_nodes_are_three_voters_that_operators_commands_reach(dev: &Dev) {
     assert_eq!(reset["group"], "scores");
     let again = get(dev.http, "/v1/scores/Tom").await;
     assert!(again.cache_status().contains("fwd=miss"), "{again:?}");
-    // Every node has the metrics of its own Raft.
+    // Every node exports its own Raft metrics.
     let metrics = get(dev.admin, "/metrics").await.text();
     for node in 1..=3 {
         let term = format!("gcache_raft_current_term{{node=\"node-{node}\"}}");
@@ -128,7 +128,7 @@ async fn a_data_directory_that_is_kept_holds_the_same_cluster_the_next_time() {
         names.collect::<Vec<_>>()
     };
     assert_eq!(names(&after), names(&before));
-    // Nothing was changed by starting it again, and what an operator applied is still there.
+    // The restart changed nothing, and the groups that an operator applied remain.
     let groups = second.json(&["group", "list"]).await;
     assert_eq!(groups["revision"], 2, "{groups}");
     for group in ["scores", "more"] {

@@ -20,7 +20,7 @@ fn groups(table: &str) -> String {
 }
 
 async fn serve(file: &str, content: impl AsRef<[u8]>, groups: &str) -> (Dev, TempDir) {
-    let folder = tempfile::tempdir().expect("room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let write = |name: &str, content: &[u8]| {
         let path = folder.path().join(name);
         std::fs::write(&path, content).expect("the folder is writable");
@@ -100,7 +100,7 @@ async fn a_million_short_rows_take_memory_in_proportion_to_the_file() {
             })
             .await;
         }
-        peaks.push(peak_bytes(dev.process.id()).expect("it runs"));
+        peaks.push(peak_bytes(dev.process.id()).expect("the process is running"));
     }
     let growth = peaks[1].saturating_sub(peaks[0]);
     assert!(growth < 8 * rows.len() as u64, "{peaks:?}");

@@ -1,4 +1,4 @@
-//! The executable: its commands, its mistakes on the command line, its exit codes.
+//! The executable: its commands, usage errors and exit codes.
 
 mod bad_address;
 mod bad_input;

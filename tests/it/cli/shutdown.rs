@@ -1,4 +1,4 @@
-//! SIGTERM: a process ends with 0, soon, and what was asked of it is answered.
+//! SIGTERM: a process completes its in-flight requests, and promptly exits with status 0.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::testkit::address::is_free;
 use crate::testkit::http::{Connection, get, try_ask};
 use crate::testkit::wait::{in_time, until};
 
-/// Below the grace of 10 s, also on a starved machine.
+/// Less than the grace period of 10 s, even on an overloaded machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(8);
 
 const TOM: &str = "/v1/scores/Tom";
@@ -36,8 +36,10 @@ async fn a_frontend_that_is_stopped_answers_what_it_was_asked_and_ends_with_0() 
     .await;
     let frontend = cluster.frontends.pop().unwrap();
     frontend.signal(Signal::SIGTERM);
-    let answer = in_time("the request in flight ends", asked).await.unwrap();
-    let answer = answer.expect("the request in flight is answered");
+    let answer = in_time("the in-flight request completes", asked)
+        .await
+        .unwrap();
+    let answer = answer.expect("the in-flight request completes");
     assert_eq!(
         (answer.status, answer.text().as_str()),
         (200, "630"),
@@ -50,7 +52,7 @@ async fn a_frontend_that_is_stopped_answers_what_it_was_asked_and_ends_with_0() 
         "{}",
         ended.stderr
     );
-    assert!(is_free(http), "{http} is given back");
+    assert!(is_free(http), "{http} is released");
     assert_eq!(
         idle.rest().await.unwrap(),
         b"",
@@ -67,7 +69,7 @@ async fn an_idle_process_ends_at_once() {
     .await;
     get(cluster.http(0), TOM).await;
     for process in [
-        cluster.nodes[0].take().expect("it runs"),
+        cluster.nodes[0].take().expect("the process is running"),
         cluster.frontends.remove(0),
     ] {
         let told = Instant::now();
@@ -109,7 +111,7 @@ async fn work_that_does_not_end_is_cut_off_after_the_grace() {
     .await;
     for process in [
         cluster.frontends.remove(0),
-        cluster.nodes[0].take().expect("it runs"),
+        cluster.nodes[0].take().expect("the process is running"),
     ] {
         let told = Instant::now();
         process.signal(Signal::SIGTERM);
@@ -129,7 +131,7 @@ async fn a_node_that_is_stopped_under_load_costs_no_request() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let load = Load::start(&cluster.all_http());
     load.go_on_for(2_000).await;
-    let node = cluster.nodes[0].take().expect("it runs");
+    let node = cluster.nodes[0].take().expect("the process is running");
     node.signal(Signal::SIGTERM);
     let ended = node.ended().await;
     load.go_on_for(2_000).await;

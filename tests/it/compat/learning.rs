@@ -182,7 +182,7 @@ fn setup_files(folder: &Path) -> Vec<String> {
 async fn a_stored_setup_can_be_repeated_and_undone() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
-    // Only the default privileges go.
+    // Only the default privileges are removed.
     let repeated = (setup_files(folder), "1|1|0|1".to_owned());
     assert_eq!(set_up(folder, &postgres, &[]).await, repeated);
     let undone = set_up(folder, &postgres, &["--undo"]).await;

@@ -112,7 +112,7 @@ async fn the_snapshot_of_each_release_restores_whole() {
             .ended()
             .await;
         assert_eq!(ended.code, Some(0), "{ended:?}");
-        // Recovery founds a new cluster and invalidates every group.
+        // Recovery bootstraps a new cluster and invalidates every group.
         fixture.expected.remove("cluster status");
         fixture.expected.values_mut().for_each(advance_generations);
         fixture.open("restored").await;

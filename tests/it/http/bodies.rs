@@ -10,16 +10,16 @@ use crate::harness::setup::group;
 use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
 use crate::testkit::wait::in_time;
 
-/// More than the group `small` keeps of a value.
+/// More than the maximum value size of the group `small`.
 const LARGE_BYTES: usize = 100_000;
 
-/// The rows that the claims ask for.
+/// The rows that the claims request.
 pub(super) fn rows() -> String {
     let row = |key: &str, bytes: usize| format!("{}\n", json!({"k": key, "v": "x".repeat(bytes)}));
     row("large", LARGE_BYTES) + &row("huge", 1 << 20)
 }
 
-/// The group that has small values only, and one with values that no message takes.
+/// A group that allows only small values, and one with values too large for any message.
 pub(super) fn groups() -> String {
     group(
         "small",
@@ -107,13 +107,13 @@ pub(super) async fn a_client_that_sends_all_of_a_large_body_first_still_reads_wh
         let exchange = async {
             let mut connection = Connection::open(cluster.http(0)).await?;
             let body = vec![b' '; 2 << 20];
-            // Its writing may fail once the server has had enough; what counts is what it reads.
+            // The write may fail once the server stops reading. Only the response matters.
             let _sent = connection
                 .send(&request("POST", "/v1/scores", &[], &body))
                 .await;
             connection.answer().await
         };
-        let answer: io::Result<Answer> = in_time("a large body is answered", exchange).await;
+        let answer: io::Result<Answer> = in_time("a large body gets a response", exchange).await;
         let answer = answer.unwrap_or_else(|error| panic!("round {round}: {error}"));
         assert_eq!(
             (answer.status, answer.problem().as_str()),
@@ -142,7 +142,7 @@ pub(super) async fn a_value_larger_than_its_group_may_have_is_413_and_not_read_e
         let answer = get(cluster.http(0), "/v1/small/large").await;
         answer.assert_problem(413, "value-too-large", &[&bytes, "max_value_bytes"]);
     }
-    // It is remembered for `error_ttl`.
+    // The error is cached for `error_ttl`.
     let loaded = cluster.loaded_in("small").await;
     assert!(loaded < ASKED as f64 / 2.0, "{loaded}");
 }

@@ -1,4 +1,4 @@
-//! Tokens, and what else clients meet first: hosts, queries, `Cache-Control`, request ids, the access log.
+//! Tokens and other request preliminaries: hosts, query strings, `Cache-Control`, request ids and the access log.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ async fn a_request_is_let_in_by_the_token_that_it_needs() {
             401,
             "bad-token",
         ),
-        // Whoever has no token does not learn which groups there are.
+        // A client without a token cannot discover which groups exist.
         ("GET", "/v1/nowhere/key-1", None, 401, "no-token"),
         ("GET", "/health", None, 200, ""),
         ("GET", "/openapi.json", None, 200, ""),
@@ -111,7 +111,7 @@ async fn a_request_is_let_in_by_the_token_that_it_needs() {
             assert!(answer.problem().ends_with(problem), "{}", answer.text());
             let challenge = answer
                 .header("www-authenticate")
-                .expect("it says what is needed");
+                .expect("the response has a challenge");
             assert!(challenge.starts_with("Bearer "), "{challenge}");
         }
     }
@@ -130,7 +130,7 @@ async fn a_request_is_let_in_by_the_token_that_it_needs() {
             "{reason}: {counted}"
         );
     }
-    // Another token in the file takes the place of the old one, which is revoked.
+    // A new token in the file replaces the old one, which is revoked.
     let next = "next-0123456789abcdef";
     grown.write("ops.txt", next);
     logs(&grown.frontends[0], "tokens reloaded").await;
@@ -197,14 +197,14 @@ async fn what_no_cache_may_keep_says_so_and_a_client_may_ask_for_more_or_less() 
         let answer = ask_raw(grown.http(0), head.as_bytes()).await;
         answer.assert_problem(400, "bad-host", &[]);
     }
-    // What the library refuses by itself counts, too.
+    // Requests that the HTTP library rejects are counted too.
     let admin = grown.frontend_admin(0);
     let refused =
         async || metrics::sum(admin, "gcache_frontend_requests_total", &["class=\"4xx\""]).await;
     let before = refused().await;
     let answer = ask_raw(grown.http(0), b"GET / HTTP/1.1\r\nno colon\r\n\r\n").await;
     assert_eq!(answer.status, 400);
-    until("it is counted", async || {
+    until("the rejection is counted", async || {
         let now = refused().await;
         (now > before).then_some(()).ok_or(now)
     })
@@ -292,15 +292,18 @@ async fn a_frontend_that_is_stopped_serves_on_until_load_balancers_know() {
         (answer.status == 503).then_some(()).ok_or(answer)
     })
     .await;
-    // A connection that a load balancer has kept is still answered, and asked to end.
+    // A load balancer's keep-alive connection still gets a response, which tells it to close.
     let last = kept.ask("GET", "/v1/scores/key-1").await.unwrap();
     assert_eq!(
         (last.status, last.header("connection")),
         (200, Some("close"))
     );
     assert_eq!(get(http, "/v1/scores/key-2").await.status, 200);
-    until("it has ended", async || {
-        grown.frontends[0].status().map(|_| ()).ok_or("it runs")
+    until("the process has exited", async || {
+        grown.frontends[0]
+            .status()
+            .map(|_| ())
+            .ok_or("the process is running")
     })
     .await;
     assert!(began.elapsed() >= Duration::from_secs(2));
@@ -328,7 +331,7 @@ async fn health_is_answered_while_all_connections_are_taken() {
         taken.push(connection);
     }
     assert_eq!(get(http, "/health").await.status, 200);
-    // Everybody else waits for a place.
+    // Other requests wait for a connection slot.
     let waiting = tokio::spawn(async move { get(http, "/v1/scores/key-1").await });
     assert_eq!(get(http, "/health").await.status, 200);
     assert!(!waiting.is_finished());

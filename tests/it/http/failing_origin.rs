@@ -1,4 +1,4 @@
-//! An origin that fails, hangs or refuses, and what is served all the same.
+//! An origin that fails, hangs or refuses connections, and what is still served.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::setup::{Setup, group};
@@ -30,7 +30,7 @@ async fn an_origin_that_fails_is_503_and_is_remembered_for_a_moment() {
     assert_eq!(
         cluster.loaded_keys().await,
         1.0,
-        "the second was not asked of the origin"
+        "the second request did not reach the origin"
     );
 }
 
@@ -78,11 +78,14 @@ pub(super) async fn a_group_that_the_origin_lacks_is_502_and_the_others_are_serv
     );
     assert_eq!(get(cluster.http(0), TOM).await.text(), "630");
     let told = "lacking cannot be loaded: table \"nowhere\" does not exist";
-    until("the node tells, and is ready all the same", async || {
-        let said = get(cluster.node_admin(0), "/readyz?verbose").await;
-        assert_eq!(said.status, 200);
-        said.text().contains(told).then_some(()).ok_or(said.text())
-    })
+    until(
+        "the node reports the problem, and stays ready",
+        async || {
+            let said = get(cluster.node_admin(0), "/readyz?verbose").await;
+            assert_eq!(said.status, 200);
+            said.text().contains(told).then_some(()).ok_or(said.text())
+        },
+    )
     .await;
 }
 

@@ -1,4 +1,4 @@
-//! Clients that ask for more than they take do not cost the others their memory or their places.
+//! Clients that request more than they read do not exhaust the memory or connection slots of others.
 
 use std::time::Duration;
 
@@ -40,13 +40,13 @@ async fn a_client_that_asks_on_and_on_and_reads_nothing_is_closed_and_takes_no_m
     .await;
     assert_eq!(get(cluster.http(0), BIG).await.text().len(), BIG_BYTES);
     let mut greedy = Connection::open(cluster.http(0)).await.unwrap();
-    // Answered whole, these would be a gigabyte.
+    // The full responses would total a gigabyte.
     let asked = request("GET", BIG, &[], b"").repeat(2 * 1024);
     // The frontend may close before it has read all of it.
     let _whole_or_not = tokio::time::timeout(Duration::from_secs(1), greedy.send(&asked)).await;
     no_client_is_left(&cluster).await;
-    let peak = proc::peak_bytes(cluster.frontends[0].id()).expect("it runs");
-    assert!(peak < 200 * MEBIBYTE, "it took {} MiB", peak / MEBIBYTE);
+    let peak = proc::peak_bytes(cluster.frontends[0].id()).expect("the process is running");
+    assert!(peak < 200 * MEBIBYTE, "it used {} MiB", peak / MEBIBYTE);
     assert_eq!(get(cluster.http(0), "/v1/scores/Tom").await.text(), "630");
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn a_grpc_connection_that_does_not_begin_loses_its_place(cluste
     let mut silent = Connection::open(cluster.grpc(0)).await.unwrap();
     let mut begun = Connection::open(cluster.grpc(0)).await.unwrap();
     begun.send(b"PRI * HTTP/2.0").await.unwrap();
-    // An end and a reset both close them.
+    // Both a close and a reset are acceptable.
     let closed = async { tokio::join!(silent.rest(), begun.rest()) };
     let _closed_either_way = in_time("both are closed", closed).await;
 }

@@ -1,4 +1,4 @@
-//! What a node offers to any gRPC client: look-ups, health and reflection.
+//! What a node offers to any gRPC client: lookups, health and reflection.
 
 use gcache::rpc::proto::cache_client::CacheClient;
 use gcache::rpc::proto::{Call, GetReply, GetRequest, PipelineRequest, Via};
@@ -160,7 +160,7 @@ async fn a_node_shows_that_it_digests_misses_before_they_are_loaded() {
     let mut client = CacheClient::new(connect(&cluster, 0).await);
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut replies = client.pipeline(requests).await.unwrap().into_inner();
-    let first = in_time("the node shows life", replies.message()).await;
+    let first = in_time("the node sends a heartbeat", replies.message()).await;
     let first = first.unwrap().unwrap();
     assert_eq!((first.pong, first.answers.len()), (0, 0), "{first:?}");
 }
@@ -181,15 +181,15 @@ pub(super) async fn a_ping_is_answered_ahead_of_the_calls_it_came_with(cluster: 
     let mut client = CacheClient::new(connect(cluster, 0).await);
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut replies = client.pipeline(requests).await.unwrap().into_inner();
-    let first = in_time("the ping is answered", replies.message())
+    let first = in_time("the ping gets a response", replies.message())
         .await
         .unwrap()
         .unwrap();
     assert_eq!((first.pong, first.answers.len()), (42, 0), "{first:?}");
     let mut second = first;
-    // Messages without answers are signs of life.
+    // Messages without responses are heartbeats.
     while second.answers.is_empty() {
-        let next = in_time("the call is answered", replies.message()).await;
+        let next = in_time("the call completes", replies.message()).await;
         second = next.unwrap().unwrap();
     }
     assert_eq!(

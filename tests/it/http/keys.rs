@@ -6,7 +6,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::setup::group;
 use crate::testkit::http::{Answer, ask, ask_raw, get, request};
 
-/// A key in the longest form that a path can give it: every byte percent-encoded.
+/// The longest path encoding of a key, with every byte percent-encoded.
 fn encoded(key: &[u8]) -> String {
     key.iter().map(|byte| format!("%{byte:02x}")).collect()
 }
@@ -15,7 +15,7 @@ fn row(key: &str, value: &str) -> String {
     format!("{}\n", serde_json::json!({"k": key, "v": value}))
 }
 
-/// The rows that the claims ask for.
+/// The rows that the claims request.
 pub(super) fn rows() -> String {
     [
         row(&text(), "text"),
@@ -30,16 +30,17 @@ pub(super) fn rows() -> String {
     .concat()
 }
 
-/// The groups that they ask.
+/// The groups that the claims use.
 pub(super) fn groups() -> String {
     let all = NAMES.iter().chain(&["malformed"]);
     all.map(|name| group(name, "ttl = '60s'")).collect()
 }
 
-/// What a group may be called.
+/// Valid group names.
 const NAMES: [&str; 4] = ["a", "team-a", "team_b", "x-1_2"];
 
-/// The embedded origin's rows are text; of the bytes that text cannot hold none is refused.
+/// A key with all ASCII characters and some others. The embedded origin's rows are text, but no other byte is refused
+/// either.
 fn text() -> String {
     let ascii = (0..=127u8).map(char::from);
     ascii.chain(['é', '東', '🦀']).collect()

@@ -92,7 +92,7 @@ async fn none_of_a_thousand_keys_fails_when_a_node_is_killed_while_they_load() {
     })
     .await;
     cluster.kill(&[0]);
-    let answer = in_time("the request is answered", asking)
+    let answer = in_time("the request completes", asking)
         .await
         .unwrap()
         .json();
@@ -128,7 +128,7 @@ async fn a_key_whose_owner_is_lost_waits_for_no_slow_one() {
     let asked = request("POST", "/v1/scores", &[], body.as_bytes());
     let http = cluster.http(0);
     let asking = tokio::spawn(async move { ask_raw(http, &asked).await });
-    until("both owners are asked", async || {
+    until("both owners have received a call", async || {
         let calls = [cluster.calls(0).await, cluster.calls(1).await];
         if calls == [1.0, 1.0] {
             Ok(())
@@ -138,10 +138,13 @@ async fn a_key_whose_owner_is_lost_waits_for_no_slow_one() {
     })
     .await;
     cluster.kill(&[0]);
-    until("the standby is asked for the lost one's key", async || {
-        let calls = cluster.calls(2).await;
-        if calls == 1.0 { Ok(()) } else { Err(calls) }
-    })
+    until(
+        "the standby receives the call for the lost owner's key",
+        async || {
+            let calls = cluster.calls(2).await;
+            if calls == 1.0 { Ok(()) } else { Err(calls) }
+        },
+    )
     .await;
     asking.abort();
 }

@@ -1,4 +1,4 @@
-//! HTTP as such: methods, health, pipelined requests, and heads that are none.
+//! HTTP basics: methods, health, pipelined requests and malformed request heads.
 
 use crate::harness::cluster::Cluster;
 use crate::harness::metrics::sum;
@@ -60,7 +60,7 @@ pub(super) async fn an_answer_does_not_wait_for_the_rest_of_the_next_request(clu
     connection.send(&[&whole, begun].concat()).await.unwrap();
     let first = tokio::time::timeout(PATIENCE, connection.answer()).await;
     first
-        .expect("the first is answered")
+        .expect("the first request gets a response")
         .unwrap()
         .assert_value("630");
     connection.send(rest).await.unwrap();

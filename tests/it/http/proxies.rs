@@ -1,5 +1,4 @@
-//! What stands before frontends: a load balancer that checks their health as an ALB does, and a cache with its default
-//! rules.
+//! Proxies in front of frontends: a load balancer with ALB-style health checks, and a cache with its default rules.
 
 use std::net::SocketAddr;
 
@@ -13,11 +12,11 @@ use crate::testkit::http::{ask, get, try_ask};
 use crate::testkit::process::{Process, Start};
 use crate::testkit::wait::until;
 
-/// Where they are, and the C compiler that `Varnish` makes its rules with.
+/// The path of the proxies, and of the C compiler with which `Varnish` compiles its rules.
 const SYSTEM: [(&str, &str); 1] = [("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")];
 
-/// Its health checks, what a frontend that is stopped waits for them, and the requests meanwhile. With `GCACHE_ALB` they
-/// are those of an ALB with its shortest interval.
+/// The health check timing, how long a stopping frontend waits for the checks, and the number of requests meanwhile.
+/// With `GCACHE_ALB`, the values are those of an ALB with its shortest interval.
 struct Balancing {
     interval: &'static str,
     drain_delay: &'static str,
@@ -45,7 +44,7 @@ impl Balancing {
     }
 }
 
-/// `HAProxy` before these frontends, on the address of the next one.
+/// Starts `HAProxy` in front of these frontends, on the next frontend address.
 fn haproxy(grown: &Grown, servers: &[SocketAddr], interval: &str) -> (Process, SocketAddr) {
     let at = grown.http(servers.len());
     let lines = servers.iter().enumerate();
@@ -101,7 +100,7 @@ async fn a_frontend_that_is_stopped_behind_a_load_balancer_fails_no_request() {
         duration,
     ]);
     let load = Start::new("loadgen", grown.folder()).gcache(&args);
-    // The load is to meet it before, during and after its end.
+    // The load must reach the frontend before, during and after its shutdown.
     until("it has served for a while", async || {
         let name = "gcache_frontend_requests_total";
         let served = metrics::sum(grown.frontend_admin(0), name, &["class=\"2xx\""]).await;
@@ -132,7 +131,7 @@ async fn a_cache_with_its_default_rules_serves_no_older_row_than_before_a_delete
     let fronted = Fronted::start(rows, groups, &[]).await;
     let folder = tempfile::tempdir().unwrap();
     let http = fronted.dev.http;
-    // It says nowhere which free port it took.
+    // Varnish does not report which free port it has bound.
     let at: SocketAddr = {
         let free = std::net::TcpListener::bind((http.ip(), 0)).unwrap();
         free.local_addr().unwrap()
@@ -153,7 +152,7 @@ async fn a_cache_with_its_default_rules_serves_no_older_row_than_before_a_delete
     let _varnish = Start::new("varnishd", folder.path())
         .env(&SYSTEM)
         .program("varnishd", &args);
-    until("it answers", async || {
+    until("the process responds", async || {
         let answer = try_ask(at, "GET", "/v1/scores/Tom").await;
         let answer = answer.map_err(|error| error.to_string())?;
         (answer.status == 200)
@@ -173,7 +172,7 @@ async fn a_cache_with_its_default_rules_serves_no_older_row_than_before_a_delete
             get(at, "/v1/scores/Tom").await.assert_value(changed);
         }
     }
-    // What was not there is not remembered either.
+    // A 404 is not cached either.
     assert_eq!(get(at, "/v1/scores/Ada").await.status, 404);
     fronted
         .postgres

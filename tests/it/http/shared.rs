@@ -1,4 +1,4 @@
-//! Clusters that claims of this room share, one for each set-up. A claim stands in the file of what it is about.
+//! Clusters shared by the claims of this module, one for each setup. Each claim is in the file for its topic.
 
 use super::{
     bodies, deadlines, failing_origin, greedy_clients, grpc, keys, many_keys, protocol,
@@ -8,7 +8,7 @@ use crate::harness::claims::claims;
 use crate::harness::cluster::Cluster;
 use crate::harness::setup::{Setup, group};
 
-/// Groups with the rules that are usual here.
+/// Groups with this module's default rules.
 fn usual(names: &[&str]) -> String {
     let groups = names.iter().map(|name| group(name, "ttl = '60s'"));
     groups.collect()

@@ -14,7 +14,7 @@ const TOM: &str = "/v1/scores/Tom";
 /// The time between two bytes of a slow client.
 const PACE: Duration = Duration::from_millis(20);
 
-/// Sends a request's head byte by byte until the server has had enough.
+/// Sends a request head byte by byte until the server closes the connection.
 async fn trickle(cluster: &Cluster) -> io::Result<()> {
     let mut connection = Connection::open(cluster.http(0)).await?;
     connection
@@ -24,7 +24,7 @@ async fn trickle(cluster: &Cluster) -> io::Result<()> {
         connection.send(b"a").await?;
         match tokio::time::timeout(PACE, connection.rest()).await {
             Ok(Ok(rest)) if rest.is_empty() => return Ok(()),
-            Ok(Ok(rest)) => panic!("answered with {:?}", String::from_utf8_lossy(&rest)),
+            Ok(Ok(rest)) => panic!("responded with {:?}", String::from_utf8_lossy(&rest)),
             Ok(Err(error)) => return Err(error),
             Err(_) => {}
         }
@@ -48,7 +48,7 @@ pub(super) async fn a_client_that_trickles_its_head_is_closed_while_others_are_s
             }
         }
     });
-    // An end and a reset both close it; which of them depends on what was in flight.
+    // Both a close and a reset are acceptable. Which one occurs depends on the data in flight.
     let _closed_either_way = closed.await;
     assert!(served > 0);
     assert_eq!(other.ask("GET", TOM).await.unwrap().text(), "630");
@@ -67,13 +67,13 @@ pub(super) async fn a_silent_connection_is_closed_after_the_idle_time_and_hurts_
     assert_eq!(get(http, TOM).await.text(), "630");
     for mut connection in silent {
         let rest = in_time("a silent connection is closed", connection.rest()).await;
-        assert_eq!(rest.unwrap(), b"", "closed without a word");
+        assert_eq!(rest.unwrap(), b"", "closed without a response");
     }
 }
 
 #[tokio::test]
 async fn a_kept_connection_serves_again_after_a_pause_shorter_than_the_idle_time() {
-    // A head has far less time than an idle connection: the time for a head must not begin before it.
+    // The header timeout is far shorter than the idle timeout, so it must not start before the request does.
     let set = ["frontend.header_timeout=100ms", "frontend.idle_timeout=1h"];
     let cluster = Cluster::start(Setup {
         nodes: 1,

@@ -16,8 +16,8 @@ use crate::testkit::wait::{PATIENCE, in_time, until};
 
 const CLIENTS: usize = 10_000;
 
-/// Connections that are being opened at once: below the kernel's backlog, beyond which a SYN is lost
-/// and comes again a second later.
+/// The number of concurrent connection attempts. It is below the kernel's backlog, beyond which a SYN is dropped and
+/// retransmitted a second later.
 const OPENING: usize = 256;
 
 /// Every client is a socket of this process.
@@ -27,7 +27,8 @@ fn raise_open_files() {
         hard > CLIENTS as u64 + 1000,
         "open files are limited to {hard}"
     );
-    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("up to the hard limit it may be raised");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
+        .expect("the soft limit can be raised to the hard limit");
 }
 
 async fn connect_all(cluster: &Cluster) -> Vec<Connection> {
@@ -36,10 +37,11 @@ async fn connect_all(cluster: &Cluster) -> Vec<Connection> {
     for client in 0..CLIENTS {
         let (places, http) = (Arc::clone(&places), cluster.http(client % 2));
         opening.spawn(async move {
-            let _place = places.acquire_owned().await.expect("nobody closes it");
-            Connection::open(http)
+            let _place = places
+                .acquire_owned()
                 .await
-                .expect("a place among the connections")
+                .expect("the semaphore is never closed");
+            Connection::open(http).await.expect("a connection slot")
         });
     }
     in_time("all clients connect", opening.join_all()).await
@@ -48,19 +50,19 @@ async fn connect_all(cluster: &Cluster) -> Vec<Connection> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_clients_of_one_cold_key_are_one_load_and_no_error() {
     raise_open_files();
-    // This starves the machine: the owner is late with all that it says, and lives.
+    // This overloads the machine: the owner is alive, but all its messages are late.
     let set = ["origin.memory_latency=3s"];
     let cluster = Cluster::start(Setup::with(&set)).await;
     let mut asking = JoinSet::new();
     for mut connection in connect_all(&cluster).await {
         asking.spawn(async move { connection.ask("GET", "/v1/scores/Tom").await });
     }
-    let answers = in_time("all clients are answered", asking.join_all()).await;
+    let answers = in_time("all clients get a response", asking.join_all()).await;
     let mut collapsed = 0;
     for answer in &answers {
         let answer = answer
             .as_ref()
-            .unwrap_or_else(|error| panic!("a client has no answer: {error}"));
+            .unwrap_or_else(|error| panic!("a client has no response: {error}"));
         assert_eq!(
             (answer.status, answer.text().as_str()),
             (200, "630"),
@@ -72,7 +74,7 @@ async fn ten_thousand_clients_of_one_cold_key_are_one_load_and_no_error() {
     assert_eq!(cluster.loaded_keys().await, 1.0);
     assert!(
         collapsed > CLIENTS / 2,
-        "only {collapsed} came while the load ran: no stampede"
+        "only {collapsed} arrived during the load: no stampede"
     );
 }
 
@@ -89,7 +91,7 @@ pub(super) async fn a_frontend_takes_more_clients_than_its_soft_limit_of_open_fi
         .args(["-c", &format!("ulimit -Sn 128; exec \"$0\" {args}")])
         .arg(*GCACHE);
     let frontend = Start::new("limited", cluster.folder()).spawn(shell);
-    let http = until("the frontend says where it listens", async || {
+    let http = until("the frontend logs its address", async || {
         let log = frontend.stderr();
         let address = log
             .split("address=")
@@ -138,7 +140,7 @@ pub(super) async fn callers_beyond_the_bound_of_one_load_are_refused_at_once(clu
         let http = cluster.http(caller % 2);
         asking.spawn(async move { get(http, "/v1/crowded/Tom").await });
     }
-    let answers = in_time("all callers are answered", asking.join_all()).await;
+    let answers = in_time("all callers get a response", asking.join_all()).await;
     let (served, refused): (Vec<_>, Vec<_>) =
         answers.iter().partition(|answer| answer.status == 200);
     assert_eq!((served.len(), refused.len()), (10, CALLERS - 10));

@@ -1,4 +1,4 @@
-//! Traces of requests, and the lines of the log that name them.
+//! Request traces, and the log lines that refer to them.
 
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -10,7 +10,7 @@ use crate::testkit::wait::{in_time, until};
 
 const CALLERS: usize = 8;
 
-/// The trace of the first caller, which is traced because it says so.
+/// The trace of the first caller, which requests sampling.
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const SPAN: &str = "00f067aa0ba902b7";
 
@@ -35,13 +35,13 @@ async fn a_stampede_is_one_load_in_one_trace_to_which_all_others_link() {
         let http = dev.http;
         asking.spawn(async move { ask_raw(http, &request).await });
     }
-    let answers = in_time("all callers are answered", asking.join_all()).await;
+    let answers = in_time("all callers get a response", asking.join_all()).await;
     assert!(answers.iter().all(|answer| answer.text() == "630"));
     let named = |spans: &[Got], name: &str| -> Vec<Got> {
         let spans = spans.iter().filter(|got| got.span.name == name);
         spans.cloned().collect()
     };
-    let spans = until("all spans are here", async || {
+    let spans = until("all spans have arrived", async || {
         let spans = collector.spans();
         let roots = named(&spans, "GET /v1/{group}/{key}").len();
         let at_nodes = named(&spans, "look up").len();
@@ -86,7 +86,7 @@ async fn a_stampede_is_one_load_in_one_trace_to_which_all_others_link() {
     }
     let roots = named(&spans, "GET /v1/{group}/{key}");
     let mut own = roots.iter().filter(|got| hex(&got.span.trace_id) == TRACE);
-    let own = own.next().expect("the caller's trace goes on");
+    let own = own.next().expect("the caller's trace is continued");
     assert_eq!(hex(&own.span.parent_span_id), SPAN);
 }
 

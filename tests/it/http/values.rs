@@ -57,7 +57,7 @@ pub(super) async fn a_deleted_key_is_loaded_again(cluster: &Cluster) {
     let absent = ask(cluster.http(0), "DELETE", "/v1/deleted/never-asked").await;
     assert_eq!(
         absent.status, 204,
-        "deleting what is not there is no failure: {absent:?}"
+        "deleting an absent key succeeds: {absent:?}"
     );
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn a_delete_while_a_load_runs_keeps_its_result_out_of_the_cache
     late.assert_value("630");
     assert!(
         !late.cache_status().contains("collapsed"),
-        "it joined the load from before: {late:?}"
+        "it joined the earlier load: {late:?}"
     );
     assert!(late.cache_status().ends_with("stored"), "{late:?}");
     assert_eq!(cluster.loaded_in("overtaken").await, 2.0);
@@ -113,7 +113,7 @@ pub(super) async fn head_tells_of_the_value_without_it(cluster: &Cluster) {
         (200, Some("3")),
         "{head:?}"
     );
-    // On the same connection: a body after the head would be taken for this answer.
+    // On the same connection, a body in the HEAD response would be misread as this response.
     let value = connection.ask("GET", TOM).await.unwrap();
     value.assert_value("630");
     assert_eq!(value.header("etag"), head.header("etag"));

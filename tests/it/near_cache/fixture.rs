@@ -237,7 +237,7 @@ impl Fixture {
     /// Asserts that [`HOLDER`] serves no old value of rows that have been invalidated.
     ///
     /// Half of them are read at once. The others are first read when the frontend has its leases again, because a
-    /// lapsed lease would hide an entry that was not recalled, and the read would replace it.
+    /// lapsed lease would hide an entry that was not revoked, and the read would replace it.
     pub(super) async fn assert_invalidated(&self, held: &Held) {
         let (early, late) = split(&held.changed, PART_KEYS);
         early.assert_new(self.holder()).await;

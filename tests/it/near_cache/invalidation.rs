@@ -118,7 +118,7 @@ async fn a_frozen_frontend_delays_a_delete_by_one_lease(f: &Fixture) {
         let start = Instant::now();
         held.changed.delete(f.writer()).await;
         let elapsed = start.elapsed();
-        // The frontend finds this request and the recall at the same time.
+        // The frontend receives this request and the revocation at the same time.
         let read = request("GET", &held.changed.path(), &[], b"");
         connection.send(&read).await.unwrap();
         frontend.signal(Signal::SIGCONT);

@@ -1,4 +1,4 @@
-//! A frontend that is cut off from its node receives no recall, so only the end of its lease protects an invalidation.
+//! An isolated frontend receives no revocation, so only the expiry of its lease protects an invalidation.
 
 use futures_util::future::select;
 
@@ -9,7 +9,7 @@ use crate::testkit::wait::until;
 #[derive(Clone, Copy, Debug)]
 enum Invalidation {
     Delete,
-    /// The second one finds the keys already recalled. The check follows whichever is acknowledged first.
+    /// The second one finds the keys already revoked. The check follows whichever is acknowledged first.
     TwoDeletes,
     Reset,
     /// The new process does not know the lease.
@@ -54,7 +54,7 @@ async fn a_partitioned_frontend_stops_serving_before_an_invalidation_is_acknowle
     }
 }
 
-/// Cuts the holder off while it has a lease.
+/// Isolates the holder while it has a lease.
 async fn partition(f: &Fixture) -> Held {
     let network = f.cluster.network();
     until("the partitioned frontend serves locally", async || {

@@ -23,7 +23,7 @@ async fn a_delete_at_the_new_owner_is_never_followed_by_the_old_owners_value() {
     held.changed.delete(f.writer()).await;
     f.assert_invalidated(&held).await;
 
-    // The node resumes with the view by which it lent the keys.
+    // The node resumes with the view under which it granted the near-cache leases.
     let held = f.hold("rows").await;
     let frozen = (f.cluster.leader().await + 1) % 3;
     f.cluster.process(frozen).signal(Signal::SIGSTOP);

@@ -36,15 +36,18 @@ async fn every_node_lends_to_both_frontends(f: &Fixture) {
             let mut keys = std::iter::repeat_with(|| f.unused("rows", 1));
             let key = keys.find(is_owned).unwrap();
             f.write(&key, "old").await;
-            until(&format!("node {node} lends to {reader}"), async || {
-                // A per-key lease needs several reads within its term.
-                for _ in 0..32 {
-                    if is_local(&get(reader, &key.path()).await) {
-                        return Ok(());
+            until(
+                &format!("node {node} grants a lease to {reader}"),
+                async || {
+                    // A per-key lease needs several reads within its term.
+                    for _ in 0..32 {
+                        if is_local(&get(reader, &key.path()).await) {
+                            return Ok(());
+                        }
                     }
-                }
-                Err(get(reader, &key.path()).await)
-            })
+                    Err(get(reader, &key.path()).await)
+                },
+            )
             .await;
             f.write(&key, "new").await;
             key.delete(writer).await;

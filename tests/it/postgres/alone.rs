@@ -1,4 +1,4 @@
-//! One bad key or row fails alone, whatever is wrong with it; those that were asked for with it are served.
+//! A bad key or row fails on its own, whatever its error. The other keys of its batch are served.
 
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ async fn a_row_on_which_a_function_fails_fails_alone_whatever_its_code() {
     assert_eq!(statuses(&answers), expected, "{answers:?}");
     assert!(
         !answers[12].to_string().contains("unlucky"),
-        "what rows hold is told to nobody"
+        "row contents are never disclosed"
     );
 }
 
@@ -76,8 +76,8 @@ async fn a_table_that_lost_its_unique_index_fails_only_for_keys_with_two_rows() 
     fronted
         .postgres
         .sql("alter table rows drop constraint rows_pkey; insert into rows select n, 'again' from generate_series(20, 90) n");
-    // A row is handed on as it comes, so that the statement that finds two may have served one.
-    // Its response can also precede the second row.
+    // Rows are forwarded as they arrive, so the statement that finds two may already have served one. Its response can
+    // also precede the second row.
     crate::testkit::wait::until_eq("the status of a key with two rows", 502, async || {
         crate::testkit::http::ask(fronted.dev.http, "DELETE", "/v1/rows/85").await;
         fronted.get("rows", "85").await.status

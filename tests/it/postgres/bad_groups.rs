@@ -1,5 +1,4 @@
-//! Groups that PostgreSQL cannot load, beside one that it can: each says what is wrong with it, and none
-//! harms another.
+//! Groups that PostgreSQL cannot load, beside one that it can. Each reports its error, and none affects another.
 
 use crate::harness::fronted::{Fronted, query, server, table};
 use crate::testkit::wait::until;
@@ -11,7 +10,7 @@ const SQL: &str = "create table good (id int primary key, v text, list int[], da
 
 const WHERE: &str = "FROM good WHERE id = ANY($1)";
 
-/// A group that can never be loaded: its name, definition and what is told of it.
+/// A group that can never be loaded: its name, its definition and the expected parts of its error.
 type Bad = (&'static str, String, &'static [&'static str]);
 
 fn bad_tables() -> Vec<Bad> {
@@ -133,18 +132,21 @@ async fn a_group_that_cannot_be_loaded_says_why_and_harms_no_other() {
     let answer = fronted.get("foreign", "1").await;
     answer.assert_problem(502, "bad-statement", &["was not requested"]);
     assert_eq!(fronted.postgres.sql("select count(*) from good"), "100");
-    until("all that cannot be planned are counted", async || {
-        let unusable = fronted.dev.sum("gcache_origin_unusable_groups").await;
-        if unusable == bad.len() as f64 {
-            Ok(())
-        } else {
-            Err(unusable)
-        }
-    })
+    until(
+        "all groups that cannot be planned are counted",
+        async || {
+            let unusable = fronted.dev.sum("gcache_origin_unusable_groups").await;
+            if unusable == bad.len() as f64 {
+                Ok(())
+            } else {
+                Err(unusable)
+            }
+        },
+    )
     .await;
     let log = fronted.dev.process.stderr();
     let said = log.matches("group cannot be loaded").count();
-    assert_eq!(said, bad.len(), "each is told once: {log}");
+    assert_eq!(said, bad.len(), "each is logged once: {log}");
     assert!(!log.contains("sesame"), "{log}");
 }
 
@@ -203,11 +205,7 @@ async fn what_is_wrong_with_one_row_is_told_of_its_key_alone() {
         let answer = fronted.get(group, key).await;
         answer.assert_problem(400, "bad-key", &["a key of this group must be"]);
     }
-    assert_eq!(
-        fronted.loads(),
-        before,
-        "none of them was asked of PostgreSQL"
-    );
+    assert_eq!(fronted.loads(), before, "none of them reached PostgreSQL");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
-//! The connections of a whole cluster, counted by PostgreSQL's own log: never more than the operator allows, whoever
-//! joins, leaves, dies or hangs.
+//! The connections of a whole cluster, counted from PostgreSQL's log, never exceed the operator's budget while nodes
+//! join, leave, die or hang.
 //!
-//! `GCACHE_BUDGET_NODES` says how many nodes there are; they share five connections for each.
+//! `GCACHE_BUDGET_NODES` sets the number of nodes. The budget is five connections per node.
 
 use std::collections::BTreeSet;
 
@@ -16,16 +16,16 @@ use crate::testkit::postgres::Postgres;
 use crate::testkit::processes::Seeds;
 use crate::testkit::wait::until;
 
-/// How many nodes there are where nobody says.
+/// The default number of nodes.
 const NODES: usize = 4;
 
 /// Connections for each node.
 const EACH: usize = 5;
 
-/// What the log has where the count begins.
+/// The log marker at which counting starts.
 const MARK: &str = "counted from here on";
 
-/// The most connections of gcache that there were at once since the mark.
+/// The peak number of gcache's connections since the marker.
 fn most(postgres: &Postgres) -> usize {
     let log = postgres.log();
     let (mut open, mut most, mut is_counted) = (BTreeSet::new(), 0, false);
@@ -46,7 +46,7 @@ fn most(postgres: &Postgres) -> usize {
     most
 }
 
-/// Waits until every member has given back what is not its own any more.
+/// Waits until every member has released the connections beyond its share.
 async fn is_shared(grown: &Grown) {
     until("the connections are shared", async || {
         // A node that is opening its whole pool on a busy machine can miss the command's timeout.
@@ -77,7 +77,7 @@ async fn a_server_with_too_little_room_is_told_where_operators_look() {
     grown
         .json(&["settings", "set", "origin.connections=30"])
         .await;
-    until("nothing is wrong any more", async || {
+    until("the problem is no longer reported", async || {
         let ready = get(grown.node_admin(0), "/readyz?verbose").await.text();
         if ready.contains("connections, but origin.connections") {
             Err(ready)
@@ -110,7 +110,7 @@ async fn a_cluster_never_has_more_connections_than_it_may() {
     let (_folder, postgres) = server(&rows(), &settings, None);
     let mut grown = Grown::new(nodes);
     grown.origin = postgres.url().to_owned();
-    // Each node opens at once all that it may have.
+    // Each node immediately opens its whole share.
     grown.set_nodes = vec![
         "origin.max_connections=50".into(),
         "origin.initial_connections=50".into(),

@@ -1,4 +1,4 @@
-//! Tables that come and change while gcache runs: noticed without a restart.
+//! Tables that are created or altered while gcache runs are detected without a restart.
 
 use crate::harness::fronted::{Fronted, query, server, table};
 use crate::testkit::address::{ADMIN, Block};
@@ -82,7 +82,7 @@ async fn a_table_that_changes_is_noticed_by_the_next_load() {
     .await;
 }
 
-/// Each connection has prepared the statement for itself: what it remembers may be older than the plan.
+/// Each connection has its own prepared statement, which may be older than the plan.
 #[tokio::test]
 async fn a_type_that_changes_is_noticed_on_every_connection() {
     const KEYS: std::ops::Range<u32> = 0..12;
@@ -140,7 +140,7 @@ async fn a_node_tells_on_its_admin_port_which_groups_it_cannot_load_until_it_can
     let applied = command.gcache(&apply).ended().await;
     assert_eq!(applied.code, Some(0), "{}", applied.stderr);
     let says = async |line: &str| {
-        until(&format!("the node says {line:?}"), async || {
+        until(&format!("the node reports {line:?}"), async || {
             let answer = try_ask((block.node(0), ADMIN).into(), "GET", "/readyz?verbose").await;
             let said = answer.map_or_else(|error| error.to_string(), |answer| answer.text());
             if said.lines().any(|said| said.starts_with(line)) {

@@ -1,4 +1,4 @@
-//! How many connections there are, how long, and to whom.
+//! The number, lifetime and target hosts of database connections.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const SQL: &str = "create table rows (k text primary key, v text); \
     create role few login password 'few' connection limit 2; grant select on rows to few; \
     create role brief login password 'brief'; alter role brief set statement_timeout = '300ms'";
 
-/// Rows after a nap.
+/// A group whose query sleeps before it returns rows.
 fn napping(seconds: f64) -> String {
     let text = format!("SELECT k, v FROM rows, pg_sleep({seconds}) WHERE k = ANY($1)");
     query("slow", "text", &text)
@@ -98,7 +98,7 @@ async fn a_statement_ends_when_its_role_or_the_url_says_so() {
 async fn a_slow_statement_is_counted_and_told_once_without_its_keys() {
     let set = ["origin.slow_statement=100ms"];
     let fronted = Fronted::start(SQL, &napping(0.2), &set).await;
-    // Numbers are in every line of a log.
+    // Numeric keys would match every log line.
     let keys = ["quince-1", "quince-2", "quince-3"];
     let add = "insert into rows (k, v) select k, k from unnest(string_to_array('KEYS', ',')) k";
     fronted.postgres.sql(&add.replace("KEYS", &keys.join(",")));
@@ -116,7 +116,7 @@ async fn a_slow_statement_is_counted_and_told_once_without_its_keys() {
     );
 }
 
-/// The process of the server that answers.
+/// The PID of the backend that serves the load.
 async fn backend(fronted: &Fronted, key: u32) -> String {
     let answer = fronted.get("pid", &key.to_string()).await;
     assert_eq!(answer.status, 200, "{answer:?}");
@@ -137,14 +137,18 @@ async fn a_connection_is_replaced_after_its_time_and_after_a_very_long_row() {
     assert_eq!(backend(&fronted, 2).await, first);
     let answer = fronted.get("long", "a").await;
     assert_eq!((answer.status, answer.body.len()), (200, 6_000_000));
-    assert_ne!(backend(&fronted, 3).await, first, "its buffer would stay");
+    assert_ne!(
+        backend(&fronted, 3).await,
+        first,
+        "its buffer would be retained"
+    );
     drop(fronted);
 
     let brief = ["origin.max_connections=1", "origin.max_lifetime=1s"];
     let fronted = Fronted::start(SQL, &pid, &brief).await;
     let first = backend(&fronted, 0).await;
     let mut key = 0;
-    until("another connection answers", async || {
+    until("another connection serves the load", async || {
         key += 1;
         let now = backend(&fronted, key).await;
         if now == first { Err(now) } else { Ok(()) }
@@ -155,7 +159,7 @@ async fn a_connection_is_replaced_after_its_time_and_after_a_very_long_row() {
 #[tokio::test]
 async fn behind_a_host_that_never_answers_another_is_found() {
     let (folder, postgres) = server(SQL, &[], None);
-    // Connections are taken by the kernel, and nobody says a word.
+    // The kernel accepts connections, but nothing responds.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let silent = silent.local_addr().unwrap();
     let port = postgres.port();
@@ -173,11 +177,11 @@ async fn behind_a_host_that_never_answers_another_is_found() {
     .await;
 }
 
-/// A server that hangs up on everybody, and counts them.
+/// A server that closes every connection immediately, and counts them.
 async fn rude() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
     let listener = listener.expect("loopback has a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("the listener is bound");
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
     tokio::spawn(async move {
@@ -204,10 +208,10 @@ async fn a_server_that_lets_nobody_in_is_asked_twice_a_second_at_most() {
             answer.assert_problem(503, "origin-unavailable", &[]);
         }
     }
-    // Those at the start at once, and then by turns.
+    // The initial connections are attempted together, and later ones one at a time.
     let tried = count.load(Ordering::Relaxed);
     assert!(
         tried <= 16 + 10,
-        "{tried} log-ins for {asked} rounds of misses"
+        "{tried} logins for {asked} rounds of misses"
     );
 }

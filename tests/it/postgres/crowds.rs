@@ -1,4 +1,4 @@
-//! Many long rows at once: memory stays within its bounds, and other groups do not feel them.
+//! Many long rows at once: memory stays within its limits, and other groups are unaffected.
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use crate::testkit::http::{ask_raw, request};
 /// A row of this length for any key.
 const ROW_BYTES: usize = 900_000;
 
-/// What a process may take whose cache has 64 MiB.
+/// The maximum resident memory of a process with a 64 MiB cache.
 const RESIDENT_MAX: f64 = (200 << 20) as f64;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,7 +64,7 @@ async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alo
         answered = both => answered,
         never = others => never,
     };
-    // 16 MiB of values in each answer; what is beyond was not asked for, or let go.
+    // Each response has 16 MiB of values. The rest were not requested, or were discarded.
     assert_eq!(answered, ((18, 982), (18, 982)));
     let mut resident = Vec::new();
     let frontend = grown.frontend_admin(0);

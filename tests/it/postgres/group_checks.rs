@@ -1,5 +1,5 @@
-//! Groups are checked against PostgreSQL before they are applied: each mistake is told, nothing of a bad
-//! file is applied, and what is only unwise is a warning.
+//! Groups are checked against PostgreSQL before they are applied. Every error is reported, no part of an invalid file
+//! is applied, and a merely inadvisable definition gets a warning.
 
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ fn json_of(ended: &Ended) -> Value {
     serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"))
 }
 
-/// Groups that cannot be loaded: name, definition, what is told.
+/// Groups that cannot be loaded: name, definition and the expected parts of the error.
 fn bad() -> Vec<(&'static str, String, &'static [&'static str])> {
     let by_query = |name, text: &str| query(name, "bigint", text);
     vec![
@@ -120,7 +120,7 @@ fn usable() -> String {
     [
         table("good", "good", "id", "v"),
         table("view", "seen", "id", "v"),
-        // With the reader's page cost the planner reads them all, and could use an index.
+        // With the reader's page cost, the planner scans all rows although it could use an index.
         table("indexed", "indexed", "id", "v"),
         table("words", "public.indexed", "word", "v"),
         query(
@@ -210,7 +210,7 @@ async fn who_insists_applies_and_what_was_seen_before_stops_nothing() {
         (&applied["is_applied"], &applied["findings"]),
         (&json!(true), &json!([]))
     );
-    // Its statement is known, so that only a plan looks at it again.
+    // Its statement is unchanged, so only a plan checks it again.
     grown.write("groups.toml", &bad.replace("60s", "30s"));
     let ended = grown
         .operate(&["group", "plan", "groups.toml", "--json"])
@@ -222,7 +222,7 @@ async fn who_insists_applies_and_what_was_seen_before_stops_nothing() {
         (&applied["is_applied"], &applied["findings"]),
         (&json!(true), &json!([]))
     );
-    // Another statement is another matter.
+    // A changed statement is checked again.
     grown.write("groups.toml", &bad.replace("nowhere", "elsewhere"));
     let ended = grown
         .operate(&["group", "apply", "groups.toml", "--json"])
@@ -284,7 +284,7 @@ async fn an_origin_that_is_away_stops_no_change() {
     grown.write("groups.toml", &table("good", "good", "id", "v"));
     for (verb, is_applied) in [("plan", false), ("apply", true)] {
         let told = grown.json(&["group", verb, "groups.toml"]).await;
-        // Whether nobody listens, or a server that is on its way down refuses.
+        // Either nothing listens, or a server that is shutting down refuses the connection.
         assert_one(&told, "good", "warning", &["not checked: ", "PostgreSQL"]);
         assert_eq!(told["is_applied"], is_applied);
     }
@@ -325,7 +325,7 @@ async fn read_only_is_asked_of_the_server_when_a_connection_starts() {
     for set in ["true", "false"] {
         let set = format!("origin.read_only={set}");
         let fronted = Fronted::start("select 1", &settings, &[&set]).await;
-        // What the connection began with, before the session's own settings.
+        // The connection's startup value, before the session's own settings.
         let answer = fronted
             .get("settings", "default_transaction_read_only")
             .await;

@@ -426,7 +426,7 @@ async fn output_stays_within_the_limits_and_says_how_to_choose() {
          (select string_agg('{}' || n || ' int', ',') from generate_series(1, 400) n)); end loop; end $$",
         "c".repeat(55)
     )
-    .expect("a string has room");
+    .expect("writing to a string cannot fail");
     let fronted = Fronted::start(&sql, &table("t1", "wide.seed", "id", "v"), &[]).await;
     let (dev, url) = (&fronted.dev, fronted.postgres.url());
     for (schema, advice) in [

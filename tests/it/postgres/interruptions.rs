@@ -1,5 +1,4 @@
-//! Statements that are under way when something happens to them: their callers are told at once, and the
-//! connections that they held are there for the next.
+//! Interrupted statements: their callers get an error immediately, and their connections become available again.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -15,7 +14,7 @@ const ROWS: &str = "create table rows (k text primary key, v text); \
     insert into rows select 'key-' || n, 'value-' || n from generate_series(0, 999) n; \
     create table locked (k text primary key, v text); insert into locked select * from rows;";
 
-/// Nothing is left over if one seat leaks.
+/// A single slot, so that none remains if it leaks.
 const ONE_SEAT: [&str; 2] = ["origin.max_connections=1", "origin.pipeline_depth=1"];
 
 /// The slow statement, but not the statements that plan it, which contain the same text.
@@ -38,7 +37,7 @@ fn ask(fronted: &Fronted, group: &str, key: &str) -> JoinHandle<Answer> {
     tokio::spawn(async move { get(http, &path).await })
 }
 
-/// Asks for a key with a slow statement, and returns once PostgreSQL carries it out.
+/// Requests a key with a slow statement, and returns once PostgreSQL is executing it.
 async fn begin(fronted: &Fronted, key: &str) -> JoinHandle<Answer> {
     let call = ask(fronted, "slow", key);
     until("the statement runs", async || {
@@ -49,7 +48,7 @@ async fn begin(fronted: &Fronted, key: &str) -> JoinHandle<Answer> {
     call
 }
 
-/// Ends the session of the slow statement: whose that was.
+/// Terminates the session of the slow statement, and returns its PID.
 fn end_active(fronted: &Fronted) -> String {
     let pid = fronted.postgres.sql(&format!("select pid {ACTIVE}"));
     fronted
@@ -133,7 +132,7 @@ async fn a_locked_table_is_504_for_its_group_alone_until_it_is_unlocked() {
     fronted.warm_up("locked", "key-0").await;
     let answer = fronted.get("locked", "key-0").await;
     answer.assert_value("value-0");
-    // In the background: psql holds the lock until its session is ended.
+    // In the background, psql holds the lock until its session is terminated.
     let mut holder = Command::new("psql")
         .args([
             "-XAtq",

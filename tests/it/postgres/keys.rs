@@ -1,4 +1,4 @@
-//! Keys of every type and of several columns, whole rows as values, and tables in partitions.
+//! Keys of every type, composite keys, whole rows as values, and partitioned tables.
 
 use crate::harness::fronted::{Fronted, table};
 use crate::harness::metrics::sum;
@@ -30,7 +30,7 @@ async fn a_key_of_several_columns_has_a_part_for_each_and_its_row_is_json() {
     let answer = fronted.get("orders", "t1/7").await;
     assert_eq!(answer.header("content-type"), Some("application/json"));
     answer.assert_value("{\"tenant\":\"t1\",\"id\":7,\"day\":\"2026-01-08\",\"total\":7.5}");
-    // As people write it in a path.
+    // The form that users write in a path.
     let plain = crate::testkit::http::get(fronted.dev.http, "/v1/orders/t2/9").await;
     assert_eq!(plain.json()["total"], 9.5, "{plain:?}");
     let slash = fronted.get("orders", "a~1b/7").await;
@@ -63,7 +63,7 @@ async fn keys_may_be_days_and_numbers_of_any_width() {
     wide.assert_problem(400, "bad-key", &["16-bit integer"]);
 }
 
-/// Scans of each partition, by PostgreSQL's own count.
+/// The scans of each partition, according to PostgreSQL.
 fn scans(fronted: &Fronted) -> Vec<u64> {
     let text = "select pg_stat_force_next_flush(); select sum(idx_scan) from pg_stat_user_tables \
         where relname like 'parts_%' group by relname order by relname";
@@ -76,7 +76,7 @@ fn scans(fronted: &Fronted) -> Vec<u64> {
 async fn a_partitioned_table_is_read_where_the_keys_are() {
     let groups = table("parts", "parts", "id", "v");
     let fronted = Fronted::start(SQL, &groups, &["origin.max_concurrent_loads=1"]).await;
-    // PostgreSQL makes a plan for any keys after a few statements.
+    // PostgreSQL switches to a generic plan after a few statements.
     for key in 100..150 {
         let key = key.to_string();
         fronted.get("parts", &key).await.assert_value(&key);

@@ -1,4 +1,4 @@
-//! Groups that are blocked on locks give their connections back, so that other groups are served.
+//! Groups that are blocked on locks release their connections, so that other groups are served.
 
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
@@ -55,7 +55,7 @@ fn request_all(fronted: &Fronted, key: usize) -> Vec<JoinHandle<(String, Answer)
 async fn assert_all_served(requests: Vec<JoinHandle<(String, Answer)>>, key: usize) {
     for answer in join_all(requests).await {
         answer
-            .expect("the request was answered")
+            .expect("the request completed")
             .1
             .assert_value(&key.to_string());
     }
@@ -74,7 +74,7 @@ async fn assert_only_blocked_groups_fail(fronted: &Fronted) {
     let waited = fronted.postgres.log().matches("statement timeout").count();
     assert_eq!(waited, 0, "statements kept their connections while blocked");
     for failed in join_all(blocked).await {
-        let (group, answer) = failed.expect("the request was answered");
+        let (group, answer) = failed.expect("the request completed");
         assert!(matches!(answer.status, 503 | 504), "{answer:?}");
         let detail = answer.json()["detail"].to_string();
         let names_cause = detail.contains(&group) && detail.contains("holds a lock");

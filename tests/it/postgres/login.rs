@@ -1,4 +1,4 @@
-//! Passwords and certificates: who is let in, and that nobody is told with what.
+//! Authentication with passwords and certificates, and that credentials are never disclosed.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ fn rows() -> String {
     table("rows", "rows", "k", "v")
 }
 
-/// How many sessions there are of gcache's.
+/// The number of gcache's sessions.
 fn sessions(postgres: &Postgres) -> String {
     postgres.sql("select count(*) from pg_stat_activity where application_name like 'gcache/%'")
 }
@@ -28,7 +28,7 @@ fn sessions(postgres: &Postgres) -> String {
 #[tokio::test]
 async fn a_node_has_logged_in_before_it_joins_and_joins_without_a_server_that_is_silent() {
     let (_folder, mut postgres) = server(SQL, &[], None);
-    // A founder is up before it logs in, when there is no group to serve. Only a node that joins waits.
+    // A bootstrap node is up before it logs in, when there is no group to serve. Only a joining node waits.
     let mut grown = Grown::start_over(postgres.url(), 1, 0).await;
     let (joiner, third) = (grown.another(), grown.another());
     grown.run(joiner);
@@ -37,7 +37,7 @@ async fn a_node_has_logged_in_before_it_joins_and_joins_without_a_server_that_is
     let open = postgres
         .sql("select count(*) from pg_stat_activity where application_name like 'gcache/%n2%'");
     let log = grown.process(joiner).stderr();
-    // It waits for one second at most, which a starved machine can exceed.
+    // It waits for one second at most, which an overloaded machine can exceed.
     let has_waited = log.contains("timed out preparing origin");
     assert!(
         open.parse::<u32>().unwrap() >= 4 || has_waited,
@@ -142,7 +142,7 @@ async fn a_password_file_that_changes_is_used_for_the_next_connection() {
     let url = postgres.url_of("bookworm", "open-barley", "postgres");
     let set = format!("origin.password_file={}", file.display());
     let fronted = Fronted::before(folder, postgres, &url, &rows(), &[&set]).await;
-    // Several idle connections, each of which is to be found dead.
+    // Open several idle connections, each of which must later be detected as dead.
     let ask = |row: usize| get_row(&fronted, row);
     let (one, two, three) = tokio::join!(ask(1), ask(2), ask(3));
     assert_eq!([one, two, three], [200; 3]);
@@ -156,7 +156,7 @@ async fn a_password_file_that_changes_is_used_for_the_next_connection() {
     until("a miss is served again", async || {
         row += 1;
         let answer = fronted.get("rows", &format!("key-{row}")).await;
-        // A connection may be found dead by the statement that was sent on it.
+        // A dead connection may be detected only by the statement that was sent on it.
         assert!(
             !answer.text().contains("authentication failed"),
             "{answer:?}"
@@ -310,7 +310,7 @@ async fn get_row(fronted: &Fronted, row: usize) -> u16 {
     fronted.get("rows", &format!("key-{row}")).await.status
 }
 
-/// Writes an authority's certificate, and one that it gave to 127.0.0.1.
+/// Writes a CA certificate, and a certificate that it issued for 127.0.0.1.
 fn certify(folder: &TempDir, name: &str) -> Result<(PathBuf, Tls), rcgen::Error> {
     let write = |file: &str, text: &str| {
         let path = folder.path().join(format!("{name}.{file}"));

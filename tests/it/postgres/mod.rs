@@ -1,4 +1,4 @@
-//! What PostgreSQL holds and does, and what a client sees of it.
+//! PostgreSQL as the origin: its data and behavior, as clients see them.
 
 mod alone;
 mod bad_groups;

@@ -239,7 +239,7 @@ impl Fixture {
     }
 }
 
-/// Fails if the response shows that a starved machine has cost a node its lease or a frontend its connection.
+/// Fails if the response shows that an overloaded machine has cost a node its lease or a frontend its connection.
 fn check_stage(case: &Case, operation: Operation, response: &Answer) -> Result<(), String> {
     if is_disturbed(case, &operation.result(response)) {
         return Err(format!("{operation:?}: {response:?}"));

@@ -1,5 +1,5 @@
-//! A group whose origin hangs under many callers: they are refused in time, and those of other groups
-//! notice nothing.
+//! A group whose origin hangs under many callers: they are refused promptly, and callers of other groups are
+//! unaffected.
 
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -9,7 +9,7 @@ use crate::harness::metrics;
 use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
 use crate::testkit::wait::until;
 
-/// Keys named in `hangs` take longer than anybody waits.
+/// Keys listed in `hangs` take longer than any caller waits.
 const ROWS: &str = "create table rows (k text primary key, v text); \
     insert into rows select 'key-' || n, 'value-' || n from generate_series(0, 999) n; \
     insert into rows select 'slow-' || n, 'late' from generate_series(0, 999) n; \
@@ -19,7 +19,7 @@ const ROWS: &str = "create table rows (k text primary key, v text); \
 /// A call to the origin outlasts every test here.
 const HANGS: &str = "origin.timeout=1m";
 
-/// The groups `slow`, which hangs for the keys that are named so, and `rows`.
+/// The groups `slow`, which hangs for the listed keys, and `rows`.
 fn groups() -> String {
     let nap = "SELECT k, CASE WHEN EXISTS (SELECT FROM hangs h WHERE h.k = r.k) \
         THEN (SELECT pg_sleep(60))::text ELSE '' END || v FROM rows r WHERE k = ANY($1)";
@@ -34,13 +34,13 @@ async fn start(set: &[&str]) -> Fronted {
     fronted
 }
 
-/// Asks for a key in the background.
+/// Requests a key in the background.
 fn ask(fronted: &Fronted, group: &str, key: &str) -> JoinHandle<Answer> {
     let (http, path) = (fronted.dev.http, path(group, key));
     tokio::spawn(async move { get(http, &path).await })
 }
 
-/// Asks for many keys that hang, in the background.
+/// Requests many keys that hang, in the background.
 fn flood(fronted: &Fronted, keys: std::ops::Range<usize>) -> JoinHandle<Answer> {
     let keys: Vec<_> = keys.map(|number| format!("slow-{number}")).collect();
     let body = json!({ "keys": keys }).to_string();
@@ -49,7 +49,7 @@ fn flood(fronted: &Fronted, keys: std::ops::Range<usize>) -> JoinHandle<Answer> 
     tokio::spawn(async move { ask_raw(http, &request).await })
 }
 
-/// Waits until this bound has kept out `count` of the slow group's, as the metric has it.
+/// Waits until the metric shows that this limit has refused `count` calls of the slow group.
 async fn refused(fronted: &Fronted, metric: &str, limit: &str, count: f64) {
     until(&format!("{metric}: {limit} refuses {count}"), async || {
         let labels = ["group=\"slow\"", &format!("limit=\"{limit}\"")];
@@ -59,7 +59,7 @@ async fn refused(fronted: &Fronted, metric: &str, limit: &str, count: f64) {
     .await;
 }
 
-/// Asks for what the other group has, and for what it has yet to load.
+/// Requests cached and uncached keys of the other group.
 async fn others_notice_nothing(fronted: &Fronted) {
     for row in 1..50 {
         let hit = fronted.get("rows", "key-0").await;
@@ -81,7 +81,7 @@ async fn a_group_that_hangs_does_not_take_the_places_of_others_in_a_pipeline() {
     let fronted = start(&["pipeline.max_in_flight=64", "node.miss_queue_timeout=1m"]).await;
     let flood = flood(&fronted, 0..500);
     let metric = "gcache_frontend_refused_calls_total";
-    // Of 64 places one group leaves as many free as it takes.
+    // Of 64 slots, one group leaves as many free as it takes.
     refused(&fronted, metric, "max_in_flight", 468.0).await;
     others_notice_nothing(&fronted).await;
     flood.abort();
@@ -110,8 +110,8 @@ async fn calls_whose_callers_have_left_take_the_places_of_their_own_group_only()
     let fronted = start(&set).await;
     let metric = "gcache_node_refused_calls_total";
     let mut number = 0;
-    // The frontend forgets a caller that has left, the node goes on waiting for his load.
-    until("the node has no place left for the group", async || {
+    // The frontend forgets a disconnected caller, but the node keeps waiting for its load.
+    until("the node has no slot left for the group", async || {
         number += 1;
         let mut connection = Connection::open(fronted.dev.http).await.unwrap();
         let path = path("slow", &format!("slow-{number}"));

@@ -1,4 +1,4 @@
-//! A pooler in transaction mode: sessions are everybody's, and nobody may notice that gcache is among them.
+//! A pooler in transaction mode: sessions are shared, and gcache must not affect the other clients.
 
 use std::process::{Command, Stdio};
 
@@ -15,7 +15,7 @@ const SQL: &str = "create type mood as enum ('sad', 'ok'); \
     insert into rows select n, n, 'ok', '2026-01-02 03:04:05+00' from generate_series(1, 1000) n; \
     create table notes (text text); alter role postgres set timezone = 'America/New_York'";
 
-/// What another application does through the pooler.
+/// Runs a statement through the pooler, as another application.
 fn neighbour(pooler: &PgBouncer, text: &str) -> String {
     let output = Command::new("psql")
         .args(["-XAtq", "-v", "ON_ERROR_STOP=1", "-c", text, &pooler.url()])
@@ -74,7 +74,7 @@ async fn behind_a_pooler_gcache_and_its_neighbours_notice_nothing_of_each_other(
     let happy = "update rows set m = 'happy' where id > 500";
     fronted.postgres.sql(happy);
     fronted.get("moods", "600").await.assert_value("happy");
-    // The role's own time zone is another one.
+    // The role has a different time zone.
     fronted
         .get("times", "1")
         .await

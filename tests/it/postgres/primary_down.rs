@@ -41,7 +41,7 @@ impl Setup {
     /// Returns once the replica has stopped replaying, and every row is `new` on the primary alone and invalidated.
     async fn start(nodes: usize, settings: &[&str]) -> Self {
         let (folder, primary) = server(SQL, &[], None);
-        let replica_folder = tempfile::tempdir().expect("there is room for a directory");
+        let replica_folder = tempfile::tempdir().expect("a temporary directory can be created");
         let replica = primary.replica(replica_folder.path(), &[]);
         let mut cluster = Grown::new(nodes);
         let (first, second) = (primary.port(), replica.port());
@@ -243,7 +243,7 @@ async fn grpc_clients_see_the_mark_and_older_frontends_and_other_groups_get_an_e
         let calls = stream::iter([message.clone()]).chain(stream::pending());
         let mut replies = client.pipeline(calls).await.unwrap().into_inner();
         let answer = loop {
-            let reply = in_time("the node answers", replies.message()).await;
+            let reply = in_time("the node responds", replies.message()).await;
             if let Some(answer) = reply.unwrap().unwrap().answers.pop() {
                 break answer;
             }

@@ -1,5 +1,5 @@
 //! Loads that involve a primary and a replica: merged keys keep their fences, and trouble on one server does not fail
-//! keys that the other can answer.
+//! keys that the other can serve.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;

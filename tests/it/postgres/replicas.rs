@@ -1,4 +1,4 @@
-//! Replicas that lag: they are read, and nobody is told a row from before his delete.
+//! Lagging replicas are read, but no read after a delete returns the earlier row.
 
 use nix::sys::signal::Signal::SIGTERM;
 use tempfile::TempDir;
@@ -16,20 +16,20 @@ const SQL: &str = "create table rows (k text primary key, v text); \
     insert into rows select n, n from generate_series(0, 9999) n; \
     create role reader login password 'sesame'; grant select on rows to reader";
 
-/// A replica that applies what it gets only after a while.
+/// A replica that applies WAL after a delay.
 fn replica(postgres: &Postgres, delay: &str) -> (TempDir, Postgres) {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder can be created");
     let delay = format!("recovery_min_apply_delay={delay}");
     let replica = postgres.replica(folder.path(), &[&delay]);
     (folder, replica)
 }
 
-/// Loads by a server's own count.
+/// The number of loads, according to the server.
 fn loads(postgres: &Postgres) -> u64 {
     postgres.statements("SELECT q.k, CASE%")
 }
 
-/// Asks for rows until this server is asked, too.
+/// Requests rows until this server receives loads too.
 async fn is_read(fronted: &Fronted, replica: &Postgres, from: u32) {
     let mut key = from;
     let before = loads(replica);
@@ -51,7 +51,7 @@ async fn is_read(fronted: &Fronted, replica: &Postgres, from: u32) {
 async fn a_replica_is_read_and_never_for_what_was_deleted_after_it() {
     let (folder, postgres) = server(SQL, &[], None);
     let (_folder, replica) = replica(&postgres, "2s");
-    // A role that may read the table and no more.
+    // A role that may only read the table.
     let url = postgres.url_of("reader", "sesame", "postgres");
     let replicas = replica.url_of("reader", "sesame", "postgres");
     let set = [
@@ -157,11 +157,11 @@ async fn what_is_no_replica_of_the_database_is_not_read_and_said() {
     assert_eq!(loads(&others), 0);
 }
 
-/// Reads, changes and deletes go on until there were so many, where nobody says how many.
+/// The default total of reads, changes and deletes.
 const OPERATIONS: u64 = 20_000;
 
-/// Both replicas lag; nodes come, leave and die, and one replica becomes the primary. `GCACHE_OPERATIONS` says how many
-/// reads, changes and deletes there are to be.
+/// Both replicas lag; nodes join, leave and die, and one replica becomes the primary. `GCACHE_OPERATIONS` sets the
+/// total of reads, changes and deletes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_and_servers() {
     let operations = std::env::var("GCACHE_OPERATIONS").ok();
@@ -185,11 +185,11 @@ async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_a
     grown.front();
     grown.complete(3).await;
     grown.tells(0, "[+] replica: postgres://127.0.0.1").await;
-    // So that rows are loaded again and again between two deletes.
+    // A short TTL, so that rows are loaded repeatedly between two deletes.
     grown.apply(&group("scores", "ttl = '50ms'")).await;
     grown.ready(0).await;
     grown.ready(1).await;
-    // No change is lost that was committed: it waits for both replicas.
+    // No committed change is lost, because each commit waits for both replicas.
     let writer = both + "?target_session_attrs=read-write&options=-c%20synchronous_commit%3Don";
     let versions = Versions::start(&writer, &[grown.http(0), grown.http(1)]);
     loop {
@@ -203,7 +203,7 @@ async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_a
         grown.process(3).signal(SIGTERM);
         versions.go_on_for(10).await;
         grown.kill(&[3]);
-        // Whatever was deleted lately the primary is asked for.
+        // Recently deleted keys are loaded from the primary.
         let read = [loads(&one), loads(&other)];
         if versions.operations() >= operations / 10 * 9 && read.iter().sum::<u64>() > 100 {
             break;
@@ -211,7 +211,7 @@ async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_a
     }
     postgres.crash();
     other.sql("select pg_promote()");
-    until("enough was read and changed", async || {
+    until("enough operations are done", async || {
         match versions.operations() {
             few if few < operations => Err(few),
             _ => Ok(()),
@@ -241,10 +241,10 @@ async fn after_a_promotion_the_new_primary_is_found_and_what_was_deleted_stays_s
     assert_eq!(deleted.status, 204);
     get("2").await.assert_value("2");
     postgres.crash();
-    // Hits go on, and so do misses that a replica may answer.
+    // Hits continue, and so do misses that a replica may serve.
     get("2").await.assert_value("2");
     standby.sql("select pg_promote()");
-    // Nobody but a primary may be asked for what was deleted.
+    // Only a primary may be queried for a deleted key.
     until("the new primary is read", async || {
         let answer = get("1").await;
         if answer.status == 200 {

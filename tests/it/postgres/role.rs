@@ -8,7 +8,7 @@ use crate::testkit::process::{Ended, Start};
 
 #[tokio::test]
 async fn the_role_reads_what_is_there_and_what_comes_and_writes_nothing() {
-    let folder = tempfile::tempdir().expect("room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let postgres = Postgres::start(folder.path(), &[], None);
     postgres.sql("CREATE TABLE old (a int); INSERT INTO old VALUES (7)");
     let env = [
@@ -16,7 +16,7 @@ async fn the_role_reads_what_is_there_and_what_comes_and_writes_nothing() {
         ("GCACHE_READER_PASSWORD", "a-secret"),
     ];
     let start = Start::new("role", folder.path()).env(&env);
-    // The second time it is there already.
+    // On the second run, the role already exists.
     for _ in 0..2 {
         let ended = start
             .gcache(&["database-role", "--origin", postgres.url()])
@@ -31,7 +31,7 @@ async fn the_role_reads_what_is_there_and_what_comes_and_writes_nothing() {
             .args([&url, "-AtX", "-c", sql])
             .output();
         let asked = asked.expect("psql is installed");
-        String::from_utf8([asked.stdout, asked.stderr].concat()).expect("it is text")
+        String::from_utf8([asked.stdout, asked.stderr].concat()).expect("it is UTF-8")
     };
     let both = as_reader("SELECT a FROM old UNION SELECT a FROM new ORDER BY 1");
     assert_eq!(both, "7\n8\n");
@@ -78,7 +78,7 @@ const APPLICATION_ROLES: &str = "
 
 #[tokio::test]
 async fn a_role_that_something_else_uses_is_refused_and_left_unchanged() {
-    let folder = tempfile::tempdir().expect("room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let postgres = Postgres::start(folder.path(), &[], None);
     postgres.sql(APPLICATION_ROLES);
     postgres.sql("CREATE DATABASE other");
@@ -154,7 +154,7 @@ const MANAGED_DATABASE: &str = r#"
 
 #[tokio::test]
 async fn an_owner_without_superuser_gets_a_working_role_and_a_true_report() {
-    let folder = tempfile::tempdir().expect("room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let mut postgres = Postgres::start(folder.path(), &["log_statement=ddl"], None);
     postgres.sql(MANAGED_DATABASE);
     let master = postgres.url_of("master", "old", "postgres");
@@ -213,7 +213,7 @@ async fn an_owner_without_superuser_gets_a_working_role_and_a_true_report() {
 
 #[tokio::test]
 async fn an_owner_can_grant_more_tables_to_a_role_with_replication() {
-    let folder = tempfile::tempdir().expect("room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let postgres = Postgres::start(folder.path(), &[], None);
     postgres.sql(
         "CREATE ROLE owner LOGIN CREATEROLE PASSWORD 'o'; CREATE SCHEMA shop AUTHORIZATION owner",

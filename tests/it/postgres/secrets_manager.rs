@@ -64,7 +64,10 @@ async fn start(folder: &TempDir, postgres: &Postgres, secret: &Arc<Mutex<Secret>
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a port is free");
-    let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
+    let endpoint = format!(
+        "http://{}",
+        listener.local_addr().expect("the listener is bound")
+    );
     tokio::spawn(axum::serve(listener, Router::new().route("/", post(respond))).into_future());
     // There is no AWS_REGION: the ARN has the region.
     let env = [

@@ -31,7 +31,7 @@ fn primary() -> (TempDir, Postgres) {
 }
 
 fn standby(primary: &Postgres) -> (TempDir, Postgres) {
-    let folder = tempfile::tempdir().expect("the machine has room for files");
+    let folder = tempfile::tempdir().expect("a temporary folder can be created");
     let settings = ["synchronous_commit=on", "wal_retrieve_retry_interval=100ms"];
     let standby = primary.replica(folder.path(), &settings);
     (folder, standby)

@@ -1,4 +1,4 @@
-//! What PostgreSQL holds, served as PostgreSQL shows it, by keys of every type.
+//! Values are served as PostgreSQL prints them, by keys of every type.
 
 use crate::harness::fronted::{Fronted, query, server, table};
 
@@ -30,7 +30,7 @@ const KINDS: [(&str, &str, &str); 24] = [
     ("domain", "percent", "42"),
 ];
 
-/// Defaults of a server that is not like others: values must not depend on them.
+/// Unusual server defaults, which must not affect values.
 const ODD_DEFAULTS: [&str; 6] = [
     "timezone=Asia/Tokyo",
     "datestyle=German",
@@ -81,7 +81,7 @@ async fn a_value_of_any_type_is_served_as_psql_shows_it() {
         (bytes.status, bytes.body.as_slice()),
         (200, &b"\0\xff\0A\n"[..])
     );
-    // There is a row, and nothing in it to serve.
+    // The row exists, but its value is NULL.
     let nothing = fronted.get("of_nothing", "1").await;
     nothing.assert_problem(404, "no-such-key", &[]);
     let nobody = fronted.get("of_text", "2").await;
@@ -125,7 +125,7 @@ async fn a_key_of_any_type_finds_its_row() {
                 (200, "yes"),
                 "{group}: {answer:?}"
             );
-            // Beyond what the column can hold there is no row; that is no mistake.
+            // A key beyond the column's range has no row, and is not an error.
             if key_type == "bigint" {
                 let beyond = fronted.get(&group, "-9223372036854775808").await;
                 assert_eq!(beyond.status, 404, "{group}: {beyond:?}");

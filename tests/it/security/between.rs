@@ -1,4 +1,4 @@
-//! Connections between processes: a cluster that requires TLS, the way there and back, and its authorities' end.
+//! Connections between processes: a cluster that requires TLS, migration from plaintext, and CA rotation.
 
 use nix::sys::signal::Signal::SIGTERM;
 use serde_json::Value;
@@ -12,10 +12,10 @@ use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
 use crate::testkit::wait::{until, until_in};
 
-/// A life so short that certificates are renewed all the time.
+/// A lifetime so short that certificates are renewed constantly.
 const SHORT: &str = "tls.lifetime=10s";
 
-/// Certificates that are made anew while a test looks on.
+/// The number of certificate renewals that a test observes.
 const RENEWALS: f64 = 3.0;
 
 /// The files of a cluster whose processes have bundles.
@@ -62,7 +62,7 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
     })
     .await;
     load.stop().await.assert_none_failed();
-    // Deletes are answered, too, and a member's name is what its certificate says.
+    // Deletes succeed too, and a member's name is the one in its certificate.
     let status = grown.json(&["cluster", "status"]).await;
     let members = status["members"].as_array().expect("members");
     assert!(
@@ -81,7 +81,7 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
         "{audit}"
     );
 
-    // Whoever speaks plain text is turned away, and told what it lacks.
+    // A plaintext client is rejected, with an error that names what is missing.
     grown.bundle = None;
     let plain = grown.operate(&["cluster", "status"]).await;
     assert_eq!(plain.code, Some(1), "{}", plain.stdout);
@@ -89,7 +89,7 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
     let refusals = || refused(&grown, 0, "grpc", "plain_text");
     until_in("the refusal count", 1.0.., refusals).await;
 
-    // A frontend's bundle is none of a node's, and another cluster's is none of this.
+    // A frontend's bundle is not valid for a node, nor another cluster's for this one.
     let mistaken = grown
         .operate(&[
             "node",
@@ -113,7 +113,7 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
         .operate(&["cluster", "status", "--tls-bundle", "other/operator.pem"])
         .await;
     assert_eq!(stranger.code, Some(1), "{}", stranger.stdout);
-    // A frontend may look, and change nothing.
+    // A frontend may read the state, but not change it.
     let frontend = ["--tls-bundle", "certs/frontend.pem"];
     let looks = grown
         .operate(&[&["group", "list"][..], &frontend].concat())
@@ -130,8 +130,8 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
     );
 }
 
-/// Starts the processes of a cluster anew, one after the other, with another mode. Frontends that are not started anew
-/// serve all the while.
+/// Restarts the processes of a cluster one by one, with another TLS mode. Frontends that are not restarted keep serving
+/// throughout.
 async fn roll(grown: &mut Grown, mode: &str) {
     let nodes = grown.nodes.len();
     let processes = &mut **grown;
@@ -150,7 +150,11 @@ async fn roll(grown: &mut Grown, mode: &str) {
     let load = Load::start(&grown.all_http());
     for node in 0..nodes {
         grown.process(node).signal(SIGTERM);
-        let stopped = grown.nodes[node].take().expect("it runs").ended().await;
+        let stopped = grown.nodes[node]
+            .take()
+            .expect("the process is running")
+            .ended()
+            .await;
         assert_eq!(stopped.code, Some(0), "{}", stopped.stderr);
         grown.run(node);
         grown.complete(nodes).await;
@@ -165,7 +169,7 @@ async fn a_cluster_goes_from_plain_text_to_tls_under_load() {
     grown.bundle = None;
     serve(&mut grown, 2).await;
     roll(&mut grown, "migrate").await;
-    // Everybody can speak TLS now, and does.
+    // Every process now supports TLS, and uses it.
     grown.bundle = Some("certs/operator.pem");
     roll(&mut grown, "required").await;
     let status = grown.json(&["cluster", "status"]).await;
@@ -178,7 +182,7 @@ async fn a_cluster_goes_from_plain_text_to_tls_under_load() {
     assert_eq!(modes, ["required"; 3]);
 }
 
-/// Waits until a process has taken its source over so many times.
+/// Waits until a process has reloaded its certificate files this many times.
 async fn took_over(process: &Process, times: usize) {
     let told = "mTLS certificates reloaded";
     logs(process, told).await;
@@ -193,7 +197,7 @@ async fn took_over(process: &Process, times: usize) {
 
 #[tokio::test]
 async fn authorities_are_replaced_while_the_cluster_serves() {
-    // Renewed seldom, and looked after often enough for a test.
+    // Renewals are rare, but the files are checked often enough for a test.
     let mut grown = bundled(3, &["tls.lifetime=1m"]);
     serve(&mut grown, 2).await;
     let old = std::fs::read_to_string(grown.folder().join("certs/operator.pem")).unwrap();
@@ -218,7 +222,7 @@ async fn authorities_are_replaced_while_the_cluster_serves() {
     assert_eq!(old.code, Some(1), "{}", old.stdout);
     let new = grown.json(&["cluster", "status"]).await;
     assert_eq!(new["quorum"], true, "{new}");
-    // Raft's connections were made anew: the nodes still agree.
+    // Raft has reconnected, and the nodes still agree.
     grown.complete(3).await;
 }
 
@@ -248,7 +252,7 @@ async fn processes_have_certificates_of_another_authority_and_read_them_again() 
     took_over(grown.process(0), 1).await;
     load.go_on_for(100).await;
     load.stop().await.assert_none_failed();
-    // Another's certificate is not taken for one's own.
+    // A process does not accept another's certificate as its own.
     grown.set_nodes.push("process.id=n2".into());
     let args: Vec<_> = grown
         .set_nodes

@@ -1,4 +1,4 @@
-//! gcache's own commands as clients of a frontend that has TLS and wants tokens.
+//! gcache's own commands as clients of a frontend that uses TLS and requires tokens.
 
 use crate::harness::control::logs;
 use crate::harness::grown::Grown;
@@ -37,7 +37,7 @@ async fn commands_speak_tls_and_have_a_token() {
         (ended.stdout == "value-1").then_some(()).ok_or(ended)
     })
     .await;
-    // Another certificate takes the place of the first.
+    // A new certificate replaces the first.
     let next = rcgen::generate_simple_self_signed(vec![grown.http(0).ip().to_string()]).unwrap();
     grown.write("key.pem", &next.signing_key.serialize_pem());
     grown.write("cert.pem", &next.cert.pem());

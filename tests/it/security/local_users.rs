@@ -51,15 +51,16 @@ fn server(cluster: &Grown, command: &str) -> Process {
 }
 
 fn listening(process: &Process) -> Vec<SocketAddr> {
-    let process = procfs::process::Process::new(process.id().cast_signed()).expect("it runs");
+    let process =
+        procfs::process::Process::new(process.id().cast_signed()).expect("the process is running");
     let targets: Vec<_> = process
         .fd()
-        .expect("it runs")
+        .expect("the process is running")
         .flatten()
         .map(|it| it.target)
         .collect();
     let sockets = [
-        process.tcp().expect("it runs"),
+        process.tcp().expect("the process is running"),
         process.tcp6().unwrap_or_default(),
     ]
     .concat();
@@ -75,7 +76,10 @@ fn listening(process: &Process) -> Vec<SocketAddr> {
 async fn exchange(user: u32, server: SocketAddr, request: &[u8]) -> Vec<u8> {
     let socket = TcpSocket::new_v4().expect("a free descriptor");
     fchown(&socket, Some(user), None).expect("root may do so");
-    let mut stream = socket.connect(server).await.expect("it listens");
+    let mut stream = socket
+        .connect(server)
+        .await
+        .expect("the server is listening");
     // The server may have closed the connection already.
     let _reset = stream.write_all(request).await;
     let mut response = vec![0; 1024];

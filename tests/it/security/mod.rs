@@ -1,4 +1,4 @@
-//! Who is let in: certificates between processes, tokens of clients, and what neither sees.
+//! Authentication: certificates between processes, client tokens, and the redaction of secrets.
 
 mod authorities;
 mod between;

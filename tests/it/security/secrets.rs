@@ -1,4 +1,5 @@
-//! What a cluster with every secret configured leaves behind: logs, metrics, health, arguments, errors, printed settings.
+//! No secret leaks from a cluster with every secret configured, into logs, metrics, health checks, arguments, errors or
+//! printed settings.
 
 use std::fs;
 
@@ -18,7 +19,7 @@ const ROWS: &str = "
     CREATE ROLE reader LOGIN PASSWORD 'sesame-of-postgres';
     GRANT SELECT ON accounts TO reader;";
 
-/// The second's values are no text that can be served, and the database's errors have them.
+/// The second group's query fails on its values, and the database's errors quote them.
 const GROUPS: &str = "
 [groups.accounts]
 query = 'SELECT k, v FROM accounts WHERE k = ANY($1)'
@@ -29,12 +30,13 @@ query = 'SELECT k, (v::int)::text FROM accounts WHERE k = ANY($1)'
 ttl = '60s'
 ";
 
-/// Everything that the processes have shown, with where.
+/// All output of the processes, each with its source.
 async fn left_behind(grown: &Grown) -> Vec<(String, String)> {
     let mut left = Vec::new();
     let processes = grown.nodes.iter().flatten().chain(&grown.frontends);
     for process in processes {
-        let arguments = fs::read(format!("/proc/{}/cmdline", process.id())).expect("it runs");
+        let arguments =
+            fs::read(format!("/proc/{}/cmdline", process.id())).expect("the process is running");
         let arguments = String::from_utf8_lossy(&arguments).into_owned();
         left.push((format!("arguments of {}", process.name()), arguments));
         left.push((format!("log of {}", process.name()), process.stderr()));
@@ -66,7 +68,7 @@ async fn no_secret_no_key_and_no_value_is_left_behind() {
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     let bundle = |role: &str| {
         let path = grown.folder().join(format!("certs/{role}.pem"));
-        fs::read_to_string(path).expect("it was made")
+        fs::read_to_string(path).expect("the file was created")
     };
     let (node, frontend): (&'static str, &'static str) =
         (bundle("node").leak(), bundle("frontend").leak());

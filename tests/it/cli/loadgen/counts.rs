@@ -1,4 +1,4 @@
-//! What `gcache loadgen` counts at a cluster, and what it finds when it compares answers with the origin.
+//! What `gcache loadgen` counts against a cluster, and how it verifies responses against the origin.
 
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ async fn what_loadgen_counts_and_verifies_at_one_cluster() {
     );
 }
 
-/// Arguments for all frontends of a cluster and its usual rows; `key-0` is never asked for.
+/// Arguments for all frontends of a cluster and its default rows. `key-0` is never requested.
 fn rows_of(cluster: &Cluster) -> String {
     let urls: String = cluster
         .all_http()
@@ -54,7 +54,7 @@ async fn an_open_loop_counts_what_the_frontends_count(cluster: &Cluster) {
         counted.push(frontend_requests(cluster, index).await - before);
     }
     assert_eq!(counted.iter().sum::<f64>(), 1000.0, "{counted:?}");
-    // They take turns, except while connections are being opened on a busy machine.
+    // Requests are round-robin, except while connections are being opened on a busy machine.
     assert!(counted.iter().all(|count| *count > 300.0), "{counted:?}");
     let loaded = cluster.loaded_keys().await - loaded;
     let replies = |how: &str| number(&report, &format!("/replies/{how}"));
@@ -168,7 +168,7 @@ async fn what_was_served_is_what_the_origin_has(cluster: &Cluster) {
     );
 }
 
-/// The last claim: nodes have read the rows that it changes, and nobody reads them again.
+/// Must be last: it changes rows that the nodes have already loaded and do not reload.
 async fn a_row_that_differs_is_found_and_ends_the_run_with_1(cluster: &Cluster) {
     let path = cluster.folder().join("rows.jsonl");
     let rows = std::fs::read_to_string(&path).unwrap();

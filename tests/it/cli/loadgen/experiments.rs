@@ -1,4 +1,4 @@
-//! `gcache loadgen --experiment`: it does to processes what it says, and its report tells what came of it.
+//! `gcache loadgen --experiment`: it injects the scenario's faults, and reports their effects.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ use crate::harness::setup::Setup;
 use crate::testkit::http::get;
 use crate::testkit::wait::until;
 
-/// Groups that only PostgreSQL can have: the tests' origin asks the experiment for a group that is there.
+/// Groups that only PostgreSQL can serve. With the tests' origin, the experiment must be given an existing group.
 const GROUPS: &str = r#"
 question = "?"
 groups = '''
@@ -87,7 +87,7 @@ after = [""]
 below = 25
 "#;
 
-/// Ends processes that run in a folder and that this test has not begun itself.
+/// Kills the processes in a folder that this test did not start itself.
 struct Sweep(PathBuf);
 
 impl Drop for Sweep {
@@ -116,7 +116,7 @@ async fn an_experiment_kills_a_process_begins_it_again_and_tells_what_clients_sa
     );
     let _sweep = Sweep(cluster.folder().to_owned());
     let running = spawn(cluster.folder(), &args);
-    // Prometheus finds its metrics where it finds those of nodes.
+    // Prometheus discovers its metrics through the same endpoint as those of nodes.
     let found = until("nodes list the experiment", async || {
         let listed = get(cluster.node_admin(0), "/targets").await.text();
         let listed: Value = serde_json::from_str(&listed).map_err(|error| error.to_string())?;
@@ -127,7 +127,7 @@ async fn an_experiment_kills_a_process_begins_it_again_and_tells_what_clients_sa
     })
     .await;
     let fault = r#"gcache_fault_active_info{node="loadgen",fault="kill-follower""#;
-    until("it shows what it does", async || {
+    until("the experiment's metrics show its progress", async || {
         let text = get(found.parse().unwrap(), "/metrics").await.text();
         let has_load = text.contains("gcache_experiment_second_hit_ratio{");
         (text.contains(fault) && has_load).then_some(()).ok_or(text)

@@ -17,7 +17,7 @@ const ONE_REQUEST: &str = "--rate 1 --duration 100ms";
 /// Starts a server that answers its n-th request with the n-th status and repeats the last. `None` never answers.
 async fn server(statuses: &'static [Option<u16>]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("the listener is bound");
     let requests = Arc::new(AtomicUsize::new(0));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

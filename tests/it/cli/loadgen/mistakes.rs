@@ -1,4 +1,4 @@
-//! `gcache loadgen` with nobody to ask, and with flags that are wrong.
+//! `gcache loadgen` with an unreachable target or invalid flags.
 
 use tempfile::TempDir;
 

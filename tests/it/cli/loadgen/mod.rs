@@ -1,4 +1,4 @@
-//! `gcache loadgen`: what it counts is what happened, and a stall cannot hide from it.
+//! `gcache loadgen`: its counts are accurate, and it does not hide stalls.
 
 mod counts;
 mod experiments;
@@ -22,7 +22,7 @@ async fn run(dir: &Path, args: &str) -> Ended {
     spawn(dir, args).ended().await
 }
 
-/// The JSON that `--json report.json` left; panics if the run failed.
+/// The JSON that `--json report.json` wrote. Panics if the run failed.
 fn report(dir: &Path, ended: &Ended) -> Value {
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stdout, ended.stderr);
     read(&dir.join("report.json"))

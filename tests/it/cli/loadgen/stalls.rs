@@ -1,4 +1,5 @@
-//! `gcache loadgen` at servers that stall, close, babble or never answer, and what an interrupt leaves.
+//! `gcache loadgen` against servers that stall, close, send garbage or never respond, and its report after an
+//! interrupt.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,15 +13,15 @@ use tokio::time::sleep;
 use super::{number, read, report, run, spawn};
 use crate::testkit::wait::until;
 
-/// How long the server of a test says nothing.
+/// How long a test's server stalls.
 const STALL: Duration = Duration::from_secs(1);
 
-/// A server that answers every request with an empty 200; the one with this number, over all
-/// connections, after `stall`. Tells how many it was asked.
+/// Starts a server that responds to every request with an empty 200. Request number `stalls_at`, counted over all
+/// connections, is delayed by `stall`. Also returns the request count.
 async fn server(stalls_at: u64, stall: Duration) -> (SocketAddr, watch::Receiver<u64>) {
     let listener = TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("the listener is bound");
     let (asked, seen) = watch::channel(0_u64);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -67,12 +68,12 @@ async fn a_stall_shows_in_the_p99_of_an_open_loop_and_hides_in_a_closed_one() {
             assert_eq!(
                 number(&report, "/requests"),
                 600,
-                "none was left out: {report:#}"
+                "no request was omitted: {report:#}"
             );
             assert_eq!(
                 number(&report, "/connects"),
                 1,
-                "the bound holds: {report:#}"
+                "the limit holds: {report:#}"
             );
             assert!(number(&report, "/late_requests") >= 150, "{report:#}");
             assert!(number(&report, "/greatest_lag_us") > 900_000, "{report:#}");

@@ -191,7 +191,7 @@ async fn http_caching(f: &Followed, writer: &Client) {
             .await?;
         connection.head().await
     };
-    let head = in_time("HEAD is answered", head)
+    let head = in_time("HEAD gets a response", head)
         .await
         .expect("the frontend listens");
     assert_eq!(

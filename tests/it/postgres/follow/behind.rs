@@ -52,7 +52,7 @@ async fn a_stalled_stream_never_yields_an_unmarked_stale_read() {
         ..Options::default()
     };
     let (folder, postgres) = logical_server(&options);
-    let replica_folder = tempfile::tempdir().expect("there is room for a directory");
+    let replica_folder = tempfile::tempdir().expect("a temporary directory can be created");
     let replica = postgres.replica(replica_folder.path(), &["wal_level=logical"]);
     let replicas = format!("origin.replicas={}", origin_url(&[&replica]));
     let options = Options {
@@ -139,7 +139,7 @@ async fn consistent_reads_use_the_primary(f: &Followed) {
     }
     let uncached = get_with(f, "tolerant/1", &[(AFTER, &token), ONLY_IF_CACHED]).await;
     uncached.assert_problem(504, "not-cached", &[]);
-    // Within its bound, a plain read is still served from the entry that these reads passed over.
+    // Within its bound, a plain read is still served from the entry that these reads bypassed.
     f.get("tolerant", "1").await.assert_value("old");
     assert!(
         f.metric("gcache_changes_reads_total", &["outcome=\"primary\""])

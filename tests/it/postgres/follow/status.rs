@@ -37,7 +37,7 @@ async fn status_readiness_and_metrics_show_whether_a_group_is_current_and_why_no
         let group = &status["groups"][0];
         status["spare_ready"] == true && group["behind"] == false && group["state"] == "following"
     };
-    let status = followed.until_status("all is well", is_healthy).await;
+    let status = followed.until_status("healthy", is_healthy).await;
     assert_eq!(status["state"], "streaming", "{status}");
     assert_ne!(status["reader"], status["spare"]);
     let slot = status["slot"].as_str().expect("the reader has a slot");

@@ -46,7 +46,7 @@ struct Lab {
 impl Lab {
     /// Starts a server with the certificate `good`, which trusts the client certificates of `ca`.
     async fn start(settings: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("the machine has room for files");
+        let folder = tempfile::tempdir().expect("a temporary folder can be created");
         let mut script = Command::new("sh");
         script.args(["-ec", include_str!("certificates.sh")]);
         let output = script
@@ -139,7 +139,7 @@ impl Lab {
                 self.folder
                     .path()
                     .to_str()
-                    .expect("the folder's name is text"),
+                    .expect("the folder's name is UTF-8"),
             )
     }
 

@@ -163,7 +163,7 @@ async fn a_single_process_adopts_the_settings_of_its_role() {
     );
     let args: Vec<_> = args.split(' ').collect();
     cluster.nodes[0] = Some(Start::new("n1", cluster.folder()).gcache(&args));
-    until("it listens", async || {
+    until("the server is listening", async || {
         tokio::net::TcpStream::connect((host, RESP)).await
     })
     .await;
