@@ -1,6 +1,7 @@
 //! Invalidation from the WAL: the reader, its spare, and the link between the reader and every node.
 
 mod check;
+mod context;
 mod hub;
 mod lag;
 mod learners;

@@ -3,31 +3,24 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::context::{Assignment, Context, RegisterMetrics};
 use super::hub::Hub;
 use super::metrics::ReaderMetrics;
 use super::spare::HeldCopy;
 use super::{reader, spare, unwritable};
-use crate::changes::Snapshot;
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::member::Proposer;
 use crate::origin::Backend;
-use crate::origin::changes::ChangeSource;
-use crate::raft::log::Ident;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
-use crate::topology::model::changes::Assignee;
 use crate::topology::view::View;
-
-/// Identifies gcache's slots in `pg_replication_slots`.
-const SLOT_PREFIX: &str = "gcache";
 
 /// Dependencies of the reader and the spare.
 pub(in crate::node) struct RolesContext {
@@ -37,34 +30,6 @@ pub(in crate::node) struct RolesContext {
     pub(in crate::node) tracker: ChangeTracker,
     pub(in crate::node) hub: Hub,
     pub(in crate::node) clock: Clock,
-}
-
-type RegisterMetrics = Box<dyn FnOnce() -> ReaderMetrics + Send>;
-
-/// State that persists across terms.
-pub(super) struct Context {
-    pub(super) proposer: Proposer,
-    views: watch::Receiver<Arc<View>>,
-    /// The change source, or the reason why this node's origin cannot be followed.
-    pub(super) source: Result<ChangeSource, String>,
-    pub(super) tracker: ChangeTracker,
-    pub(super) hub: Hub,
-    pub(super) clock: Clock,
-    pub(super) metrics: LazyLock<ReaderMetrics, RegisterMetrics>,
-    pub(super) publication: String,
-    pub(super) max_retained_bytes: u64,
-    pub(super) max_pending_bytes: usize,
-    pub(super) leave_timeout: Duration,
-    /// The snapshot of the reader's latest probe, until the check for unwritable tables takes it.
-    pub(super) probed_snapshot: Mutex<Option<Snapshot>>,
-}
-
-/// One role in one term.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Assignment {
-    pub(super) ident: Ident,
-    pub(super) term: u64,
-    is_reader: bool,
 }
 
 /// Starts the task, which opens no connection until the node has a role.
@@ -145,50 +110,5 @@ async fn run_role(
             *copy = None;
             pending().await
         }
-    }
-}
-
-impl Context {
-    /// The newest view.
-    pub(super) fn view(&self) -> Arc<View> {
-        self.views.borrow().clone()
-    }
-
-    pub(super) fn views(&self) -> watch::Receiver<Arc<View>> {
-        self.views.clone()
-    }
-
-    /// Waits for a view that satisfies `condition`, which may be the current one. Cancel-safe.
-    pub(super) async fn until_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
-        let mut views = self.views();
-        let result = views.wait_for(|view| condition(view)).await;
-        let result = result.map(|view| Arc::clone(&view));
-        result.expect("the proposer keeps the sender of the views alive")
-    }
-
-    pub(super) fn is_reader(&self, view: &View) -> bool {
-        self.assignment(view).is_some_and(|it| it.is_reader)
-    }
-
-    fn assignment(&self, view: &View) -> Option<Assignment> {
-        let (ident, changes) = (self.proposer.ident()?, view.changes());
-        let assignee = Some(Assignee {
-            node: ident.node,
-            incarnation: ident.incarnation,
-        });
-        (changes.reader == assignee || changes.spare == assignee).then_some(Assignment {
-            ident,
-            term: changes.term,
-            is_reader: changes.reader == assignee,
-        })
-    }
-}
-
-impl Assignment {
-    /// Generates a unique slot name, so that a spare never copies a same-named slot of another stream.
-    pub(super) fn new_slot_name(&self) -> String {
-        let cluster: String = self.ident.cluster.to_string().chars().take(8).collect();
-        let (term, nonce) = (self.term, fastrand::u64(..));
-        format!("{SLOT_PREFIX}_{cluster}_{term}_{nonce:016x}")
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::roles::{Assignment, Context};
+use super::context::{Assignment, Context};
 use crate::changes::takeover::{SlotCopy, exceeds_retention};
 use crate::membership::leave::READER_CATCH_UP_MS;
 use crate::origin::changes::{ChangeError, ChangeErrorKind, ChangeSource, Slot};

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-// A cycle: `roles` starts this task.
-use super::roles::Context;
+use super::context::Context;
 use crate::changes::Snapshot;
 use crate::node::diagnostics::audit::abridged;
 use crate::origin::Backend;

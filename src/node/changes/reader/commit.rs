@@ -13,7 +13,7 @@ use crate::clock::unix_ms;
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::membership::Reason;
 use crate::net::jittered;
-use crate::node::changes::roles::{Assignment, Context};
+use crate::node::changes::context::{Assignment, Context};
 use crate::statements::Derivation;
 use crate::statements::learning::learner::Update;
 use crate::task::boxed;

@@ -10,18 +10,26 @@ use tokio::time::Instant;
 
 use super::commit::Committer;
 use super::connection::{Database, transient};
-// A cycle: these modules own state that the tasks share.
-use super::settings::KnownSettings;
 use super::statements::StatementGroup;
 use crate::changes::distrust::Distrust;
 use crate::changes::{GroupStart, Position};
 use crate::ids::{GroupId, NodeId};
+use crate::origin::changes::{SessionSettings, SettingNames, SettingsVersion};
 use crate::origin::follow::{FollowError, ResolvedGroup};
 use crate::topology::model::changes::Started;
 
 /// Backoff range for checks for open write transactions. Each check briefly blocks the server's lock manager.
 pub(super) const MIN_WRITERS_PAUSE: Duration = Duration::from_millis(50);
 pub(super) const MAX_WRITERS_PAUSE: Duration = Duration::from_secs(2);
+
+/// The last reading of the database settings, which the groups of a stream share.
+pub(super) struct KnownSettings {
+    pub(super) version: SettingsVersion,
+    /// `None` if the server has refused a query.
+    pub(super) found: Option<(SettingNames, SessionSettings)>,
+    pub(super) read_at: Instant,
+    pub(super) checked_at: Instant,
+}
 
 /// The driver's response to the latest schema change of a group.
 #[derive(Clone)]

@@ -20,7 +20,7 @@ use super::{revision, settings};
 use crate::changes::takeover::restart;
 use crate::changes::{GroupStart, Position};
 use crate::ids::{Epoch, GroupId};
-use crate::node::changes::roles::Context;
+use crate::node::changes::context::Context;
 use crate::node::changes::status::GroupStatus;
 use crate::origin::follow::{FollowError, ResolvedGroup, Writers};
 use crate::task::boxed;

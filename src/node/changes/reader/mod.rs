@@ -15,9 +15,9 @@ mod progress;
 mod revision;
 mod settings;
 mod setup;
+mod spare_reports;
 mod statements;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
@@ -30,17 +30,16 @@ use self::commit::Committer;
 use self::driver::Driver;
 use self::error::ReaderError;
 use self::setup::OpenedStream;
-use super::roles::{Assignment, Context};
+use self::spare_reports::{SpareReports, has_caught_up, has_spare, is_settled, spare_status};
+use super::context::{Assignment, Context};
 use super::spare::{HeldCopy, is_reader_leaving};
 use super::status::Phase;
-use crate::ids::NodeId;
 use crate::membership::leave::{READER_ANNOUNCE_MS, READER_CATCH_UP_MS, READER_HANDOVER_MS};
 use crate::net::jittered;
 use crate::origin::changes::ChangeErrorKind;
 use crate::rpc::changes::SpareStatus;
 use crate::task::boxed;
 use crate::topology::model::changes::READER_CONNECTIONS;
-use crate::topology::view::View;
 
 /// The backoff range for attempts to obtain a slot.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
@@ -57,9 +56,6 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Minimum term duration, which limits the rate of reader changes when every stream fails immediately.
 const MIN_TERM: Duration = Duration::from_secs(1);
-
-/// The latest report of each node that is or was the spare in this term.
-type SpareReports = BTreeMap<NodeId, SpareStatus>;
 
 /// Runs the reader for the assignment's term, until cancelled. `copy` carries a slot copy from the previous term,
 /// and into the next.
@@ -227,35 +223,4 @@ impl Term<'_> {
         tracing::info!("handing the change stream over to the spare");
         self.committer.resign().await;
     }
-}
-
-fn has_spare(view: &View) -> bool {
-    view.changes().spare.is_some()
-}
-
-/// Whether waiting for the spare is pointless, because it has a slot copy or cannot get one.
-fn is_settled(status: &SpareStatus) -> bool {
-    matches!(
-        status,
-        SpareStatus::Ready { .. } | SpareStatus::Refused { .. }
-    )
-}
-
-/// Whether the spare has caught up, or cannot.
-fn has_caught_up(status: &SpareStatus) -> bool {
-    is_settled(status)
-        && !matches!(
-            status,
-            SpareStatus::Ready {
-                will_catch_up: true,
-                ..
-            }
-        )
-}
-
-/// The status of the view's spare.
-fn spare_status(reports: &SpareReports, view: &View) -> SpareStatus {
-    let spare = view.changes().spare;
-    let report = spare.and_then(|spare| reports.get(&spare.node));
-    report.cloned().unwrap_or_default()
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::connection::{Database, transient, with_query_timeout};
-use super::context::StreamContext;
+use super::context::{KnownSettings, StreamContext};
 use super::statements::can_admit;
-use crate::origin::changes::{SessionSettings, SettingNames, SettingsVersion};
+use crate::origin::changes::SettingsVersion;
 use crate::origin::follow::FollowError;
 use crate::statements::comparison::{COMPARISON_VERSION, Comparison};
 use crate::task::boxed;
@@ -23,15 +23,6 @@ const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often they are tried again after the server has refused a query, which it logs.
 const REFUSED_INTERVAL: Duration = Duration::from_mins(1);
-
-/// The last reading, which the groups of a stream share.
-pub(super) struct KnownSettings {
-    version: SettingsVersion,
-    /// `None` if the server has refused a query.
-    found: Option<(SettingNames, SessionSettings)>,
-    read_at: Instant,
-    checked_at: Instant,
-}
 
 /// Returns when the group is a statement group that must restart with another comparison, or with admissions.
 pub(super) async fn until_changed(

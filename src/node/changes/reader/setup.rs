@@ -12,7 +12,7 @@ use super::statements::{StatementGroup, can_admit};
 use crate::changes::Lsn;
 use crate::changes::takeover::{continues, is_usable};
 use crate::ids::GroupId;
-use crate::node::changes::roles::{Assignment, Context};
+use crate::node::changes::context::{Assignment, Context};
 use crate::node::changes::spare::HeldCopy;
 use crate::node::changes::status::{GroupStatus, Phase};
 use crate::origin::changes::{ChangeSource, Horizon, ProbeConnection, ReplicationStream, Slot};

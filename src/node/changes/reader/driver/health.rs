@@ -9,7 +9,7 @@ use crate::membership::leave::READER_HANDOVER_MS;
 use crate::node::changes::reader::error::{ReaderError, check_health};
 use crate::node::changes::reader::jobs::Job;
 use crate::node::changes::reader::progress::publish_blocking;
-use crate::node::changes::reader::{has_spare, is_settled, spare_status};
+use crate::node::changes::reader::spare_reports::{has_spare, is_settled, spare_status};
 use crate::origin::changes::{BlockingTransaction, Health};
 use crate::rpc::changes::SpareStatus;
 
