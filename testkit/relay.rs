@@ -1,11 +1,11 @@
-//! A TCP proxy in front of PostgreSQL, which can switch servers, lose changes, hold requests and count round trips.
+//! A TCP relay that can switch servers, lose changes, hold requests, silence connections and count round trips.
 //!
-//! Its clients must not use TLS. It runs on threads, so that it keeps working while a test blocks.
+//! It runs on threads, so that it keeps working while a test blocks.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::thread::{sleep, spawn};
+use std::thread::{park, sleep, spawn};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,15 +16,16 @@ use super::postgres::Postgres;
 /// The offset of the `pgoutput` message in a `CopyData` message's body.
 const PGOUTPUT_OFFSET: usize = 25;
 
-/// A running proxy. It stops accepting connections when dropped.
+/// A running relay. It stops accepting connections when dropped.
 pub(crate) struct Relay {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
 
+#[derive(Default)]
 struct State {
     /// `None` once the relay is dropped.
-    port: Option<u16>,
+    target: Option<SocketAddr>,
     /// The OID of a table whose updates are lost on the streams that began before this time.
     muted: Option<(u32, Instant)>,
     /// A text, and the number of round trips that have sent it.
@@ -32,28 +33,37 @@ struct State {
     /// The text of the next request to hold.
     hold: Option<&'static str>,
     is_holding: bool,
+    /// Only connections that were opened in this generation carry data.
+    generation: usize,
 }
 
 impl Relay {
-    /// Listens at `address`, whose port may be 0.
+    /// Relays `address`, whose port may be 0, to `server`. It parses the responses, so clients must not use TLS.
     pub(crate) fn start(address: impl Into<SocketAddr>, server: &Postgres) -> Self {
-        let listener = TcpListener::bind(address.into()).expect("the address is free");
+        Self::listen(address.into(), address_of(server), false)
+    }
+
+    /// Relays any protocol from a free port of `host` to `target`. Like a NAT gateway without hairpinning, it closes
+    /// connections from the target's own IP address.
+    pub(crate) fn gateway(host: Ipv4Addr, target: SocketAddr) -> Self {
+        Self::listen((host, 0).into(), target, true)
+    }
+
+    fn listen(address: SocketAddr, target: SocketAddr, is_gateway: bool) -> Self {
+        let listener = TcpListener::bind(address).expect("the address is free");
         let address = listener.local_addr().expect("it is bound");
         let state = Arc::new(Mutex::new(State {
-            port: Some(port(server)),
-            muted: None,
-            counted: None,
-            hold: None,
-            is_holding: false,
+            target: Some(target),
+            ..State::default()
         }));
         let shared = Arc::clone(&state);
         spawn(move || {
             for client in listener.incoming().flatten() {
-                let Some(port) = shared.lock().port else {
+                let Some(target) = shared.lock().target else {
                     return;
                 };
                 let shared = Arc::clone(&shared);
-                spawn(move || relay(&client, port, &shared));
+                spawn(move || relay(&client, target, is_gateway, &shared));
             }
         });
         Self { address, state }
@@ -65,7 +75,12 @@ impl Relay {
 
     /// Sends new connections to `server`. Open ones stay where they are.
     pub(crate) fn redirect(&self, server: &Postgres) {
-        self.state.lock().port = Some(port(server));
+        self.state.lock().target = Some(address_of(server));
+    }
+
+    /// Stops all traffic on the open connections without closing them. New connections work.
+    pub(crate) fn silence(&self) {
+        self.state.lock().generation += 1;
     }
 
     /// Starts to count the round trips that send `text`, and returns the previous count.
@@ -96,32 +111,68 @@ impl Relay {
 impl Drop for Relay {
     fn drop(&mut self) {
         self.release();
-        self.state.lock().port = None;
+        self.state.lock().target = None;
         let _woken = TcpStream::connect(self.address);
     }
 }
 
-fn port(server: &Postgres) -> u16 {
-    server.port().parse().expect("a port is a number")
+/// Reads one end of a connection. Once that is silenced, a read never returns, so not even EOF is forwarded.
+struct Reader<'a> {
+    stream: &'a TcpStream,
+    generation: usize,
+    state: &'a Mutex<State>,
 }
 
-fn relay(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> {
-    let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+impl Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let result = self.stream.read(buffer);
+        while self.state.lock().generation != self.generation {
+            park();
+        }
+        result
+    }
+}
+
+fn address_of(server: &Postgres) -> SocketAddr {
+    let port: u16 = server.port().parse().expect("a port is a number");
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+fn relay(
+    mut client: &TcpStream,
+    target: SocketAddr,
+    is_gateway: bool,
+    state: &Mutex<State>,
+) -> io::Result<()> {
+    if is_gateway && client.peer_addr()?.ip() == target.ip() {
+        return Ok(());
+    }
+    let generation = state.lock().generation;
+    let server = TcpStream::connect(target)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+    let [requests, mut responses] = [client, &server].map(|stream| Reader {
+        stream,
+        generation,
+        state,
+    });
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let _ended = forward_requests(client, &server, state);
+            let _ended = forward_requests(requests, &server, state);
             let _closed = server.shutdown(Shutdown::Write);
         });
-        let _ended = forward_responses(&server, client, state);
+        let _ended = if is_gateway {
+            io::copy(&mut responses, &mut client).map(drop)
+        } else {
+            forward_responses(responses, client, state)
+        };
         client.shutdown(Shutdown::Both)
     })
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on its own thread")]
 fn forward_requests(
-    mut client: &TcpStream,
+    mut client: Reader<'_>,
     mut server: &TcpStream,
     state: &Mutex<State>,
 ) -> io::Result<()> {
@@ -149,7 +200,7 @@ fn forward_requests(
 }
 
 fn forward_responses(
-    server: &TcpStream,
+    server: Reader<'_>,
     client: &TcpStream,
     state: &Mutex<State>,
 ) -> io::Result<()> {

@@ -4,9 +4,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde_json::{Value, json};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 
 use super::renewal::with_bundles;
 use crate::harness::control::logs;
@@ -17,59 +14,42 @@ use crate::testkit::address::{ADMIN, GRPC, RAFT};
 use crate::testkit::http::{get, try_ask};
 use crate::testkit::process::Start;
 use crate::testkit::processes::Seeds;
+use crate::testkit::relay::Relay;
 use crate::testkit::wait::until;
 
 /// A NAT gateway without hairpinning: it forwards ports of one address, except for the process behind each port.
 struct Gateway {
     address: Ipv4Addr,
-    forwarders: JoinSet<()>,
+    relays: Vec<Relay>,
 }
 
 impl Gateway {
     fn new(address: Ipv4Addr) -> Self {
-        let forwarders = JoinSet::new();
-        Self {
-            address,
-            forwarders,
-        }
+        let relays = Vec::new();
+        Self { address, relays }
     }
 
     /// Forwards a free port to `target`, and returns it.
-    async fn publish(&mut self, target: SocketAddr) -> u16 {
-        let listener = TcpListener::bind((self.address, 0)).await;
-        let listener = listener.expect("a port is free");
-        let port = listener.local_addr().expect("it is bound").port();
-        self.forwarders.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((client, source)) = listener.accept().await {
-                if source.ip() != target.ip() {
-                    connections.spawn(forward(client, target));
-                }
-            }
-        });
+    fn publish(&mut self, target: SocketAddr) -> u16 {
+        let relay = Relay::gateway(self.address, target);
+        let port = relay.address().port();
+        self.relays.push(relay);
         port
     }
 
     /// Publishes the ports of every node.
-    async fn publish_nodes(&mut self, cluster: &Grown) -> Vec<Published> {
+    fn publish_nodes(&mut self, cluster: &Grown) -> Vec<Published> {
         let mut nodes = Vec::new();
         for &host in &cluster.hosts {
             nodes.push(Published {
                 host: self.address,
-                grpc: self.publish((host, GRPC).into()).await,
-                raft: self.publish((host, RAFT).into()).await,
-                admin: self.publish((host, ADMIN).into()).await,
+                grpc: self.publish((host, GRPC).into()),
+                raft: self.publish((host, RAFT).into()),
+                admin: self.publish((host, ADMIN).into()),
             });
         }
         nodes
     }
-}
-
-async fn forward(mut client: TcpStream, target: SocketAddr) -> std::io::Result<()> {
-    let mut server = TcpStream::connect(target).await?;
-    client.set_nodelay(true)?;
-    server.set_nodelay(true)?;
-    copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
 
 /// A node's ports on the gateway.
@@ -145,12 +125,12 @@ async fn a_cluster_with_mtls_runs_and_restarts_behind_forwarded_ports() {
     // The checker would hide a lost invalidation.
     cluster.set = vec!["changes.checks_per_second=0".into()];
     let mut gateway = Gateway::new(cluster.place.outside());
-    let nodes = gateway.publish_nodes(&cluster).await;
+    let nodes = gateway.publish_nodes(&cluster);
     let seeds = nodes.iter().map(|it| format!("{}:{}", it.host, it.grpc));
     cluster.seeds = Seeds::Text(seeds.collect::<Vec<_>>().join(",").leak());
     // Without --bootstrap, a cluster forms only if the nodes recognize themselves among the seeds.
     run_nodes(&mut cluster, &nodes);
-    let frontend_admin = gateway.publish(cluster.frontend_admin(0)).await;
+    let frontend_admin = gateway.publish(cluster.frontend_admin(0));
     cluster.set_frontends.extend([
         format!("process.advertise_host={}", gateway.address),
         format!("process.advertise_admin_port={frontend_admin}"),
@@ -182,7 +162,7 @@ async fn a_cluster_with_mtls_runs_and_restarts_behind_forwarded_ports() {
     cluster.kill(&[0, 1, 2]);
     drop(gateway);
     let mut gateway = Gateway::new(cluster.elsewhere(0));
-    let nodes = gateway.publish_nodes(&cluster).await;
+    let nodes = gateway.publish_nodes(&cluster);
     cluster.seeds = Seeds::All;
     run_nodes(&mut cluster, &nodes);
     until_advertised(&cluster, &nodes).await;

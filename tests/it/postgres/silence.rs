@@ -1,64 +1,19 @@
-//! Connections that fall silent without ending, as behind a firewall or a proxy that forgot them.
+//! Connections that stop carrying data without closing, as when a firewall or proxy drops their state.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use std::net::Ipv4Addr;
 
 use crate::harness::fronted::{Fronted, server, table};
+use crate::testkit::relay::Relay;
 use crate::testkit::wait::until;
-
-/// Passes bytes on to `server`, until it is told to keep all that come on the connections that there
-/// are. Their ends notice nothing. Connections that come later are passed on.
-struct Proxy {
-    address: SocketAddr,
-    silence: Arc<Notify>,
-}
-
-impl Proxy {
-    async fn start(server: String) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await;
-        let listener = listener.expect("loopback has a free port");
-        let silence = Arc::new(Notify::new());
-        let proxy = Self {
-            address: listener.local_addr().expect("it is bound"),
-            silence: Arc::clone(&silence),
-        };
-        tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                if let Ok(far) = TcpStream::connect(&server).await {
-                    tokio::spawn(pass(near, far, Arc::clone(&silence)));
-                }
-            }
-        });
-        proxy
-    }
-
-    fn fall_silent(&self) {
-        self.silence.notify_waiters();
-    }
-}
-
-async fn pass(mut near: TcpStream, mut far: TcpStream, silence: Arc<Notify>) {
-    let told = silence.notified();
-    tokio::select! {
-        _ended = copy_bidirectional(&mut near, &mut far) => {}
-        () = told => {
-            // Both stay open as long as the test runs.
-            std::future::pending::<()>().await;
-        }
-    }
-}
 
 #[tokio::test]
 async fn a_connection_that_fell_silent_is_used_once_more_at_most() {
     let sql = "create table rows (k text primary key, v text); \
         insert into rows select n, n from generate_series(1, 999) n";
     let (folder, postgres) = server(sql, &[], None);
-    let proxy = Proxy::start(format!("127.0.0.1:{}", postgres.port())).await;
-    let url = format!("postgres://postgres:gcache@{}/postgres", proxy.address);
+    let relay = Relay::start((Ipv4Addr::LOCALHOST, 0), &postgres);
+    let address = relay.address();
+    let url = format!("postgres://postgres:gcache@{address}/postgres?sslmode=disable");
     let groups = table("rows", "rows", "k", "v") + &table("late", "late", "k", "v");
     let set = [
         "origin.max_connections=1",
@@ -74,13 +29,13 @@ async fn a_connection_that_fell_silent_is_used_once_more_at_most() {
         "create table late (k text primary key, v text); insert into late select * from rows";
     fronted.postgres.sql(later);
 
-    // The statement of one group is known by then, that of the other has yet to be made.
+    // The statement of `rows` is already prepared, and that of `late` is not.
     for group in ["late", "rows"] {
-        proxy.fall_silent();
-        let mut asked = 1;
+        relay.silence();
+        let mut key = 1;
         until(&format!("{group} is served"), async || {
-            asked += 1;
-            let answer = fronted.get(group, &asked.to_string()).await;
+            key += 1;
+            let answer = fronted.get(group, &key.to_string()).await;
             if answer.status == 200 {
                 Ok(())
             } else {
@@ -88,6 +43,6 @@ async fn a_connection_that_fell_silent_is_used_once_more_at_most() {
             }
         })
         .await;
-        assert!(asked <= 6, "{group}: {asked} were asked for");
+        assert!(key <= 6, "{group}: not served until key {key}");
     }
 }
