@@ -210,7 +210,7 @@ impl Run {
             let file = file?;
             std::fs::copy(file.path(), out.join(file.file_name()))?;
         }
-        Ok(())
+        store_as_one_line(&out)
     }
 }
 
@@ -241,6 +241,15 @@ fn start_runner(testbed: &Testbed<'_>, description: &str) -> Process {
         .gcache(&args)
 }
 
+/// Joins the lines of `report.json`, which gcache pretty-prints. Unlike parsing, this keeps the key order and the
+/// notation of the numbers. A JSON string contains no raw newline.
+fn store_as_one_line(directory: &Path) -> anyhow::Result<()> {
+    let path = directory.join("report.json");
+    let text = std::fs::read_to_string(&path)?;
+    let line: String = text.lines().map(str::trim).collect();
+    Ok(std::fs::write(path, line + "\n")?)
+}
+
 /// Reads the report of a complete run.
 fn read(directory: &Path) -> anyhow::Result<Report> {
     let path = directory.join("report.json");
@@ -264,6 +273,7 @@ fn summarize(args: &Args) -> anyhow::Result<()> {
                 "{}",
                 String::from_utf8_lossy(&output.stderr)
             );
+            store_as_one_line(&path)?;
         }
         let suffix = if run.variant == COLD { " (cold)" } else { "" };
         let label = format!("{}{suffix}", run.setup.name);

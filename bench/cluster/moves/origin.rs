@@ -1,4 +1,4 @@
-//! A PostgreSQL of our own, as far away as a database in the next building.
+//! A temporary PostgreSQL server behind a relay that adds network latency.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -9,8 +9,8 @@ use anyhow::Context;
 use super::relay::Relay;
 use crate::testkit::postgres::Postgres;
 
-/// What the way to it and back takes on top of the machine's own.
-const ADDED: Duration = Duration::from_millis(5);
+/// The latency that the relay adds to each round trip.
+const ADDED_ROUND_TRIP: Duration = Duration::from_millis(5);
 
 /// The size of every value.
 const VALUE_BYTES: u64 = 200;
@@ -25,13 +25,13 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// Starts one with this many rows, whose keys are 1 and up, and its relay at an address. Its files go into
-    /// `folder`. It panics where PostgreSQL does not start.
+    /// Starts a server in `folder` with the keys 1 to `keys`, and its relay on the address `relay`. Panics if
+    /// PostgreSQL fails to start.
     pub(crate) fn start(folder: &Path, keys: u64, relay: Ipv4Addr) -> anyhow::Result<Self> {
         let postgres = Postgres::start(folder, &[MAX_CONNECTIONS], None);
         let port = postgres.port().parse().context("a port is a number")?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let relay = Relay::start(relay, address, ADDED / 2)?;
+        let relay = Relay::start(relay, address, ADDED_ROUND_TRIP / 2)?;
         postgres.sql(&format!(
             "create table rows (k bigint primary key, v text not null); \
              insert into rows select n, rpad(n::text, {VALUE_BYTES}, '.') from generate_series(1, {keys}) n; \
@@ -40,7 +40,7 @@ impl Origin {
         Ok(Self { postgres, relay })
     }
 
-    /// Where nodes load from: through the relay.
+    /// The origin URL for the nodes, which points to the relay.
     pub(crate) fn url(&self) -> String {
         let direct = self.postgres.url();
         let (account, _) = direct.rsplit_once('@').expect("the URL names the account");

@@ -1,8 +1,7 @@
-//! A relay that makes a server look as if it were farther away.
+//! A TCP relay that adds network latency.
 //!
-//! Each direction of a connection is delayed by itself and keeps its pace: what follows closely arrives as
-//! closely, so that only the way is longer and nothing waits in line, as a `pg_sleep` in the statement
-//! would make it. Threads and not tokio, whose timers have whole milliseconds.
+//! Each chunk is delayed from its own arrival, so throughput is unaffected, unlike with `pg_sleep` in the statement.
+//! It uses threads because Tokio's timers have millisecond resolution.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -17,23 +16,23 @@ use tokio::time::Instant;
 
 use crate::testkit::wait::pause;
 
-/// Reads that may be on their way in one direction of one connection; a sender that is faster waits.
-const ON_THE_WAY: usize = 1024;
+/// The limit on delayed chunks per connection and direction. Beyond it, the sender blocks.
+const MAX_QUEUED_CHUNKS: usize = 1024;
 
-/// The most that is read at once.
+/// The maximum size of a chunk.
 const READ_BYTES: usize = 64 << 10;
 
-/// Takes connections until it is dropped. Those that are open go on until one of their ends closes them.
+/// Accepts connections until it is dropped. Open connections last until either end closes them.
 pub(crate) struct Relay {
     address: SocketAddr,
-    is_over: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-/// What was read, and when it arrives.
+/// A delivery time, and the bytes to deliver.
 type Chunk = (Instant, Vec<u8>);
 
 impl Relay {
-    /// A relay to `server` on a free port of `host` that takes `one_way` in each direction.
+    /// Relays a free port of `host` to `server`, with a delay of `one_way` in each direction.
     pub(crate) fn start(
         host: Ipv4Addr,
         server: SocketAddr,
@@ -41,21 +40,24 @@ impl Relay {
     ) -> anyhow::Result<Self> {
         let listener = TcpListener::bind((host, 0)).context("the relay's address is taken")?;
         let address = listener.local_addr()?;
-        let is_over = Arc::new(AtomicBool::new(false));
-        let seen = Arc::clone(&is_over);
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&is_stopped);
         thread::spawn(move || {
             for stream in listener.incoming() {
-                if seen.load(Ordering::Relaxed) {
+                if stopped.load(Ordering::Relaxed) {
                     return;
                 }
-                // A connection that fails here is for its two ends to notice.
-                let _told = stream.and_then(|near| connect(near, server, one_way));
+                // On failure, the client sees a closed connection.
+                let _connected = stream.and_then(|client| connect(client, server, one_way));
             }
         });
-        Ok(Self { address, is_over })
+        Ok(Self {
+            address,
+            is_stopped,
+        })
     }
 
-    /// Where it listens.
+    /// The listening address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
@@ -63,29 +65,29 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
-        // Wakes the listener so that it looks.
+        self.is_stopped.store(true, Ordering::Relaxed);
+        // Wakes the listener so that it sees the flag.
         let _woken = TcpStream::connect(self.address);
     }
 }
 
-fn connect(near: TcpStream, server: SocketAddr, one_way: Duration) -> std::io::Result<()> {
-    let far = TcpStream::connect(server)?;
-    near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
-    carry(near.try_clone()?, far.try_clone()?, one_way);
-    carry(far, near, one_way);
+fn connect(client: TcpStream, server: SocketAddr, one_way: Duration) -> std::io::Result<()> {
+    let upstream = TcpStream::connect(server)?;
+    client.set_nodelay(true)?;
+    upstream.set_nodelay(true)?;
+    forward(client.try_clone()?, upstream.try_clone()?, one_way);
+    forward(upstream, client, one_way);
     Ok(())
 }
 
-/// Starts to carry one direction.
-fn carry(from: TcpStream, to: TcpStream, one_way: Duration) {
-    let (sender, receiver) = sync_channel(ON_THE_WAY);
-    thread::spawn(move || take(from, &sender, one_way));
-    thread::spawn(move || give(to, &receiver));
+/// Starts the two threads that forward one direction.
+fn forward(from: TcpStream, to: TcpStream, one_way: Duration) {
+    let (sender, receiver) = sync_channel(MAX_QUEUED_CHUNKS);
+    thread::spawn(move || read_chunks(from, &sender, one_way));
+    thread::spawn(move || write_chunks(to, &receiver));
 }
 
-fn take(mut from: TcpStream, chunks: &SyncSender<Chunk>, one_way: Duration) {
+fn read_chunks(mut from: TcpStream, chunks: &SyncSender<Chunk>, one_way: Duration) {
     let mut buffer = vec![0; READ_BYTES];
     while let Ok(read) = from.read(&mut buffer) {
         let chunk = (Instant::now() + one_way, buffer[..read].to_vec());
@@ -95,7 +97,7 @@ fn take(mut from: TcpStream, chunks: &SyncSender<Chunk>, one_way: Duration) {
     }
 }
 
-fn give(mut to: TcpStream, chunks: &Receiver<Chunk>) {
+fn write_chunks(mut to: TcpStream, chunks: &Receiver<Chunk>) {
     for (due, bytes) in chunks {
         let left = due.saturating_duration_since(Instant::now());
         if !left.is_zero() {
