@@ -11,6 +11,7 @@ mod near_cache;
 mod reads;
 mod reloads;
 mod standby;
+mod statements;
 
 use std::sync::Arc;
 use std::time::Duration;

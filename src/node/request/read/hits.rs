@@ -8,6 +8,7 @@
 
 use super::ReadPath;
 use super::context::requested_role;
+use super::statements::check_key;
 use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, NodeId};
@@ -140,6 +141,9 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
         };
         if group.definition.is_followed() && path.plain_retention(&request, view).is_none() {
             return None;
+        }
+        if group.definition.statements().is_some() {
+            check_key(group, key, role).ok()?;
         }
         let max_bytes = path.shared.settings.max_value_bytes;
         let entry = context.cache.get_fresh_value(&request, probe, max_bytes)?;
