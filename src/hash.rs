@@ -3,6 +3,7 @@
 //! The hash function, seed (0), byte order and partition count determine key ownership, so all processes must agree on
 //! them and they can never change. They are recorded in the Raft log and pinned by `tests/data/hash_vectors.txt`.
 
+use crate::entry_key::shared_slot;
 use crate::ids::{GroupId, Partition};
 
 /// The number of equal ranges in the hash space. Recorded in the Raft log, and must never change.
@@ -48,7 +49,7 @@ impl KeyHash {
         let hash_long_key = || {
             hash_on_stack::<{ PREFIX_BYTES + MAX_KEY_BYTES }>(
                 group,
-                without_digest(key).unwrap_or(key),
+                shared_slot(key).unwrap_or(key),
             )
         };
         short.or_else(hash_long_key).unwrap_or_else(|| {
@@ -73,24 +74,10 @@ impl KeyHash {
     }
 }
 
-/// The start of the key of a statement's result, which continues with a digest. No key of a row contains NUL.
-pub(crate) const RESULT_MARKER: &str = "\0result/";
-
-/// The length of that digest.
-const DIGEST_BYTES: usize = 32;
-
-/// The rest of a result's key, which is always longer than [`SMALL_KEY_BYTES`]. Only this is hashed, so that a result
-/// reaches the cache slot of its obsolete predecessor.
-#[inline]
-pub(crate) fn without_digest(key: &[u8]) -> Option<&[u8]> {
-    key.strip_prefix(RESULT_MARKER.as_bytes())?
-        .get(DIGEST_BYTES..)
-}
-
 /// The size of the group ID that precedes the key.
 const PREFIX_BYTES: usize = size_of::<u32>();
 
-/// The longest key for the small buffer, which covers most keys.
+/// The longest key for the small buffer, which covers most keys. A key with a shared slot is always longer.
 const SMALL_KEY_BYTES: usize = 60;
 
 /// Hashes the key in a stack buffer of `CAPACITY` bytes. Returns `None` if it does not fit.

@@ -40,9 +40,9 @@
 //    fails over to its standby, then to a last resort. `route/lookups.rs` does that for multi-get and RESP batches.
 // 3. `src/rpc/pipeline/` batches the call onto the node's gRPC stream, served by `src/node/request/service/session.rs`,
 //    which first tries the fast path for hits, `src/node/request/read/hits.rs`.
-// 4. `src/node/request/read.rs` validates the call, and checks that the node may serve the key (`src/ownership/`) and
-//    that a followed group is current (`read/followed.rs`). `read/lookup.rs` looks the key up in `src/cache/`. A hit
-//    ends here.
+// 4. `src/node/request/read.rs` validates the call. For both paths, `read/decision.rs` checks that the node may serve
+//    the key (`src/ownership/`) and that a followed group is current. `read/lookup.rs` looks the key up in
+//    `src/cache/`. A hit ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
 //    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/backend.rs`, which queries in
 //    `load/execute.rs`.
@@ -50,7 +50,22 @@
 //    completes.
 // 7. `src/frontend/request/cache_status.rs` derives `Cache-Status` from the response.
 //
-// A read of a statement group repeats steps 2 to 6 for its versions and its result: `src/frontend/route/statements.rs`.
+// ## A statement read (`GCACHE.QUERY`)
+//
+// A result is cached under the *versions* of its dependencies: entries with random bits, which a changed row deletes.
+//
+// 1. `src/frontend/resp/query.rs` parses the command, and `src/statements/matching.rs` finds the statement of its SQL.
+// 2. `src/frontend/route/statements.rs` reads the versions, and then the result under their digest. Each read takes
+//    steps 2 to 4 of a GET. In `gcache serve`, `src/node/request/read/statement_hit.rs` serves hits without a message.
+// 3. On every path, `src/node/request/read/decision.rs` classifies the key as a row, a version or a result
+//    (`src/entry_key.rs`). **`plan_entry` in `src/changes/entry_plan.rs` decides whether its entry may be served**: the
+//    statement must be admitted, and the change stream current enough for the read (`src/changes/read_plan.rs`).
+// 4. `src/node/request/loader.rs` creates a missing version without a query.
+// 5. For a missing result, `src/frontend/payoff.rs` has decided whether a load pays. The owner tries to revalidate the
+//    previous result (`src/node/request/loader/revalidate.rs`), and otherwise runs the statement in
+//    `src/origin/postgres/load/results.rs`.
+// 6. The frontend returns the result if its versions vouch for it (`src/statements/versions.rs`). Otherwise it replies
+//    with null, and the hook queries the database.
 //
 // ## A WAL change (groups with `follow`)
 //
@@ -116,6 +131,8 @@ mod near_cache;
 mod statements;
 
 pub mod config;
+
+mod entry_key;
 
 mod escape;
 

@@ -99,6 +99,7 @@ use self::incoming::Incoming;
 use self::shard::Shard;
 use self::subscriptions::Subscriptions;
 use self::waiters::Waiters;
+use crate::entry_key::EntryKind;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
 pub use crate::topology::view::Stamps;
@@ -173,7 +174,7 @@ impl Cache {
     /// check the cache again.
     #[inline]
     pub fn get_or_join(&self, request: &Request<'_>) -> LookupResult {
-        self.get_or_join_with(request, Retention::NONE)
+        self.get_or_join_with(request, EntryKind::Row, Retention::NONE)
     }
 
     /// As [`get_or_join`](Self::get_or_join). A retained entry is [`LookupResult::Fresh`] with a generation below the
@@ -182,12 +183,15 @@ impl Cache {
     pub(crate) fn get_or_join_with(
         &self,
         request: &Request<'_>,
+        kind: EntryKind,
         retention: Retention,
     ) -> LookupResult {
         let mut shard = self.shard(request.hash);
         let sampling = shard.stride.advance(request.now);
         let found = self.find(&mut shard, request, retention);
-        self.inner.demand.record_lookup(request, &found, sampling);
+        self.inner
+            .demand
+            .record_lookup(request, kind, &found, sampling);
         found
     }
 
@@ -197,6 +201,7 @@ impl Cache {
     pub(crate) fn get_fresh_value(
         &self,
         request: &Request<'_>,
+        kind: EntryKind,
         probe: Probe,
         max_bytes: usize,
     ) -> Option<Entry> {
@@ -207,7 +212,9 @@ impl Cache {
             .subscriptions
             .record_access(&entry, request.hash, request.now);
         let sampling = shard.stride.advance(request.now);
-        self.inner.demand.record_hit(request, &entry, sampling);
+        self.inner
+            .demand
+            .record_hit(request, kind, &entry, sampling);
         Some(entry)
     }
 

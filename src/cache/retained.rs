@@ -10,6 +10,7 @@ use super::flight::Waiter;
 use super::load_permit::LoadPermit;
 use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
+use crate::entry_key::EntryKind;
 use crate::ids::{Generation, GroupId, Millis};
 use crate::topology::view::{Stamps, View};
 
@@ -96,6 +97,7 @@ impl Cache {
     pub(crate) fn get_fresh_or_join(
         &self,
         request: &Request<'_>,
+        kind: EntryKind,
         retention: Retention,
     ) -> LookupResult {
         let mut shard = self.shard(request.hash);
@@ -111,7 +113,9 @@ impl Cache {
             },
             _ => self.join(&mut shard, request, retention, None),
         };
-        self.inner.demand.record_lookup(request, &found, sampling);
+        self.inner
+            .demand
+            .record_lookup(request, kind, &found, sampling);
         found
     }
 

@@ -15,7 +15,8 @@ use super::flight::Flights;
 use super::request::{Request, Role};
 use super::retained::Retention;
 use super::stats::{Counts, GroupStats, Stats};
-use crate::hash::{KeyHash, without_digest};
+use crate::entry_key::shared_slot;
+use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, Partition};
 
 /// A key with its group and its hash.
@@ -170,14 +171,14 @@ impl Shard {
         self.account_if_removed(removed, cause, budget)
     }
 
-    /// Removes the entry that a new one with this key replaces: for a statement's result, the one with any digest.
+    /// Removes the entry that a new one with this key replaces, which may have another key in the same shared slot.
     #[inline]
     pub(super) fn remove_replaced(&mut self, (group, key, hash): Key<'_>, budget: &Budget) -> bool {
-        let Some(request) = without_digest(key) else {
+        let Some(slot) = shared_slot(key) else {
             return self.remove((group, key, hash), RemovalCause::Displaced, budget);
         };
         let removed = self.entries.remove(hash, |entry| {
-            entry.group() == group && without_digest(entry.key()) == Some(request)
+            entry.group() == group && shared_slot(entry.key()) == Some(slot)
         });
         self.account_if_removed(removed, RemovalCause::Displaced, budget)
     }

@@ -12,7 +12,8 @@ use super::flight::Flight;
 use super::freshness::Fill;
 use super::request::Role;
 use super::shard::Shard;
-use crate::hash::{KeyHash, SHARDS, without_digest};
+use crate::entry_key::shared_slot;
+use crate::hash::{KeyHash, SHARDS};
 use crate::ids::{GroupId, Millis};
 
 /// Evictions per shard before moving to the next, which spreads the cost of a large value over many shards.
@@ -174,10 +175,10 @@ impl Cache {
         }
         let mut shard = self.shard(hash);
         // A replacement for an existing entry is always admitted.
-        let is_new = match without_digest(entry.key()) {
-            request @ Some(_) => shard
+        let is_new = match shared_slot(entry.key()) {
+            slot @ Some(_) => shard
                 .entries
-                .peek(hash, |old| without_digest(old.key()) == request),
+                .peek(hash, |old| shared_slot(old.key()) == slot),
             None => shard.peek((entry.group(), entry.key(), hash)),
         }
         .is_none();

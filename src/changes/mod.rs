@@ -7,6 +7,7 @@
 mod barrier;
 mod coverage;
 pub(crate) mod distrust;
+pub(crate) mod entry_plan;
 mod event;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -14,7 +15,6 @@ pub(crate) mod pgoutput;
 mod position;
 mod read_plan;
 pub mod reader;
-pub(crate) mod result_plan;
 pub(crate) mod row_log;
 pub(crate) mod rules;
 mod snapshot;
@@ -27,6 +27,8 @@ pub use self::event::{Event, Work};
 pub use self::position::{After, Lsn, Position, PositionError};
 pub use self::read_plan::{Read, ReadPlan};
 pub use self::snapshot::Snapshot;
+use crate::entry_key::EntryKind;
+use crate::ids::Millis;
 
 // Released names.
 #[cfg(feature = "simulation")]

@@ -46,12 +46,18 @@ impl Coverage {
 
     /// Decides how to serve a read, at a time `now` after its arrival.
     #[must_use]
+    #[inline(always)]
     pub fn plan(&self, scope: &KeyScope, read: Read, now: Millis) -> ReadPlan {
         if read.after.is_none()
             && let Some(serves_retained) = self.plan_plain(scope, now)
         {
             return ReadPlan::Current { serves_retained };
         }
+        self.plan_for_partition(scope, read, now)
+    }
+
+    #[inline(never)]
+    fn plan_for_partition(&self, scope: &KeyScope, read: Read, now: Millis) -> ReadPlan {
         let is_current = self.is_current(scope, now);
         let after = match scope.consistency {
             Consistency::Strict => Some(After::Now),

@@ -45,6 +45,7 @@ use self::rows::RowsError;
 pub use self::timelines::Timelines;
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
+use crate::entry_key::EntryKind;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
@@ -75,7 +76,8 @@ pub(crate) async fn load_rows(
 ) -> Result<Vec<Row>, LoadError> {
     let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
     let mut on_row = |index: usize, row| rows[index] = Some(row);
-    origin.load(group, keys, &mut on_row).await?;
+    let kind = group.entry_kind(keys.first().map_or(&[], |key| key));
+    origin.load_entries(kind, group, keys, &mut on_row).await?;
     let loaded: Vec<Row> = rows.into_iter().flatten().collect();
     if loaded.len() == keys.len() {
         Ok(loaded)
@@ -105,6 +107,17 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         keys: &'a [Bytes],
         on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>>;
+
+    /// As [`load`](Self::load), for rows or for the results of a statement group.
+    fn load_entries<'a>(
+        &'a self,
+        _kind: EntryKind,
+        group: &'a CacheGroup,
+        keys: &'a [Bytes],
+        on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        self.load(group, keys, on_row)
+    }
 
     /// Checks that `group` can be loaded, without reading its rows.
     ///

@@ -17,7 +17,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 
-use crate::hash::{KeyHash, MAX_KEY_BYTES, RESULT_MARKER, without_digest};
+use crate::entry_key::{RESULT_MARKER, VERSION_MARKER, dependency_prefix};
+use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::GroupId;
 use crate::keys::parts;
 
@@ -33,9 +34,6 @@ pub(crate) const MAX_LONG_REQUEST_BYTES: usize = 60 << 10;
 const NULL: &str = "~n";
 const ZONE: &str = "~z";
 const SHORTENED: &str = "/~h";
-
-/// The length of an admitted dependency's version key without its values.
-const DEPENDENCY_PREFIX_BYTES: usize = 20;
 
 /// Identifies a dependency in version keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,7 +234,7 @@ pub(crate) fn version_key<'a>(
     values: impl Iterator<Item = &'a str>,
 ) -> Vec<u8> {
     let mut key = Vec::with_capacity(64);
-    key.extend_from_slice(b"v/");
+    key.extend_from_slice(VERSION_MARKER.as_bytes());
     match dependency {
         DependencyId::Indexed { derivation, index } => {
             key.extend_from_slice(&hex(derivation));
@@ -249,24 +247,6 @@ pub(crate) fn version_key<'a>(
     }
     values.for_each(|value| push_part(&mut key, value));
     key
-}
-
-/// Whether a key of a statement group is that of a version.
-#[inline]
-pub(crate) fn is_version(key: &[u8]) -> bool {
-    key.starts_with(b"v/")
-}
-
-/// The part that all version keys of an admitted dependency share. No key of a row has it, because text has no NUL.
-pub(crate) fn dependency_prefix(key: &[u8]) -> Option<&[u8]> {
-    key.get(..DEPENDENCY_PREFIX_BYTES)
-        .filter(|it| it.ends_with(b"/\0") && is_version(it))
-}
-
-/// The ID in a version or result key.
-pub(crate) fn id_of(key: &[u8]) -> Option<u64> {
-    let rest = without_digest(key).map_or(key.get("v/".len()..), |rest| rest.get("/o/".len()..));
-    u64::from_str_radix(str::from_utf8(rest?.get(..16)?).ok()?, 16).ok()
 }
 
 /// Appends a part, escaped as in a composite key.
@@ -289,6 +269,7 @@ fn hex(number: u64) -> [u8; 16] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entry_key::{EntryKind, id_of};
 
     #[test]
     fn result_keys_round_trip_within_the_key_limit() {
@@ -306,7 +287,8 @@ mod tests {
             let bytes = key.encode();
             assert_eq!(ResultKey::parse(&bytes), Some(key));
             assert_eq!(id_of(&bytes) == Some(0xab), stamp.is_some());
-            assert!(bytes.len() <= MAX_KEY_BYTES && !is_version(&bytes));
+            assert!(bytes.len() <= MAX_KEY_BYTES);
+            assert_eq!(EntryKind::of(true, &bytes), EntryKind::Result);
         }
     }
 

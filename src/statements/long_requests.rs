@@ -6,7 +6,10 @@ use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+
+use super::keys::{ResultKey, shorten};
 
 /// The size of each of the two generations.
 const GENERATION_BYTES: usize = 8 << 20;
@@ -31,6 +34,14 @@ impl std::fmt::Debug for LongRequests {
 }
 
 impl LongRequests {
+    /// Replaces the request in a result key that is too long by its SHA-256, and remembers it for the load.
+    #[cold]
+    pub(crate) fn shorten(&self, key: &[u8]) -> Option<Bytes> {
+        let (short, request) = shorten(key)?;
+        self.insert(ResultKey::parse(&short)?.request, request);
+        Some(short)
+    }
+
     pub(crate) fn insert(&self, short: &str, request: &str) {
         let mut all = self.0.lock();
         if all.current.contains_key(short) {

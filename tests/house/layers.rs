@@ -20,6 +20,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "statements",
             "membership",
             "config",
+            "entry_key",
             "escape",
             "keys",
             "sql_lexer",

@@ -18,10 +18,10 @@ use super::Cache;
 use super::entry::Entry;
 use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
+use crate::entry_key::EntryKind;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::permits::NumberHasher;
-use crate::statements::keys::dependency_prefix;
 
 /// Mean number of lookups per sample.
 const MEAN_STRIDE: u32 = 32;
@@ -223,21 +223,28 @@ impl Demand {
     pub(super) fn record_lookup(
         &self,
         request: &Request<'_>,
+        kind: EntryKind,
         found: &LookupResult,
         sampling: Sampling,
     ) {
         if (sampling.weight > 0 || self.is_key_in_sample(request.hash))
             && request.role == Role::Owner
         {
-            self.update(|sample| sample.record_lookup(request, found, sampling));
+            self.update(|sample| sample.record_lookup(request, kind, found, sampling));
         }
     }
 
     /// As [`record_lookup`](Self::record_lookup), for a fresh hit on `entry`.
     #[inline(always)]
-    pub(super) fn record_hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
+    pub(super) fn record_hit(
+        &self,
+        request: &Request<'_>,
+        kind: EntryKind,
+        entry: &Entry,
+        sampling: Sampling,
+    ) {
         if sampling.weight > 0 || self.is_key_in_sample(request.hash) {
-            self.record_lookup(request, &LookupResult::Fresh(entry.clone()), sampling);
+            self.record_lookup(request, kind, &LookupResult::Fresh(entry.clone()), sampling);
         }
     }
 
@@ -356,10 +363,16 @@ fn share(part: f64, total: f64) -> f64 {
 }
 
 impl Sample {
-    fn record_lookup(&mut self, request: &Request<'_>, found: &LookupResult, sampling: Sampling) {
+    fn record_lookup(
+        &mut self,
+        request: &Request<'_>,
+        kind: EntryKind,
+        found: &LookupResult,
+        sampling: Sampling,
+    ) {
         let _seconds = self.age(request.now);
         let group = self.groups.entry(request.group.0.into()).or_default();
-        let is_read = dependency_prefix(request.key).is_none();
+        let is_read = kind != EntryKind::Version;
         group.calls += f64::from(sampling.weight);
         if sampling.weight > 0 && is_read {
             let (is_hit, loads) = match found {

@@ -1,7 +1,6 @@
 //! Edge cases of the sizing and hot key estimates. `tests/sim/demand.rs` checks their accuracy.
 
 use super::*;
-use crate::statements::keys::{DependencyId, version_key};
 
 /// Cycles through more keys than fit, deleting each immediately if `is_deleted`. Returns the estimated hit ratio at the
 /// largest size, where all keys would fit.
@@ -32,12 +31,12 @@ fn a_key_that_was_taken_back_is_a_miss_with_any_memory() {
 fn the_versions_of_a_result_that_always_misses_are_no_hits() {
     let mut fixture = Fixture::new();
     fixture.rules.ttl_ms = 600_000;
-    let version = version_key(DependencyId::Admitted(1), [].into_iter());
-    let version = str::from_utf8(&version).unwrap();
-    fixture.load_value(version, "value");
+    fixture.load_value("version", "value");
     for _ in 0..2_000 {
         fixture.advance(20);
-        assert!(matches!(fixture.lookup(version), LookupResult::Fresh(_)));
+        let request = fixture.request("version");
+        let found = (fixture.cache).get_or_join_with(&request, EntryKind::Version, Retention::NONE);
+        assert!(matches!(found, LookupResult::Fresh(_)));
         fixture.load_value("result", "value");
         fixture.delete("result");
     }

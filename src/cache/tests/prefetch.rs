@@ -4,7 +4,9 @@ use super::*;
 
 fn fresh_value(fixture: &Fixture, key: &str, probe: Probe) -> Option<Vec<u8>> {
     let request = fixture.request(key);
-    let entry = fixture.cache.get_fresh_value(&request, probe, usize::MAX)?;
+    let entry = fixture
+        .cache
+        .get_fresh_value(&request, EntryKind::Row, probe, usize::MAX)?;
     Some(entry.value().to_vec())
 }
 

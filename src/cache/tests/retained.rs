@@ -40,7 +40,7 @@ fn a_retained_entry_is_served_only_on_request_and_within_its_ttl() {
     fixture.advance(RULES.ttl_ms.into());
     let found = fixture
         .cache
-        .get_or_join_with(&fixture.request("a"), SERVING);
+        .get_or_join_with(&fixture.request("a"), EntryKind::Row, SERVING);
     assert!(matches!(found, LookupResult::Lead { fallback: None, .. }));
     drop(found);
     assert_eq!(fixture.cache.stats().entries, 0);
@@ -78,7 +78,7 @@ fn a_retained_entry_outlives_failed_reloads_until_one_succeeds() {
 
         let strict = fixture
             .cache
-            .get_or_join_with(&fixture.request("a"), STRICT);
+            .get_or_join_with(&fixture.request("a"), EntryKind::Row, STRICT);
         let LookupResult::Lead {
             lead,
             wait,

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::interface::{Action, Output};
 use super::pending_work::{Key, PendingWork};
 use crate::changes::Lsn;
+use crate::entry_key::dependency_prefix;
 use crate::hash::PARTITIONS;
 use crate::ids::{Millis, NodeId, Partition};
-use crate::statements::keys::dependency_prefix;
 
 /// Maximum number of keys per batch.
 pub(super) const MAX_BATCH_KEYS: usize = 1024;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::changes::{Lsn, PartitionSet};
+use crate::entry_key::{dependency_prefix, id_of};
 use crate::hash::{KeyHash, PARTITIONS};
 use crate::ids::{GroupId, Partition};
-use crate::statements::keys::{dependency_prefix, id_of};
 
 /// Memory overhead per key or input: its slot in a queue that may be half empty, its allocation and its entries in
 /// [`PendingWork`].

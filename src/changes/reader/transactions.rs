@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::pending_work::{DependencySizes, Input, Key, PendingWork, cost};
 use crate::changes::{Lsn, Snapshot, Work};
+use crate::entry_key::dependency_prefix;
 use crate::ids::{GroupId, Millis};
-use crate::statements::keys::dependency_prefix;
 use crate::topology::model::follow::ResetReason;
 
 /// The number of probes without delay while a commit is invisible. The delay then grows by 1 ms per probe.

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::versions::VersionLookup;
 use crate::cache::{Entry, Scan};
-use crate::hash::without_digest;
+use crate::entry_key::EntryKind;
 use crate::ids::GroupId;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
@@ -89,7 +89,7 @@ async fn sweep(versions: &VersionLookup, group: &CacheGroup) -> Result<(), Strin
     let is_result = |entry: &Entry| {
         entry.group() == group.id
             && entry.generation() <= group.generation
-            && without_digest(entry.key()).is_some()
+            && group.entry_kind(entry.key()) == EntryKind::Result
     };
     let (cache, mut scan) = (&versions.cache, Scan::new(fastrand::usize(..)));
     let (mut batch, mut steps) = (Vec::new(), 0);

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::cache::{Cache, Entry, Retention, Role, StampValidity};
 use crate::changes::KeyScope;
 use crate::clock::Clock;
+use crate::entry_key::{EntryKind, id_of};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::net::Caller;
@@ -20,7 +21,7 @@ use crate::node::local_id::LocalId;
 use crate::rpc::changes::statements::peek_versions;
 use crate::rpc::changes::wire::{PeekVersionsRequest, PeekVersionsResponse};
 use crate::rpc::pipeline::Target;
-use crate::statements::keys::{ResultKey, id_of};
+use crate::statements::keys::ResultKey;
 use crate::statements::request::Request;
 use crate::statements::versions::{Version, Versions};
 use crate::topology::model::group::CacheGroup;
@@ -181,7 +182,7 @@ impl VersionLookup {
     fn owned_version(&self, view: &View, id: GroupId, key: &[u8]) -> Option<Entry> {
         let group = view
             .cache_group(id)
-            .filter(|it| it.is_version(key) && is_covered(view, id, key))?;
+            .filter(|it| it.entry_kind(key) == EntryKind::Version && is_covered(view, id, key))?;
         let entry = self.cache.peek(id, key, KeyHash::of(id, key))?;
         let placement = view.standing(self.me.get(), entry.partition());
         let stamps = placement.stamps_of(group);
@@ -193,12 +194,8 @@ impl VersionLookup {
 
 /// Whether the ID in a version or result key is current in `view`.
 fn is_covered(view: &View, group: GroupId, key: &[u8]) -> bool {
-    let derivation = view
-        .cache_group(group)
-        .and_then(|it| it.derivation.as_ref());
-    derivation
-        .zip(id_of(key))
-        .is_some_and(|(it, id)| it.covers(id))
+    let found = view.cache_group(group).zip(id_of(key));
+    found.is_some_and(|(group, id)| group.admits(id))
 }
 
 fn lacks_arguments(group: &CacheGroup, result: &Entry) -> bool {

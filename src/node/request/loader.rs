@@ -28,6 +28,7 @@ pub(in crate::node) use self::revalidate::Revalidator;
 use super::fencing::Fencing;
 use crate::cache::{LoadError, LoadErrorKind, LoadPermit};
 use crate::clock::Clock;
+use crate::entry_key::EntryKind;
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::node::moves::Moves;
@@ -82,6 +83,7 @@ impl Settings {
 /// A submitted load.
 struct PendingLoad {
     lead: LoadPermit,
+    kind: EntryKind,
     /// When it was submitted.
     submitted_at: Instant,
     /// The first caller's remaining time at submission.
@@ -245,6 +247,7 @@ impl Loader {
     pub(in crate::node) fn submit(
         &self,
         mut lead: LoadPermit,
+        kind: EntryKind,
         class: Class,
         deadline: Millis,
         parent: &Span,
@@ -256,6 +259,7 @@ impl Loader {
         let time_budget = Duration::from_millis(deadline.since(self.shared.clock.now()));
         let mut pending = PendingLoad {
             lead,
+            kind,
             submitted_at,
             time_budget,
             span,
@@ -271,7 +275,7 @@ impl Loader {
             match peek.fetch(lead.group(), generation, key).await {
                 Some(entry) => {
                     pending.span.set("gcache.from", "the owner before");
-                    shared.finish_peeked(pending.lead, &entry);
+                    shared.finish_peeked(pending, &entry);
                 }
                 None => shared.submit(pending, class, deadline),
             }
@@ -317,7 +321,7 @@ impl LoaderState {
     }
 
     fn submit(self: &Arc<Self>, pending: PendingLoad, class: Class, deadline: Millis) {
-        if self.is_version(&pending.lead) {
+        if pending.kind == EntryKind::Version {
             let version = Version::new(rand::random());
             return self.finish_version(pending.lead, version);
         }
@@ -331,7 +335,7 @@ impl LoaderState {
         }
         let now = self.clock.now();
         let call_factor = match class {
-            _ if !self.has_statements(queue.0) => 1,
+            _ if pending.kind == EntryKind::Row => 1,
             // As many keys reach the origin as in full batches.
             Class::Miss => self.settings.max_batch,
             Class::Refresh => STATEMENTS_PER_REFRESH,
@@ -350,10 +354,12 @@ impl LoaderState {
         }
     }
 
-    fn has_statements(&self, group: GroupId) -> bool {
-        let view = self.view.borrow();
-        view.cache_group(group)
-            .is_some_and(|it| it.definition.statements().is_some())
+    /// The most keys in one call. Each result has its own.
+    fn max_batch(&self, group: GroupId) -> usize {
+        match self.view.borrow().cache_group(group) {
+            Some(group) if group.definition.statements().is_some() => 1,
+            _ => self.settings.max_batch,
+        }
     }
 
     /// Whether `group` is blocked by a lock while the node's queue is filling up. Without shedding, blocked groups
@@ -378,12 +384,7 @@ impl LoaderState {
     /// Dequeues the next batch. If the queue is empty, releases one concurrency slot and returns `None`.
     fn take(&self, queue: QueueId) -> Option<Vec<PendingLoad>> {
         loop {
-            let now = self.clock.now();
-            let max = if self.has_statements(queue.0) {
-                1
-            } else {
-                self.settings.max_batch
-            };
+            let (now, max) = (self.clock.now(), self.max_batch(queue.0));
             let awaited = |pending: &PendingLoad| pending.lead.awaited();
             let priority: Option<&dyn Fn(&PendingLoad) -> usize> = if self.origin.is_ramping_up() {
                 Some(&awaited)
@@ -448,6 +449,6 @@ impl LoaderState {
                 pending.record_in_span(group, &refused);
             }
         }
-        self.finish(pending.lead, &refused, self.clock.now());
+        self.finish(pending, &refused, self.clock.now());
     }
 }

@@ -6,6 +6,7 @@ pub(super) mod context;
 mod trace;
 
 mod await_load;
+mod decision;
 mod fill;
 mod followed;
 mod hits;
@@ -13,7 +14,6 @@ mod lag;
 mod lookup;
 mod reload;
 mod statement_hit;
-mod statements;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use self::context::ReadContext;
+use self::decision::Arrival;
 pub(in crate::node) use self::fill::mark_lent;
-use self::followed::{BarrierWait, Requirement};
+use self::followed::BarrierWait;
 use self::lag::LaggingGroups;
 use self::lookup::{Lookup, Policy};
 use self::reload::ReloadWait;
@@ -35,7 +36,8 @@ use super::loader::Loader;
 use super::near_cache::NearCacheState;
 use super::near_cache::trackers::Trackers;
 use super::responses::{self, Provenance, refusal};
-use crate::cache::{Cache, Entry, LoadPermit, Request, Waiter};
+use crate::cache::{Cache, Entry, LoadPermit, Waiter};
+use crate::changes::entry_plan::Requirement;
 use crate::clock::Clock;
 use crate::hash::MAX_KEY_BYTES;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
@@ -44,7 +46,6 @@ use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::overload::queues::Class;
-use crate::ownership::read_action;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::{Call, Detail, Status};
 use crate::rpc::wire::ResponseItem;
@@ -272,56 +273,54 @@ impl ReadPath {
         span: &Span,
     ) -> Dispatch {
         let context = self.context();
-        let short = (key.len() > MAX_KEY_BYTES)
-            .then(|| statements::shorten_key(view.cache_group(GroupId(call.group))?, key));
-        let key = short.as_ref().and_then(Option::as_ref).unwrap_or(key);
+        let shorten = || {
+            let statements = view.cache_group(GroupId(call.group))?.statements()?;
+            statements.long_requests.shorten(key)
+        };
+        let short = (key.len() > MAX_KEY_BYTES).then(shorten).flatten();
+        let key = short.as_ref().unwrap_or(key);
         let validated = match context.validate(call, key, view) {
             Ok(validated) => validated,
             Err(refusal) => return Dispatch::Now(refusal),
         };
-        let (group, role, now) = (validated.group, validated.role, context.clock.now());
-        let authority = context
-            .node_lease
-            .state()
-            .duty(role, &validated.placement.route, now);
-        let action = read_action::answer(authority, role, group.definition.on_isolated);
+        let group = validated.group;
+        let arrival = Arrival {
+            group,
+            key,
+            hash: validated.hash,
+            placement: validated.placement,
+            role: validated.role,
+            requirement,
+        };
+        let (now, lease) = (context.clock.now(), context.node_lease.state());
+        let decision = match arrival.decide(view, context.changes.coverage(), lease, now) {
+            Ok(decision) => decision,
+            Err((status, reason)) => {
+                return Dispatch::Now(context.refuse(call, group, status, reason));
+            }
+        };
         let mut lookup = Lookup {
             call,
             key,
+            kind: decision.kind,
             span,
             group,
-            request: Request {
-                group: group.id,
-                key,
-                hash: validated.hash,
-                role,
-                stamps: validated.placement.stamps_of(group),
-                now,
-            },
+            request: decision.request,
             policy: Policy::UNFOLLOWED,
         };
-        let has_requirement = !matches!(requirement, Requirement::None);
-        if group.definition.is_followed() || has_requirement {
-            if group.definition.statements().is_some()
-                && let Err((status, reason)) = statements::check_key(group, key, role)
-            {
-                return Dispatch::Now(context.refuse(call, group, status, reason));
-            }
-            match self.plain_retention(&lookup.request, view) {
-                Some(retention) if !has_requirement => lookup.policy.retention = retention,
-                _ => return self.read_followed(&mut lookup, action, requirement, view),
-            }
+        if group.definition.is_followed() || !matches!(requirement, Requirement::None) {
+            return self.read_followed(&mut lookup, &decision, requirement, view);
         }
-        self.look_up(&mut lookup, action)
+        self.look_up(&mut lookup, decision.action)
     }
 
-    fn submit(&self, permit: LoadPermit, class: Class, call: &Call, span: &Span) {
+    fn submit(&self, permit: LoadPermit, class: Class, lookup: &Lookup<'_>) {
         let remaining = self
             .context()
-            .deadline(call)
+            .deadline(lookup.call)
             .saturating_duration_since(Instant::now());
         let deadline = self.context().clock.now().plus(as_millis(remaining));
-        self.shared.loader.submit(permit, class, deadline, span);
+        (self.shared.loader).submit(permit, lookup.kind, class, deadline, lookup.span);
     }
 
     fn defer(&self, call: Call, deadline: Instant, waits_for: WaitReason) -> Deferred {

@@ -18,6 +18,7 @@ use super::replica::Replicas;
 use super::url::TargetRole;
 use crate::cache::LoadError;
 use crate::config;
+use crate::entry_key::EntryKind;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
@@ -91,6 +92,19 @@ impl Backend for Postgres {
         on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.load(group, (keys, &[]), on_row).err_into())
+    }
+
+    fn load_entries<'a>(
+        &'a self,
+        kind: EntryKind,
+        group: &'a CacheGroup,
+        keys: &'a [Bytes],
+        on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        if kind == EntryKind::Row {
+            return self.load(group, keys, on_row);
+        }
+        Box::pin(self.shared.load_results(group, keys, on_row).err_into())
     }
 
     fn load_fenced<'a>(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::follow::{Consistency, Follow};
+use crate::entry_key::EntryKind;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::KeyType;
 pub use crate::keys::MAX_KEY_COLUMNS;
@@ -46,9 +47,15 @@ impl CacheGroup {
         self.learned = all.filter(|it| it.learned().len() > 0).map(Arc::new);
     }
 
-    /// Whether `key` is a version key of a statement group.
-    pub(crate) fn is_version(&self, key: &[u8]) -> bool {
-        self.definition.statements().is_some() && crate::statements::keys::is_version(key)
+    /// What a key of this group stands for.
+    #[inline]
+    pub(crate) fn entry_kind(&self, key: &[u8]) -> EntryKind {
+        EntryKind::of(self.definition.statements().is_some(), key)
+    }
+
+    /// Whether the reader invalidates the versions or results with this ID in their keys.
+    pub(crate) fn admits(&self, id: u64) -> bool {
+        self.derivation.as_ref().is_some_and(|it| it.covers(id))
     }
 
     /// A cached key as an operator may see it: without arguments if the group has a token.

@@ -14,6 +14,15 @@ mod admissions;
 mod bugs;
 mod database;
 mod driver;
+#[path = "../../../src/entry_key.rs"]
+#[expect(dead_code, reason = "the simulator does not encode keys")]
+mod entry_key;
+#[path = "../../../src/changes/entry_plan.rs"]
+#[expect(
+    dead_code,
+    reason = "the simulator does not read a wait's arrival time"
+)]
+mod entry_plan;
 mod faults;
 mod near_cache;
 mod nodes;
@@ -22,7 +31,11 @@ mod reads;
 mod statements;
 mod world;
 
+use gcache::changes::{After, Coverage, KeyScope, Read, ReadPlan};
+use gcache::ids::Millis;
+
 use self::bugs::Bug;
+use self::entry_key::EntryKind;
 use self::world::{Counts, World};
 use crate::queue::MILLISECOND;
 

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use bytes::Bytes;
-use gcache::changes::{After, Read, ReadPlan};
+use gcache::changes::{After, ReadPlan};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Partition};
 
 use super::bugs::Bug;
 use super::database::ROWS;
+use super::entry_key::EntryKind;
+use super::entry_plan::{EntryRead, Requirement, plan_entry};
 use super::oracle::{Expectation, Value};
 use super::statements::Step;
 use super::statements::versions::{RESULT_HEADER_BYTES, Version};
@@ -201,12 +203,36 @@ impl World {
         {
             token.timeline = highest.timeline;
         }
-        let (scope, after) = (self.scope(node, key.group, key.partition()), client.after);
-        match coverage.plan(&scope, Read { after, is_owner }, self.clock(node)) {
+        let after = client.after;
+        let requirement = after.map_or(Requirement::None, Requirement::After);
+        match self
+            .plan(node, client, requirement)
+            .expect("a row is admitted")
+        {
             ReadPlan::AwaitBarrier => self.await_barrier(node, client),
             plan if after.is_some() => self.follow_plan(node, client, plan, "token hit"),
             plan => self.follow_plan(node, client, plan, "plain hit"),
         }
+    }
+
+    /// The production decision. `None` refuses the read.
+    pub(super) fn plan(
+        &self,
+        node: usize,
+        client: Client,
+        requirement: Requirement,
+    ) -> Option<ReadPlan> {
+        let key = client.key;
+        let read = EntryRead {
+            kind: client.step.map_or(EntryKind::Row, Step::kind),
+            is_admitted: client
+                .step
+                .is_none_or(|step| self.is_admitted(node, key, step)),
+            is_owner: self.acts_as_owner(node, key),
+            requirement,
+        };
+        let scope = self.scope(node, key.group, key.partition());
+        plan_entry(&self.nodes[node].coverage, &scope, read, self.clock(node))
     }
 
     pub(super) fn await_barrier(&mut self, node: usize, client: Client) {
@@ -237,12 +263,23 @@ impl World {
         if client.has_token() {
             self.announce(node, client.key.group);
         }
-        let scope = self.scope(node, client.key.group, client.key.partition());
-        let (is_owner, now) = (self.acts_as_owner(node, client.key), self.clock(node));
-        let plan = (self.nodes[node].coverage).plan_after_barrier(&scope, request, is_owner, now);
+        let arrived_at = self.clock(node);
+        let plan = self.plan(
+            node,
+            client,
+            Requirement::Waited {
+                arrived_at,
+                request,
+            },
+        );
         match client.step {
             Some(step) => self.look_up(node, client, step, plan),
-            None => self.follow_plan(node, client, plan, "hit after barrier"),
+            None => self.follow_plan(
+                node,
+                client,
+                plan.expect("a row is admitted"),
+                "hit after barrier",
+            ),
         }
     }
 

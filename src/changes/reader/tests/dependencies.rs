@@ -1,7 +1,8 @@
 //! Resets of single dependencies of a statement group.
 
 use super::*;
-use crate::statements::keys::{DependencyId, id_of, version_key};
+use crate::entry_key::id_of;
+use crate::statements::keys::{DependencyId, version_key};
 
 fn version(dependency: u64, row: u32) -> Work {
     let key = version_key(

@@ -25,6 +25,7 @@ use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, St
 use crate::changes::{GroupStart, KeyScope};
 use crate::clock::Clock;
 use crate::config::RuntimeConfig;
+use crate::entry_key::EntryKind;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
@@ -134,7 +135,7 @@ impl ConsistencyChecker {
         self.is_served(view, entry)
             && view
                 .cache_group(entry.group())
-                .is_some_and(|it| !it.is_version(entry.key()))
+                .is_some_and(|it| it.entry_kind(entry.key()) != EntryKind::Version)
     }
 
     /// Whether this node still serves the same load result as `entry`. Compaction may have reallocated it.

@@ -296,7 +296,8 @@ impl InvalidatorState {
             self.count(validated.group, |counters| &counters.reloads);
             let deadline = now.plus(as_millis(context.max_deadline));
             let loader = &self.path.shared.loader;
-            loader.submit(permit, Class::Refresh, deadline, &Span::default());
+            let kind = validated.group.entry_kind(key);
+            loader.submit(permit, kind, Class::Refresh, deadline, &Span::default());
         }
     }
 

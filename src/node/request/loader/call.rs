@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::revalidate::ResultLoad;
 use super::{LoaderState, PendingLoad, Settings};
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
+use crate::entry_key::EntryKind;
 use crate::ids::GroupId;
 use crate::origin::{FallbackRequest, Row, ValueLimit, incomplete_load};
 use crate::overload::queues::{Class, QueueId};
@@ -39,7 +40,7 @@ pub(super) async fn run(
         .map(|pending| Bytes::copy_from_slice(pending.lead.key()))
         .collect();
     // A statement's result is alone in its batch.
-    let mut result = (batch.first()).and_then(|it| ResultLoad::of(&shared, &group, &it.lead));
+    let mut result = (batch.first()).and_then(|it| ResultLoad::of(&shared, &group, it, &keys[0]));
     if let Some(result) = result.as_mut().filter(|_| class == Class::Miss)
         && let Some((entry, record)) = result.predecessor(&batch[0].lead)
         && boxed(result.revalidate(&keys[0], record)).await
@@ -58,13 +59,20 @@ async fn call_origin(
     result: Option<ResultLoad<'_>>,
 ) {
     let (started, call_start) = (shared.clock.now(), Instant::now());
-    let needs = shared
-        .fencing
-        .needs(batch.iter().map(|pending| &pending.lead));
+    // The kinds differ only if the group has just been redefined for rows.
+    let kind = batch
+        .iter()
+        .map(|it| it.kind)
+        .find(|it| *it == EntryKind::Row);
+    let kind = kind.unwrap_or(EntryKind::Result);
+    let leads = batch.iter().map(|pending| &pending.lead);
+    let needs = (kind == EntryKind::Row)
+        .then(|| shared.fencing.needs(leads))
+        .flatten();
     let span = query(group, &batch);
     let max_silence = (group.definition.on_primary_down == OnPrimaryDown::Replica)
         .then(|| max_silence(&shared.settings, &batch));
-    let is_needed = needs_extension(group, class, &batch);
+    let is_needed = needs_extension(class, &batch);
     let mut batch: Vec<Option<PendingLoad>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
     let limit = ValueLimit::for_group(&group.definition, shared.settings.transport_bytes);
@@ -93,7 +101,7 @@ async fn call_origin(
         let mut complete = |index: usize, row: Row| complete(index, row, Fallback::None);
         let load = match &needs {
             Some(needs) => origin.load_fenced(group, keys, needs, &mut complete),
-            None => origin.load(group, keys, &mut complete),
+            None => origin.load_entries(kind, group, keys, &mut complete),
         };
         load.await
     };
@@ -122,18 +130,14 @@ fn fail_removed(shared: &LoaderState, batch: Vec<PendingLoad>) {
     let message = "the group no longer exists";
     let error = Err(LoadError::new(LoadErrorKind::Internal, message));
     for pending in batch {
-        shared.finish(pending.lead, &error, shared.clock.now());
+        shared.finish(pending, &error, shared.clock.now());
     }
 }
 
 /// Returns the condition under which a load may outlast `origin.timeout`: it is a statement's, and a caller waits for
 /// it. A refresh needs no caller, or that of a slow statement could never succeed.
-fn needs_extension(
-    group: &CacheGroup,
-    class: Class,
-    batch: &[PendingLoad],
-) -> impl Fn() -> bool + use<> {
-    let statement = group.definition.statements().and(batch.first());
+fn needs_extension(class: Class, batch: &[PendingLoad]) -> impl Fn() -> bool + use<> {
+    let statement = batch.first().filter(|it| it.kind == EntryKind::Result);
     let is_awaited = statement.map(|pending| pending.lead.watch_waiters());
     move || {
         is_awaited

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::{Loader, LoaderState, PendingLoad};
 use crate::cache::{Entry, Fallback, Fill, Freshness, LoadPermit, Loaded, Role, Stamps};
+use crate::entry_key::EntryKind;
 use crate::ids::Millis;
 use crate::node::moves::Peek;
 use crate::origin::Row;
 use crate::overload::queues::Class;
 use crate::rpc::transfer::ReceivedEntry;
-use crate::statements::keys::is_version;
 use crate::statements::versions::Version;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::rules::MAX_TTL;
@@ -24,19 +24,9 @@ impl Loader {
 }
 
 impl LoaderState {
-    /// Whether the key is a version of a statement group, which needs no query.
-    pub(super) fn is_version(&self, permit: &LoadPermit) -> bool {
-        is_version(permit.key())
-            && self
-                .view
-                .borrow()
-                .cache_group(permit.group())
-                .is_some_and(|it| it.is_version(permit.key()))
-    }
-
     pub(super) fn finish_version(&self, permit: LoadPermit, version: Version) {
         let version = version.carried_to(permit.token().generation);
-        let fill = self.fill(&permit, permit.started());
+        let fill = self.fill(&permit, EntryKind::Version, permit.started());
         permit.finish(Loaded::Value(&version.encode()), &fill);
     }
 
@@ -60,16 +50,16 @@ impl LoaderState {
             fallback
         };
         if fallback == Fallback::None {
-            self.finish(pending.lead, row, started);
+            self.finish(pending, row, started);
         } else {
             let now = self.clock.now();
             pending.lead.finish_unstored(&loaded(row), now, fallback);
         }
     }
 
-    pub(super) fn finish(&self, permit: LoadPermit, row: &Row, started: Millis) {
-        let fill = self.fill(&permit, started);
-        permit.finish(loaded(row), &fill);
+    pub(super) fn finish(&self, pending: PendingLoad, row: &Row, started: Millis) {
+        let fill = self.fill(&pending.lead, pending.kind, started);
+        pending.lead.finish(loaded(row), &fill);
     }
 
     /// Prepares a lookup on the previous owner, if the key's partition has just moved here.
@@ -81,24 +71,25 @@ impl LoaderState {
         moves.peek(permit.hash(), permit.token().tenure)
     }
 
-    pub(super) fn finish_peeked(&self, permit: LoadPermit, entry: &ReceivedEntry) {
-        let fill = self.fill(&permit, permit.started());
+    pub(super) fn finish_peeked(&self, pending: PendingLoad, entry: &ReceivedEntry) {
+        let permit = pending.lead;
+        let fill = self.fill(&permit, pending.kind, permit.started());
         let parts = entry.parts(fill.now, permit.token().tenure);
         permit.finish_moved(&parts, &fill);
     }
 
     pub(super) fn finish_revalidated(&self, permit: LoadPermit, earlier: &Entry) {
-        let fill = self.fill(&permit, permit.started());
+        let fill = self.fill(&permit, EntryKind::Result, permit.started());
         permit.finish_revalidated(earlier, &fill);
     }
 
     /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
-    fn fill(&self, permit: &LoadPermit, started: Millis) -> Fill {
+    fn fill(&self, permit: &LoadPermit, kind: EntryKind, started: Millis) -> Fill {
         let view = Arc::clone(&self.view.borrow());
         let (stamps, freshness) = match view.cache_group(permit.group()) {
             Some(group) => {
                 let stamps = view.stamps_of(permit.hash().partition(), group);
-                if group.is_version(permit.key()) {
+                if kind == EntryKind::Version {
                     (stamps, VERSION)
                 } else {
                     (stamps, Freshness::for_group(&group.definition))

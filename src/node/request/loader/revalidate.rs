@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::LoaderState;
+use super::{LoaderState, PendingLoad};
 use crate::cache::{Cache, Entry, Kind, LoadPermit, Phase, Role};
 use crate::changes::KeyScope;
+use crate::entry_key::EntryKind;
 use crate::hash::KeyHash;
 use crate::net::Caller;
 use crate::node::change_tracker::ChangeTracker;
@@ -55,6 +56,7 @@ pub(super) struct ResultLoad<'a> {
     shared: &'a LoaderState,
     parts: &'a Revalidator,
     group: &'a CacheGroup,
+    key: ResultKey<'a>,
     hash: KeyHash,
     stamp: Stamp,
     /// The latest checkpoint before the load's query.
@@ -66,12 +68,14 @@ impl<'a> ResultLoad<'a> {
     pub(super) fn of(
         shared: &'a LoaderState,
         group: &'a CacheGroup,
-        permit: &LoadPermit,
+        pending: &PendingLoad,
+        key: &'a [u8],
     ) -> Option<Self> {
-        group
-            .definition
-            .statements()
-            .filter(|_| permit.role() == Role::Owner)?;
+        let permit = &pending.lead;
+        if pending.kind != EntryKind::Result || permit.role() != Role::Owner {
+            return None;
+        }
+        let key = ResultKey::parse(key)?;
         let (parts, hash) = (shared.revalidator.as_ref()?, permit.hash());
         let scope = KeyScope::of(&shared.view.borrow(), group.id, hash.partition())?;
         Some(Self {
@@ -79,7 +83,8 @@ impl<'a> ResultLoad<'a> {
             parts,
             group,
             hash,
-            stamp: ResultKey::parse(permit.key())?.stamp?,
+            key,
+            stamp: key.stamp?,
             checkpoint: parts.tracker.coverage().checkpoint(&scope, 0)?,
         })
     }
@@ -108,7 +113,7 @@ impl<'a> ResultLoad<'a> {
                 digest: record.digest,
                 ..self.stamp
             }),
-            ..ResultKey::parse(permit.key())?
+            ..self.key
         };
         let entry = self
             .parts
@@ -125,7 +130,7 @@ impl<'a> ResultLoad<'a> {
     /// Whether the predecessor equals the result of a query that starts now. Cancel-safe.
     pub(super) async fn revalidate(&mut self, key: &[u8], record: Record) -> bool {
         let started_at = Instant::now();
-        let is_unaffected = match self.row_test(key, &record).await {
+        let is_unaffected = match self.row_test(&record).await {
             Some(test) if test.sql.is_empty() => true,
             Some(test) => {
                 let query = self.shared.origin.is_unaffected(self.group, key, &test);
@@ -152,7 +157,7 @@ impl<'a> ResultLoad<'a> {
     }
 
     /// Advances the checkpoint to a new barrier, and returns the test for at least the changes up to it.
-    async fn row_test(&mut self, key: &[u8], record: &Record) -> Option<RowTest> {
+    async fn row_test(&mut self, record: &Record) -> Option<RowTest> {
         let (tracker, view) = (&self.parts.tracker, &self.shared.view);
         let (group, partition) = (self.group.id, self.hash.partition());
         let scope = || KeyScope::of(&view.borrow(), group, partition);
@@ -174,7 +179,7 @@ impl<'a> ResultLoad<'a> {
         }
         let request = ChangedRowsRequest {
             group: group.0,
-            statement: ResultKey::parse(key)?.request.split('/').next()?.to_owned(),
+            statement: self.key.request.split('/').next()?.to_owned(),
             id: self.stamp.derivation,
             term: record.checkpoint.term,
             since: record.checkpoint.lsn,

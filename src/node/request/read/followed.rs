@@ -1,18 +1,17 @@
 //! Reads of groups that follow the database: the staleness limit, `Gcache-After` and strict groups.
-//!
-//! [`Coverage::plan`](crate::changes::Coverage::plan) decides how to serve a read. It runs before the lookup and with
-//! the same view, so the lookup observes every invalidation and reset that the coverage depends on.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::decision::Decision;
 use super::lookup::{Lookup, Policy};
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
-use crate::cache::{Request, Retention, Role};
-use crate::changes::result_plan::plan_for_result;
-use crate::changes::{After, KeyScope, Lsn, Read, ReadPlan};
+use crate::cache::{Retention, Role};
+use crate::changes::entry_plan::Requirement;
+use crate::changes::{After, KeyScope, Lsn, ReadPlan};
+use crate::entry_key::EntryKind;
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
 use crate::ownership::read_action::{self, ReadAction};
@@ -23,23 +22,10 @@ use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 use crate::trace::Span;
 
-/// A read's freshness requirement beyond its group's settings.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Requirement {
-    None,
-    After(After),
-    /// No requirement, for a result whose version is behind.
-    Behind,
-    /// The read has already waited for the barrier of `request`, successfully or not.
-    Waited {
-        arrived_at: Millis,
-        request: u64,
-    },
-}
-
 /// A read that waits for a barrier.
 pub(super) struct BarrierWait {
     key: Bytes,
+    kind: EntryKind,
     partition: Partition,
     arrived_at: Millis,
     token: Option<Lsn>,
@@ -61,53 +47,20 @@ impl ReadPath {
         self.read(&call, &key, Requirement::After(after), view, span)
     }
 
-    /// Returns the retention policy for a read without a requirement, or `None` if an ordinary lookup is not
-    /// sufficient.
-    #[inline(always)]
-    pub(super) fn plain_retention(&self, request: &Request<'_>, view: &View) -> Option<Retention> {
-        let following = view.following(request.group)?;
-        let scope = KeyScope::new(
-            view.epoch(),
-            request.group,
-            following,
-            request.hash.partition(),
-        );
-        let coverage = self.context().changes.coverage();
-        Some(Retention {
-            serves_retained: coverage.plan_plain(&scope, request.now)?,
-            from: following.retained_from,
-        })
-    }
-
-    /// Serves a read of a followed group, or a read with a requirement. `action` is the action that the lease permits.
+    /// Serves a read of a followed group, or a read with a requirement.
     #[inline(never)]
     pub(super) fn read_followed(
         &self,
         lookup: &mut Lookup<'_>,
-        action: ReadAction,
+        decision: &Decision<'_>,
         requirement: Requirement,
         view: &View,
     ) -> Dispatch {
         let (group, now) = (lookup.group, lookup.request.now);
+        let Decision { action, plan, .. } = *decision;
         let Some(following) = view.following(group.id) else {
-            // The frontend's view still had `follow`.
             return self.read_primary(lookup, action, now);
         };
-        let partition = lookup.request.hash.partition();
-        let scope = KeyScope::new(view.epoch(), group.id, following, partition);
-        let coverage = self.context().changes.coverage();
-        let is_owner = action == ReadAction::LookUp(Role::Owner, read_action::Detail::Ordinary);
-        let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
-        let mut plan = match requirement {
-            Requirement::None | Requirement::Behind => plan(None),
-            Requirement::After(after) => plan(Some(after)),
-            Requirement::Waited { request, .. } => {
-                coverage.plan_after_barrier(&scope, request, is_owner, now)
-            }
-        };
-        if group.definition.statements().is_some() && !group.is_version(lookup.key) {
-            plan = plan_for_result(plan, matches!(requirement, Requirement::Behind));
-        }
         let follow = &following.follow;
         let is_plain = matches!(requirement, Requirement::None | Requirement::Behind)
             && follow.consistency == Consistency::Bounded;
@@ -122,7 +75,7 @@ impl ReadPath {
             }
             return self.look_up(lookup, action);
         }
-        if coverage.epoch() > view.epoch()
+        if self.context().changes.coverage().epoch() > view.epoch()
             && let latest = self.view()
             && latest.epoch() > view.epoch()
         {
@@ -201,6 +154,7 @@ impl ReadPath {
         }
         let wait = WaitReason::Barrier(BarrierWait {
             key: lookup.key.clone(),
+            kind: lookup.kind,
             partition: lookup.request.hash.partition(),
             arrived_at: lookup.request.now,
             token,
@@ -231,7 +185,7 @@ impl ReadPath {
         }
         // A caller's short deadline says nothing about the stream.
         if !is_covered && started_at.elapsed() >= self.shared.settings.barrier_wait {
-            self.record_lag(group, wait.partition);
+            self.record_lag(group, wait.kind, wait.partition);
         }
         // Zero would mean no deadline.
         call.deadline_ms = u32::try_from(remaining().as_millis())

@@ -8,14 +8,15 @@
 
 use super::ReadPath;
 use super::context::requested_role;
-use super::statements::check_key;
-use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};
+use super::decision::{Arrival, Decision};
+use crate::cache::{Entry, PREFETCH_KEYS, Probe};
+use crate::changes::entry_plan::Requirement;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, NodeId};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::responses;
 use crate::ownership::LeaseState;
-use crate::ownership::read_action::{self, Detail, ReadAction, may_answer};
+use crate::ownership::read_action::may_answer;
 use crate::rpc::pipeline::kinds::Operation;
 use crate::rpc::proto::Call;
 use crate::rpc::wire::ResponseItem;
@@ -61,6 +62,22 @@ impl ReadPath {
             group: None,
             uncounted: 0,
         }
+    }
+
+    /// Returns a fresh value that needs no wait and no mark. Otherwise the read has no effect.
+    #[inline(always)]
+    pub(super) fn ordinary_hit(
+        &self,
+        arrival: &Arrival<'_>,
+        probe: Probe,
+        view: &View,
+        lease: LeaseState,
+        now: Millis,
+    ) -> Option<Entry> {
+        let (context, max_bytes) = (self.context(), self.shared.settings.max_value_bytes);
+        let decision = arrival.decide(view, context.changes.coverage(), lease, now);
+        let decision = decision.ok().filter(Decision::allows_ordinary_hit)?;
+        (context.cache).get_fresh_value(&decision.request, decision.kind, probe, max_bytes)
     }
 }
 
@@ -113,7 +130,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
 
     #[inline(always)]
     fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<ResponseItem> {
-        let (path, view, context) = (self.path, self.view, self.path.context());
+        let (view, context) = (self.view, self.path.context());
         let is_get = call.op == Operation::Get as i32 || call.op == Operation::GetUnmarked as i32;
         if !is_get || call.epoch > view.epoch().0 {
             return None;
@@ -125,28 +142,15 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
             lease: context.node_lease.state(),
         });
         let placement = view.standing(me, probe.hash.partition());
-        let role = may_answer(requested_role(call.role()), placement.role)?;
-        let authority = lease.duty(role, &placement.route, now);
-        let allowed = read_action::answer(authority, role, group.definition.on_isolated);
-        if allowed != ReadAction::LookUp(Role::Owner, Detail::Ordinary) {
-            return None;
-        }
-        let request = Request {
-            group: group.id,
+        let arrival = Arrival {
+            group,
             key,
             hash: probe.hash,
-            role: Role::Owner,
-            stamps: placement.stamps_of(group),
-            now,
+            placement,
+            role: may_answer(requested_role(call.role()), placement.role)?,
+            requirement: Requirement::None,
         };
-        if group.definition.is_followed() && path.plain_retention(&request, view).is_none() {
-            return None;
-        }
-        if group.definition.statements().is_some() {
-            check_key(group, key, role).ok()?;
-        }
-        let max_bytes = path.shared.settings.max_value_bytes;
-        let entry = context.cache.get_fresh_value(&request, probe, max_bytes)?;
+        let entry = self.path.ordinary_hit(&arrival, probe, view, lease, now)?;
         self.uncounted += 1;
         Some(responses::for_hit(call.id, entry, now))
     }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::ReadPath;
+use crate::entry_key::EntryKind;
 use crate::ids::{GroupId, Partition};
 
 /// The consecutive prompt barriers that end the lag. During a bulk write, the stream often catches up for a moment.
@@ -46,10 +47,8 @@ impl LaggingGroups {
 impl ReadPath {
     /// Records that no barrier covered `partition` within `changes.wait`.
     #[cold]
-    pub(super) fn record_lag(&self, group: GroupId, partition: Partition) {
-        let has_statements =
-            (self.view().cache_group(group)).is_some_and(|it| it.definition.statements().is_some());
-        if !has_statements
+    pub(super) fn record_lag(&self, group: GroupId, kind: EntryKind, partition: Partition) {
+        if kind == EntryKind::Row
             || self
                 .shared
                 .lagging

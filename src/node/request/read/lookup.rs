@@ -7,6 +7,7 @@ use super::{Dispatch, Load, ReadPath, WaitReason};
 use crate::cache::{
     Entry, Kind, LookupResult, Phase, Request, Retention, Role, StampValidity, WaiterLimit,
 };
+use crate::entry_key::EntryKind;
 use crate::ids::as_millis;
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses::Provenance;
@@ -25,6 +26,7 @@ const MAX_START_MS: u64 = 500;
 pub(super) struct Lookup<'a> {
     pub(super) call: &'a Call,
     pub(super) key: &'a Bytes,
+    pub(super) kind: EntryKind,
     pub(super) span: &'a Span,
     pub(super) group: &'a CacheGroup,
     pub(super) request: Request<'a>,
@@ -99,7 +101,7 @@ impl ReadPath {
         }
         match context
             .cache
-            .get_or_join_with(&lookup.request, lookup.policy.retention)
+            .get_or_join_with(&lookup.request, lookup.kind, lookup.policy.retention)
         {
             result
                 if lookup.policy.behind_max_age_ms.is_some()
@@ -116,7 +118,11 @@ impl ReadPath {
     #[inline(never)]
     fn look_up_fresh(&self, lookup: &Lookup<'_>, detail: Detail) -> Dispatch {
         let context = self.context();
-        match (context.cache).get_fresh_or_join(&lookup.request, lookup.policy.retention) {
+        match (context.cache).get_fresh_or_join(
+            &lookup.request,
+            lookup.kind,
+            lookup.policy.retention,
+        ) {
             LookupResult::Stale { .. } => {
                 let reason = "the key's last load failed, and is not retried within error_ttl";
                 Dispatch::Now(context.refuse(
@@ -138,9 +144,7 @@ impl ReadPath {
         detail: Detail,
     ) -> Dispatch {
         let (context, now) = (self.context(), lookup.request.now);
-        let Lookup {
-            call, group, span, ..
-        } = *lookup;
+        let Lookup { call, group, .. } = *lookup;
         let stale = |entry, via| {
             context.metrics.count(group, CallOutcome::for_stale(via));
             Dispatch::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
@@ -149,7 +153,7 @@ impl ReadPath {
             LookupResult::Fresh(entry) => return Dispatch::Now(self.hit(lookup, entry, detail)),
             LookupResult::Stale { entry, refresh } => {
                 if let Some(lead) = refresh {
-                    self.submit(lead, Class::Refresh, call, span);
+                    self.submit(lead, Class::Refresh, lookup);
                 }
                 let via = match entry.phase(now) {
                     Phase::StaleOnError => Via::StaleIfError,
@@ -173,7 +177,7 @@ impl ReadPath {
                 context.metrics.count(group, CallOutcome::Miss);
                 match self.retained_version(lookup) {
                     Some(version) => self.shared.loader.carry_version(lead, &version),
-                    None => self.submit(lead, Class::Miss, call, span),
+                    None => self.submit(lead, Class::Miss, lookup),
                 }
                 (wait, fallback, true)
             }
@@ -199,7 +203,7 @@ impl ReadPath {
             serves_retained: true,
             ..lookup.policy.retention
         };
-        let applies = lookup.group.is_version(lookup.key)
+        let applies = lookup.kind == EntryKind::Version
             && lookup.request.role == Role::Owner
             && retention.from < lookup.request.stamps.generation;
         applies.then(|| self.context().cache.get_with(&lookup.request, retention))?
@@ -235,7 +239,7 @@ impl ReadPath {
             ..
         } = lookup;
         // A new version would make its results unreachable, even while the database cannot replace them.
-        let is_version = lookup.group.is_version(lookup.key);
+        let is_version = lookup.kind == EntryKind::Version;
         let is_old = |max_staleness_ms| !is_version && entry.age_ms(request.now) > max_staleness_ms;
         let may_load = call.operation() != Operation::Cached && detail != Detail::Isolated;
         if may_load
@@ -248,7 +252,7 @@ impl ReadPath {
             if is_version {
                 self.shared.loader.carry_version(permit, entry);
             } else {
-                self.submit(permit, Class::Refresh, call, lookup.span);
+                self.submit(permit, Class::Refresh, lookup);
             }
         }
     }
@@ -277,7 +281,7 @@ impl ReadPath {
     pub(super) fn not_cached(&self, lookup: &Lookup<'_>) -> ResponseItem {
         let (context, request) = (self.context(), &lookup.request);
         let mut refusal = context.refuse(lookup.call, lookup.group, Status::NotCached, "");
-        if lookup.group.definition.statements().is_some()
+        if lookup.kind != EntryKind::Row
             && let Some(flight_ms) = context.cache.running_ms(request.hash, request.now)
         {
             let running = self.shared.loader.running_time(request.group, request.key);

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::lookup::Lookup;
 use super::{Deferred, Dispatch, ReadPath, WaitReason};
 use crate::cache::{Entry, Fallback, Kind, LookupResult, Role, Waiter};
+use crate::entry_key::EntryKind;
 use crate::ids::Millis;
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
@@ -49,7 +50,7 @@ impl ReadPath {
         let not_before = Millis(request.now.0.saturating_sub(MAX_WAIT_MS));
         let reload = context.cache.join_reload(request, not_before);
         if let Some(permit) = permit {
-            self.submit(permit, Class::Refresh, lookup.call, lookup.span);
+            self.submit(permit, Class::Refresh, lookup);
         }
         match (self.respond(lookup, result, detail), reload) {
             (Dispatch::Now(fallback), Some((wait, started))) => {
@@ -76,7 +77,7 @@ impl ReadPath {
         lookup.policy.behind_max_age_ms.is_some_and(is_old)
             && (request.role, detail) == (Role::Owner, Detail::None)
             && entry.generation() >= request.stamps.generation
-            && !lookup.group.is_version(lookup.key)
+            && lookup.kind != EntryKind::Version
             && !self.shared.loader.is_failing(request.group)
     }
 

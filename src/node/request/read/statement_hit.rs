@@ -1,59 +1,36 @@
 //! The fast path for the versions and results that the frontend of this process reads.
 
 use super::ReadPath;
-use super::statements::check_key;
-use crate::cache::{Probe, Request, Role};
-use crate::changes::result_plan::plan_for_result;
-use crate::changes::{KeyScope, Read, ReadPlan};
+use super::decision::Arrival;
+use crate::cache::{Probe, Role};
+use crate::changes::entry_plan::Requirement;
 use crate::hash::KeyHash;
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses;
-use crate::ownership::read_action::{self, Detail, ReadAction, may_answer};
+use crate::ownership::read_action::may_answer;
 use crate::rpc::pipeline::local::StatementEntry;
 use crate::rpc::wire::ResponseItem;
 
 impl ReadPath {
-    /// Returns a fresh entry that this node owns and that is current for the read. It makes the same decisions as
-    /// [`begin`](Self::begin), and declines any other read without side effects.
+    /// Serves an [ordinary hit](Self::ordinary_hit), and declines any other read without side effects.
     pub(in crate::node) fn statement_hit(&self, read: StatementEntry<'_>) -> Option<ResponseItem> {
-        let (context, view, key) = (self.context(), self.view(), read.key);
+        let (context, view) = (self.context(), self.view());
         if view.cluster() != read.cluster || view.epoch() < read.epoch {
             return None;
         }
         let group = view.cache_group(read.group)?;
-        check_key(group, key, Role::Owner).ok()?;
-        let (hash, now) = (KeyHash::of(group.id, key), context.clock.now());
+        let hash = KeyHash::of(group.id, read.key);
         let placement = view.standing(context.me.get(), hash.partition());
-        let role = may_answer(Role::Owner, placement.role)?;
-        let authority = context.node_lease.state().duty(role, &placement.route, now);
-        let action = read_action::answer(authority, role, group.definition.on_isolated);
-        if action != ReadAction::LookUp(Role::Owner, Detail::Ordinary) {
-            return None;
-        }
-        let scope = KeyScope::of(&view, group.id, hash.partition())?;
-        let followed = Read {
-            after: read.after,
-            is_owner: true,
-        };
-        let mut plan = context.changes.coverage().plan(&scope, followed, now);
-        if !group.is_version(key) {
-            plan = plan_for_result(plan, false);
-        }
-        if !matches!(plan, ReadPlan::Current { .. }) {
-            return None;
-        }
-        let request = Request {
-            group: group.id,
-            key,
+        let arrival = Arrival {
+            group,
+            key: read.key,
             hash,
-            role,
-            stamps: placement.stamps_of(group),
-            now,
+            placement,
+            role: may_answer(Role::Owner, placement.role)?,
+            requirement: read.after.map_or(Requirement::None, Requirement::After),
         };
-        let max_bytes = self.shared.settings.max_value_bytes;
-        let entry = context
-            .cache
-            .get_fresh_value(&request, Probe::new(hash), max_bytes)?;
+        let (now, lease) = (context.clock.now(), context.node_lease.state());
+        let entry = self.ordinary_hit(&arrival, Probe::new(hash), &view, lease, now)?;
         context.metrics.count(group, CallOutcome::Hit);
         if read.after.is_some() {
             context

@@ -88,9 +88,6 @@ impl OriginState {
         sink: &RowSink<'_, '_>,
         routing: Routing<'_>,
     ) -> Result<(), PgError> {
-        if group.definition.statements().is_some() {
-            return Box::pin(self.load_results(group, sink)).await;
-        }
         let deadline = self.primary.deadline();
         let build = || async {
             let build = pin!(self.build(&self.primary, group, deadline));

@@ -23,6 +23,7 @@ use super::settings::SettingsCheck;
 use super::{GroupState, OriginState, Route, prepare};
 use crate::cache::LoadErrorKind;
 use crate::hash::KeyHash;
+use crate::origin::callback::RowCallback;
 use crate::origin::limit::ValueLimit;
 use crate::origin::postgres::analysis::describe::{Untyped, describe_columns};
 use crate::origin::postgres::error::{Failure, PgError, bad_statement, is_lock_timeout};
@@ -65,11 +66,13 @@ struct ResultLoad<'a> {
 
 impl OriginState {
     /// Loads result keys. An error affects only its own key, unless the server is unavailable.
-    pub(super) async fn load_results(
+    pub(in crate::origin::postgres) async fn load_results(
         &self,
         group: &CacheGroup,
-        sink: &RowSink<'_, '_>,
+        keys: &[Bytes],
+        on_row: &mut RowCallback<'_>,
     ) -> Result<(), PgError> {
+        let sink = &RowSink::new(keys, on_row);
         let key_set = &KeySet::of_valid(sink, |_| Ok(()));
         let numbers = key_set.all();
         self.count_requested(Route::Primary, numbers.len());

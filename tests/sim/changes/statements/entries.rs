@@ -6,14 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use gcache::changes::{Read, ReadPlan};
+use gcache::changes::ReadPlan;
 use gcache::ids::Generation;
 
 use super::derivation;
 use super::frontend::{Mark, Response, Step, Target};
-use super::result_plan::plan_for_result;
 use super::versions::{Version, result_header};
 use crate::changes::bugs::Bug;
+use crate::changes::entry_key::EntryKind;
+use crate::changes::entry_plan::Requirement;
 use crate::changes::oracle::MAX_STALENESS;
 use crate::changes::reads::{Client, Key, Payload};
 use crate::changes::world::{SHARDS, World};
@@ -53,6 +54,15 @@ pub(in crate::changes) struct Entries {
     flights: BTreeMap<FlightKey, Vec<Lookup>>,
 }
 
+impl Step {
+    pub(in crate::changes) fn kind(self) -> EntryKind {
+        match self.target {
+            Target::Version(_) => EntryKind::Version,
+            Target::Result { .. } => EntryKind::Result,
+        }
+    }
+}
+
 impl Entries {
     pub(in crate::changes) fn invalidate(&mut self, key: Key) {
         self.owned.remove(&key);
@@ -78,21 +88,33 @@ impl World {
         if client.has_token() {
             self.announce(node, key.group);
         }
-        let scope = self.scope(node, key.group, key.partition());
-        let (is_owner, now) = (self.acts_as_owner(node, key), self.clock(node));
-        let mut plan = (self.nodes[node].coverage).plan(&scope, Read { after, is_owner }, now);
-        if plan == ReadPlan::Behind {
+        let requirement = after.map_or(Requirement::None, Requirement::After);
+        let mut plan = self.plan(node, client, requirement);
+        if plan == Some(ReadPlan::Behind) {
             self.check_behind(key);
         }
         if let Target::Result { has_behind_version } = step.target {
-            plan = plan_for_result(plan, has_behind_version);
-            if let ReadPlan::Current { serves_retained } = &mut plan {
+            if has_behind_version {
+                plan = self.plan(node, client, Requirement::Behind);
+            }
+            if let Some(ReadPlan::Current { serves_retained }) = &mut plan {
                 *serves_retained |= self.has(Bug::RetainedResultForAfter);
             }
         }
         match plan {
-            ReadPlan::AwaitBarrier => self.await_barrier(node, client),
+            Some(ReadPlan::AwaitBarrier) => self.await_barrier(node, client),
             plan => self.look_up(node, client, step, plan),
+        }
+    }
+
+    pub(in crate::changes) fn is_admitted(&self, node: usize, key: Key, step: Step) -> bool {
+        let applied = &self.nodes[node].applied;
+        match key.id {
+            0 => {
+                derivation(applied, key.group) == Some(step.derivation)
+                    || self.has(Bug::OtherDerivation)
+            }
+            id => applied.published.admissions.contains(id) || self.has(Bug::WithdrawnKey),
         }
     }
 
@@ -101,21 +123,13 @@ impl World {
         node: usize,
         client: Client,
         step: Step,
-        plan: ReadPlan,
+        plan: Option<ReadPlan>,
     ) {
         let key = client.key;
-        let applied = &self.nodes[node].applied;
-        let is_covered = match key.id {
-            0 => {
-                derivation(applied, key.group) == Some(step.derivation)
-                    || self.has(Bug::OtherDerivation)
-            }
-            id => applied.published.admissions.contains(id) || self.has(Bug::WithdrawnKey),
-        };
-        if !is_covered {
+        let Some(plan) = plan else {
             self.count("other derivation");
             return self.respond(step, None);
-        }
+        };
         let is_owner = self.acts_as_owner(node, key);
         let (serves_retained, mark) = match plan {
             ReadPlan::Current { serves_retained } if is_owner => (serves_retained, Mark::None),

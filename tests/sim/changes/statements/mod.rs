@@ -5,15 +5,12 @@
 
 mod entries;
 mod frontend;
-#[path = "../../../../src/changes/result_plan.rs"]
-mod result_plan;
 #[path = "../../../../src/statements/versions.rs"]
 #[expect(dead_code, reason = "the simulator does not encode versions")]
 pub(super) mod versions;
 
 use std::collections::BTreeSet;
 
-use gcache::changes::ReadPlan;
 use gcache::ids::{Generation, GroupId};
 
 use self::entries::Entries;

@@ -16,10 +16,10 @@ use tokio::time::timeout;
 
 use self::state::{Outcomes, Resolved, State};
 use crate::changes::rules::TableRule;
+use crate::entry_key::id_of;
 use crate::ids::Millis;
 use crate::node::changes::context::Context;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
-use crate::statements::keys::id_of;
 use crate::statements::{ADMISSION_VERSION, Derivation};
 use crate::topology::model::group::CacheGroup;
 
