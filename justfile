@@ -130,7 +130,7 @@ simulations *ARGS:
 # Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
 [group("more tests")]
 sim SEEDS SEED="0":
-    GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --release {{ optimized }} --test sim -- breaks_a_promise --nocapture
+    GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --release {{ optimized }} --test sim -- violates_a_guarantee --nocapture
 
 # One optimized build for the executable under test, the simulations and the instruction counts.
 [private]

@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lacking_is_said_even_without_verbose() {
+    fn a_failed_check_is_reported_even_without_verbose() {
         let mut readiness = Readiness::default();
         readiness.check("topology", Ok(None));
         assert!(readiness.is_ready());

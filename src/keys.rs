@@ -417,7 +417,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_written_in_one_way() {
+    fn a_number_has_one_canonical_form() {
         let is_key = |text: &str| KeyType::Bigint.check(text.as_bytes()).is_ok();
         for text in [
             "0",
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_its_width() {
+    fn an_integer_must_fit_its_type() {
         for (key_type, largest, too_large) in [
             (KeyType::Smallint, "32767", "32768"),
             (KeyType::Integer, "-2147483648", "-2147483649"),
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_one_of_the_calendar() {
+    fn a_date_must_be_a_valid_calendar_date() {
         let is_key = |text: &str| KeyType::Date.check(text.as_bytes()).is_ok();
         for text in ["2026-12-20", "2024-02-29", "0001-01-01", "9999-12-31"] {
             assert!(is_key(text), "{text}");
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_several_columns_is_written_in_one_way() {
+    fn a_composite_key_has_one_canonical_form() {
         for key_parts in [
             &["7", "a/b"][..],
             &["", ""],
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uuid_is_written_in_one_way() {
+    fn a_uuid_has_one_canonical_form() {
         let is_key = |text: &str| KeyType::Uuid.check(text.as_bytes()).is_ok();
         assert!(is_key("01890a5d-ac96-774b-bcce-b302099a8057"));
         for text in [

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_cannot_be_written_is_counted_and_costs_nothing() {
+    fn an_unwritable_log_line_is_counted_and_otherwise_harmless() {
         let (lost, registry) = (LostLines::default(), Registry::new());
         let mut lines = LossyWriter {
             out: BrokenWriter,

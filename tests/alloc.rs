@@ -216,7 +216,7 @@ fn the_budget_holds_for_what_is_allocated_while_entries_come_and_go() {
 }
 
 #[test]
-fn memory_is_accounted_for_and_given_back() {
+fn memory_is_accounted_for_and_freed() {
     nothing_stays_behind_when_a_cache_is_dropped();
     an_emptied_cache_gives_back_all_entries_however_often_it_was_filled();
     charges_cover_what_is_allocated();

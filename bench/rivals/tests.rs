@@ -38,7 +38,7 @@ fn contest() -> Contest {
 }
 
 #[test]
-fn of_each_the_setting_with_the_higher_median_counts() {
+fn each_system_uses_its_setting_with_the_higher_median() {
     let contest = contest();
     assert_eq!(contest.better("ours"), 1);
     assert_eq!(contest.better("theirs"), 2);
@@ -79,13 +79,13 @@ async fn turns(until: Instant) -> Vec<Vec<usize>> {
 }
 
 #[tokio::test]
-async fn whoever_was_first_is_last_in_the_next_round() {
+async fn the_order_is_reversed_in_the_next_round() {
     let later = Instant::now() + Duration::from_hours(1);
     assert_eq!(turns(later).await, [[1, 6], [2, 5], [3, 4]]);
 }
 
 #[tokio::test]
-async fn no_other_round_begins_after_the_end() {
+async fn no_further_round_starts_after_the_deadline() {
     assert_eq!(turns(Instant::now()).await, [[1], [2], [3]]);
 }
 
@@ -128,7 +128,7 @@ fn outcome(comparison: &Comparison) -> Outcome<'_> {
 }
 
 #[test]
-fn a_ratio_is_to_the_peers_better_setting() {
+fn a_ratio_uses_the_peers_better_setting() {
     let comparison = against_redis(Measure::ServerCpu);
     let outcome = outcome(&comparison);
     assert_eq!(outcome.peer.contestant.workers, 2);

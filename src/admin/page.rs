@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lacking_stands_in_the_page_and_markup_does_not() {
+    fn the_page_shows_failed_checks_and_escapes_markup() {
         let mut readiness = Readiness::default();
         readiness.check("origin", Ok(Some("<b>postgres</b>".into())));
         let role = AdminContext {

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reservations_never_pass_the_limit() {
+    fn reservations_never_exceed_the_limit() {
         let budget = Budget::new(100);
         assert!(budget.try_reserve(60));
         assert!(!budget.try_reserve(41));

@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_back_is_heard_once_it_is_acknowledged_and_not_before() {
+    fn an_invalidation_is_confirmed_only_once_acknowledged() {
         let feed = Feed::new();
         let (first, second) = (
             feed.publish_invalidation(invalidation(b"a")),
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_that_nobody_acknowledges_end_the_feed() {
+    fn too_many_unacknowledged_invalidations_close_the_feed() {
         let feed = Feed::new();
         for _ in 0..FEED_VOIDS_MAX {
             let _receipt = feed.publish_invalidation(invalidation(b"a"));
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_keys_in_use_are_taken_at_once_than_a_message_has_room_for() {
+    fn a_batch_of_accessed_keys_fits_in_one_message() {
         let feed = Feed::new();
         for hash in 0..FEED_USED_MAX as u64 + 1 {
             feed.record_access(KeyHash(hash));
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_woken_by_an_acknowledgement_and_by_the_end() {
+    async fn waiters_are_woken_by_an_acknowledgement_and_by_closing() {
         let feed = Feed::new();
         let (mut first, mut second) = (
             feed.publish_invalidation(invalidation(b"a")),
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_wakes_only_those_whose_marks_it_acknowledges() {
+    async fn a_batch_wakes_only_the_waiters_whose_marks_it_acknowledges() {
         const DELETES: u64 = 100;
         let feed = Feed::new();
         let polls = Arc::new(AtomicUsize::new(0));

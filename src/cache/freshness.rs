@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn jitter_of_nothing_or_of_the_longest_ttl_is_in_range() {
+    fn jitter_of_a_zero_or_maximum_ttl_is_in_range() {
         let no_jitter = Freshness {
             jitter: 0,
             ..rules()
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn only_values_have_windows() {
+    fn only_values_have_stale_windows() {
         let lifetimes = |kind| Lifetimes::new(kind, Role::Owner, &fill(0));
         assert_eq!(
             lifetimes(Kind::Value),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
+    fn a_standby_entry_expires_two_seconds_after_its_load_starts() {
         let lifetimes = |kind, fill| Lifetimes::new(kind, Role::Standby, fill);
         let soon = fill(0);
         assert_eq!(
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_resorts_answer_lives_for_no_one() {
+    fn a_last_resort_result_has_no_lifetime() {
         assert_eq!(
             Lifetimes::new(Kind::Value, Role::LastResort, &fill(0)),
             Lifetimes::default()
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_lifetimes_are_cut_to_32_bits() {
+    fn lifetimes_are_clamped_to_32_bits() {
         assert_eq!(millis(Duration::MAX), u32::MAX);
     }
 }

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_terms_are_kept_once_and_different_ones_apart() {
+    fn equal_metadata_is_shared_and_different_metadata_is_not() {
         let mut interner = Interner::default();
         let first = interner.intern(&metadata(1));
         assert!(Arc::ptr_eq(&first, &interner.intern(&metadata(1))));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_that_no_entry_has_are_forgotten_in_the_end() {
+    fn unused_metadata_is_eventually_freed() {
         let mut interner = Interner::default();
         let held = interner.intern(&metadata(0));
         for tenure in 1..20 * MIN_PURGE_SIZE as u64 {

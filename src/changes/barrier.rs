@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_set_survives_its_wire_form() {
+    fn a_partition_set_round_trips() {
         let set: PartitionSet = [0, 9, 4095].map(Partition).into_iter().collect();
         assert_eq!(format!("{set:?}"), "{0, 9, 4095}");
         assert_eq!(PartitionSet::from_bytes(set.as_bytes()), Some(set));

@@ -229,7 +229,7 @@ mod tests {
     use crate::config::{Layers, load_layers};
 
     #[test]
-    fn a_process_uses_what_its_task_has_where_nobody_says_otherwise() {
+    fn a_process_defaults_to_its_task_metadata() {
         let limits = Limits {
             cores: Some(0.25),
             memory_mib: Some(512),

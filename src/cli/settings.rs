@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_named_stays_as_it_is_wanted() {
+    fn unspecified_settings_keep_their_requested_values() {
         let state = state(&[(10_000, 12_000), (1_000, 4_000)]);
         let table = [
             (vec!["lease=2s"], (2_000, 4_000, 80)),
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_set_alone_and_suffice_for_all_members() {
+    fn connections_are_set_separately_and_must_suffice_for_all_members() {
         let requested = read(&["origin.connections=2", "lease=2100ms"]).unwrap();
         let errors = requested.merge(&state(&[])).unwrap_err();
         let expected = "origin.connections 2 is less than 3: each member needs one (currently 1), and 2 are reserved \
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_said_at_once() {
+    fn all_errors_are_reported_at_once() {
         let errors = [
             "lease",
             "leas=2s",
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_pending_is_shown() {
+    fn pending_changes_are_shown() {
         let state = state(&[(1_000, 2_000)]);
         let text = list(&rows(&state, &state.timing(), 5));
         for part in [

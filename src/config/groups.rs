@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_asks_for_text_unless_it_says_otherwise() {
+    fn a_query_defaults_to_text() {
         let source = |extra: &str| {
             let text = format!("[groups.a]\nquery=\"SELECT $1\"\nttl=\"1s\"\n{extra}\n");
             read(&text).map(|groups| groups[0].1.source.clone())
@@ -672,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn a_content_type_can_stand_in_a_header() {
+    fn a_content_type_must_be_a_valid_header_value() {
         for text in ["text/plain", "text/plain; charset=utf-8"] {
             assert!(is_content_type(text), "{text}");
         }

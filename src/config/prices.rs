@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_prices_are_those_of_the_dashboards() {
+    fn built_in_prices_match_the_dashboards() {
         let prices = Prices::ours();
         assert!(prices.spot.core < prices.on_demand.core);
         let three_nodes = prices.nodes(3, 1.0, 2.0);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_missing_is_named_at_once() {
+    fn all_missing_prices_are_reported_at_once() {
         let line = "groups:\n  - rules:\n      - { record: a_price_usd, expr: vector(1), labels: { item: vcpu_hour, capacity: spot } }\n";
         let reason = Prices::read(line).unwrap_err();
         let expected =

@@ -37,7 +37,7 @@ fn report(layers: &Layers<'_>) -> String {
 }
 
 #[test]
-fn the_defaults_are_right() {
+fn the_defaults_are_valid() {
     let config = load_layers(&Layers::default()).unwrap().config;
     assert_eq!(config.process.id, ProcessId::FromHostname);
     assert_eq!(
@@ -94,7 +94,7 @@ fn the_defaults_and_the_schema_list_the_same_settings_in_the_same_order() {
 }
 
 #[test]
-fn every_default_is_explained_with_its_bounds() {
+fn every_default_is_documented_with_its_valid_range() {
     let rules = SCHEMA.sections.iter().flat_map(|section| section.keys);
     for ((section, key, comment), schema_key) in documented().into_iter().zip(rules) {
         let suffix = format!(" Valid values: {}.", schema_key.rule.expects());
@@ -110,7 +110,7 @@ fn every_default_is_explained_with_its_bounds() {
 }
 
 #[test]
-fn a_stronger_layer_wins() {
+fn a_higher_precedence_layer_wins() {
     let mut layers = Layers::default();
     let port = |layers: &Layers<'_>| load_layers(layers).unwrap().config.frontend.port;
     assert_eq!(port(&layers), 9999);
@@ -129,7 +129,7 @@ fn a_stronger_layer_wins() {
 }
 
 #[test]
-fn other_variables_are_none_of_our_business() {
+fn unrelated_variables_are_ignored() {
     let environment = vec![
         env("GCACHE_SEED", "x"),
         env("gcache__node__memory", "x"),
@@ -183,7 +183,7 @@ fn words_need_no_quotes() {
 }
 
 #[test]
-fn every_layer_reports_its_mistakes_in_one_go() {
+fn errors_of_all_layers_are_reported_at_once() {
     let layers = Layers {
         file: file("[node]\nmemroy = \"1GiB\"\ngrpc_port = 70000\n"),
         environment: vec![
@@ -225,7 +225,7 @@ fn every_layer_reports_its_mistakes_in_one_go() {
 }
 
 #[test]
-fn a_mistake_in_a_layer_that_is_covered_is_still_one() {
+fn an_error_in_an_overridden_layer_is_still_reported() {
     let layers = Layers {
         file: file("[node]\nmemory = 5.0"),
         ..set("node.memory=64MiB")
@@ -238,7 +238,7 @@ fn a_mistake_in_a_layer_that_is_covered_is_still_one() {
 }
 
 #[test]
-fn settings_that_do_not_fit_are_reported_where_one_was_changed() {
+fn conflicting_settings_are_reported_where_one_was_changed() {
     for (text, expected) in [
         (
             "pipeline.ping_timeout=150ms",
@@ -273,7 +273,7 @@ fn settings_that_do_not_fit_are_reported_where_one_was_changed() {
 }
 
 #[test]
-fn a_setting_with_a_mistake_is_not_blamed_for_a_conflict_too() {
+fn an_invalid_setting_is_not_also_reported_as_a_conflict() {
     let sets = ["pipeline.ping_interval=200ms", "pipeline.ping_timeout=1"].map(str::to_owned);
     let report = report(&Layers {
         sets: sets.to_vec(),
@@ -283,7 +283,7 @@ fn a_setting_with_a_mistake_is_not_blamed_for_a_conflict_too() {
 }
 
 #[test]
-fn what_is_printed_says_where_from_and_reads_back() {
+fn the_printed_config_shows_sources_and_parses_back() {
     let layers = Layers {
         file: file("[node]\nmemory = \"1GiB\"\n[origin]\nurl = \"memory:a \\\"b\\\".csv\""),
         environment: vec![env("GCACHE__PROCESS__LOG", "debug")],
@@ -317,7 +317,7 @@ fn what_is_printed_says_where_from_and_reads_back() {
 }
 
 #[test]
-fn credentials_are_in_no_output() {
+fn no_output_contains_credentials() {
     let url = "postgres://user:secret@db/rows?sslpassword=secret";
     let loaded = load_layers(&set(&format!("origin.url={url}"))).unwrap();
     assert!(
@@ -357,7 +357,7 @@ fn credentials_are_in_no_output() {
 
 #[cfg(unix)]
 #[test]
-fn a_variable_that_is_not_utf8_is_a_mistake() {
+fn a_non_utf8_variable_is_an_error() {
     use std::os::unix::ffi::OsStringExt as _;
     let environment = vec![(
         "GCACHE__PROCESS__ZONE".into(),
@@ -388,7 +388,7 @@ fn a_file_of_another_kind_is_refused_before_it_is_parsed() {
 
 /// Uses a quarter of the maximum file size. Formatting every error would take minutes even at this size.
 #[test]
-fn a_large_file_of_nonsense_is_cheap() {
+fn a_large_invalid_file_is_rejected_cheaply() {
     let large = |line: &str| line.repeat((1 << 16) / line.len());
     let one_line = format!("node = {{ {} }}", "a.b=1,".repeat(10_000));
     for text in [
@@ -433,7 +433,7 @@ fn a_large_file_of_nonsense_is_cheap() {
 }
 
 #[test]
-fn the_example_of_groups_is_right() {
+fn the_example_groups_file_is_valid() {
     let text = include_str!("../../config/groups.example.toml");
     let groups = parse_groups(SourceFile {
         name: "groups.example.toml",

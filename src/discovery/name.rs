@@ -163,7 +163,7 @@ mod tests {
     const SOURCE_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 9));
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_is_forgotten_after_many_answers_without_it() {
+    async fn an_address_is_forgotten_after_many_responses_without_it() {
         let (mut name, now) = (name(), Instant::now());
         assert!(name.update(ips(&["10.0.0.1", "10.0.0.2"]), SOURCE_IP, now));
         for _ in 1..MISSES_MAX {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_random_part_in_each_answer_adds_up_to_all() {
+    async fn random_subsets_in_responses_accumulate_to_all_addresses() {
         let (mut name, now) = (name(), Instant::now());
         for last in (1..=9).cycle().take(90) {
             name.update(ips(&[&format!("10.0.0.{last}")]), SOURCE_IP, now);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_and_empty_answers_forget_nothing_and_are_reported_once() {
+    async fn failures_and_empty_responses_keep_addresses_and_are_reported_once() {
         let (mut name, now) = (name(), Instant::now());
         name.update(ips(&["10.0.0.1"]), SOURCE_IP, now);
         for _ in 0..MISSES_MAX * 2 {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_family_that_connections_leave_from_is_taken() {
+    async fn the_address_family_of_the_source_address_is_used() {
         let (mut name, now) = (name(), Instant::now());
         name.update(ips(&["::1", "127.0.0.1"]), SOURCE_IP, now);
         assert_eq!(sorted_addresses(&name), ips(&["127.0.0.1"]));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn more_addresses_than_the_bound_are_cut_and_conclude_nothing() {
+    async fn addresses_beyond_the_limit_are_truncated_and_the_result_is_inconclusive() {
         let (mut name, now) = (name(), Instant::now());
         let many: Vec<IpAddr> = (0..300_u32)
             .map(|n| IpAddr::from((0x0a00_0000 + n).to_be_bytes()))

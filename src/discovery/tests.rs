@@ -68,7 +68,7 @@ async fn advance(time: Duration) {
 const EXPIRY_TIME: Duration = REFRESH_INTERVAL.saturating_mul(MISSES_MAX + 1);
 
 #[tokio::test(start_paused = true)]
-async fn an_address_among_the_seeds_is_never_asked_for() {
+async fn a_literal_seed_address_is_never_resolved() {
     let dns = Dns::default();
     let discovery = dns.start("10.0.0.1,[::1]:9,10.0.0.1:8001");
     discovery.settled().await;
@@ -82,7 +82,7 @@ async fn an_address_among_the_seeds_is_never_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_stands_for_all_its_addresses_beside_others() {
+async fn a_name_expands_to_all_its_addresses_alongside_other_seeds() {
     let dns = Dns::default();
     dns.set(&["10.0.0.2", "10.0.0.1"]);
     let discovery = dns.start("10.0.0.1,nodes.test");
@@ -95,7 +95,7 @@ async fn a_name_stands_for_all_its_addresses_beside_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_minute_of_answers_without_it_denies_an_address() {
+async fn an_address_is_ruled_out_only_after_a_minute_of_responses_without_it() {
     let dns = Dns::default();
     dns.set(&["10.0.0.1", "10.0.0.2"]);
     let discovery = dns.start("nodes.test");
@@ -116,7 +116,7 @@ async fn only_a_minute_of_answers_without_it_denies_an_address() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_name_keeps_its_addresses_and_denies_nothing() {
+async fn a_failing_name_keeps_its_addresses_and_rules_out_none() {
     let dns = Dns::default();
     dns.set(&["10.0.0.1"]);
     let discovery = dns.start("nodes.test");
@@ -136,7 +136,7 @@ async fn a_failing_name_keeps_its_addresses_and_denies_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_without_an_address_delays_the_start_for_no_longer_than_it_may() {
+async fn an_unresolved_name_delays_startup_only_up_to_the_timeout() {
     let dns = Dns::default();
     let discovery = dns.start("nodes.test");
     let started = Instant::now();

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_without_a_place_is_asked_to_stay_away_for_as_long_as_a_load_takes() {
+    fn retry_after_for_a_rejected_caller_is_the_load_duration() {
         let gate = gate();
         assert_eq!(gate.retry_after(GROUP), Duration::ZERO, "nothing is known");
         gate.record_load_time(GROUP, Duration::from_secs(4));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_asked_to_stay_away_for_minutes() {
+    fn retry_after_is_capped() {
         let gate = gate();
         gate.record_load_time(GROUP, Duration::from_secs(300));
         assert_eq!(gate.retry_after(GROUP), MAX_RETRY_AFTER);

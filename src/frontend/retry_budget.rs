@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_frontend_has_its_floor() {
+    fn an_idle_frontend_has_the_minimum_budget() {
         let budget = RetryBudget::new(0.2, 10);
         assert_eq!(granted(&budget, 5_000, 1_000), 100);
         assert_eq!(
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_one_has_its_share_of_the_last_ten_seconds() {
+    fn a_busy_frontend_has_a_share_of_the_last_ten_seconds_of_requests() {
         let budget = RetryBudget::new(0.2, 0);
         for ms in 0..10_000 {
             budget.first_attempt(Millis(ms));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn no_share_and_no_floor_is_no_retry() {
+    fn a_zero_share_and_zero_minimum_disable_retries() {
         let budget = RetryBudget::new(0.0, 0);
         budget.first_attempt(Millis(1));
         assert_eq!(granted(&budget, 1, 10), 0);

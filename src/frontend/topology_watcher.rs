@@ -480,7 +480,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_has_members_and_seeds_and_ends_with_the_node_that_was_left() {
+    fn a_round_tries_members_and_seeds_and_the_previous_node_last() {
         let candidates = |members: std::ops::Range<u32>, seeds: std::ops::Range<u32>, previous| {
             round(members.collect(), seeds, previous)
         };

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_that_looks_like_a_refusal_is_sent_as_it_is() {
+    async fn a_value_that_looks_like_a_parse_error_is_sent_unchanged() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let bare = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn http_2_is_refused_however_its_preface_comes() {
+    async fn http_2_is_rejected_however_its_preface_arrives() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let (mut client, server) = tokio::io::duplex(4096);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_library_says_by_itself_is_replaced() {
+    fn only_responses_generated_by_the_library_are_replaced() {
         let bare = b"HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         let from_handler =
             b"HTTP/1.1 404 Not Found\r\ncontent-type: text/plain\r\ncontent-length: 0\r\n\r\n";

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_head_that_trickles_is_cut_off_and_a_silent_client_is_not() {
+    async fn a_slow_request_head_times_out_and_a_silent_client_does_not() {
         let (mut client, mut stream, _requests) = pair();
         let mut byte = [0];
         let idle = timeout(Duration::from_secs(60), stream.read_exact(&mut byte)).await;
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_idle_connection_is_closed_after_its_time_and_each_request_renews_it() {
+    async fn an_idle_connection_times_out_and_each_request_resets_the_timeout() {
         let (mut client, mut stream, requests) = pair();
         let mut byte = [0];
         for _ in 0..5 {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_handler_is_not_a_slow_head() {
+    async fn a_slow_handler_does_not_trigger_the_head_timeout() {
         let (mut client, mut stream, requests) = pair();
         let mut byte = [0];
         client.write_all(b"G").await.unwrap();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_head_has_its_own_time_however_many_follow_one_another() {
+    async fn each_consecutive_request_head_has_its_own_timeout() {
         let (mut client, mut stream, requests) = pair();
         let mut byte = [0];
         for _ in 0..20 {
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stops_reading_is_cut_off_and_a_slow_one_is_not() {
+    async fn a_client_that_stops_reading_is_disconnected_and_a_slow_one_is_not() {
         let (mut client, mut stream, _requests) = pair();
         let mut chunk = [0; 64];
         for _ in 0..5 {

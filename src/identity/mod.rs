@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fargate_task_is_understood() {
+    fn fargate_task_metadata_is_parsed() {
         let parsed = task(TASK).unwrap();
         assert_eq!(parsed.name, "e9028f8d5d8e4f258373e7b93ce9a3c3");
         assert_eq!(parsed.zone.as_deref(), Some("us-west-2a"));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn spot_capacity_is_known_where_the_provider_is_named() {
+    fn spot_capacity_is_detected_from_the_capacity_provider() {
         for (provider, is_on_spot) in [
             (r#""FARGATE_SPOT""#, Some(true)),
             (r#""FARGATE""#, Some(false)),
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_arn_and_a_missing_zone_are_understood() {
+    fn a_short_arn_and_a_missing_zone_are_accepted() {
         let parsed = task(
             r#"{"TaskARN": "arn:aws:ecs:us-east-1:012345678910:task/9781c248-0edd-4cdb-9a93-f63cb662a5d3",
                 "AvailabilityZone": null, "Novel": [{}]}"#,
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_either_family_is_found_and_the_fourth_is_preferred() {
+    fn an_address_of_either_family_is_found_and_ipv4_is_preferred() {
         let ipv6_only =
             r#"{"Networks": [{"NetworkMode": "awsvpc", "IPv6Addresses": ["2001:db8::4"]}]}"#;
         assert_eq!(container(ipv6_only).unwrap().to_string(), "2001:db8::4");

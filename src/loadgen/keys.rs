@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scatter_is_a_bijection_without_neighbours() {
+    fn the_scatter_is_a_bijection_that_separates_adjacent_ranks() {
         for count in [1, 2, 3, 7, 8, 1000, 4097] {
             let permutation = Permutation::new(count, 7);
             let mut positions: Vec<_> = (0..count).map(|rank| permutation.position(rank)).collect();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zipf_sample_has_the_hottest_key_in_its_place_and_stays_in_bounds() {
+    fn a_zipf_sample_has_the_expected_hottest_key_and_stays_in_bounds() {
         const DRAWS: u64 = 20_000;
         let keys = keys(1000, Distribution::Zipf(1.0), 3);
         let Sampler::Zipf { permutation, .. } = &keys.sampler else {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn hot_keys_are_the_first_and_evenly_asked_for() {
+    fn hot_keys_are_the_first_keys_and_are_requested_uniformly() {
         let keys = keys(1000, Distribution::Hot(4), 3);
         let mut counts = [0; 4];
         for n in 0..4000 {

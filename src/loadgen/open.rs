@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bound_on_connections_is_shared_out_without_remainder() {
+    fn the_connection_limit_is_divided_without_remainder() {
         for (total, workers) in [(1024, 3), (2, 2), (1, 4), (7, 4)] {
             let shares = (0..workers).map(|number| split_evenly(total, number, workers));
             assert_eq!(shares.sum::<usize>(), total);

@@ -82,7 +82,7 @@ mod tests {
     const END: Duration = Duration::from_secs(10);
 
     #[test]
-    fn even_arrivals_are_as_many_as_the_rate_says_at_equal_distances() {
+    fn even_arrivals_match_the_rate_at_equal_intervals() {
         let schedule = Schedule::new(300.0, Arrivals::Even, END, 1);
         let times: Vec<_> = schedule.map(|due| due.at).collect();
         assert_eq!(times.len(), 3000);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_of_workers_are_the_whole() {
+    fn worker_shares_sum_to_the_total() {
         for arrivals in [Arrivals::Even, Arrivals::Poisson] {
             let schedule = Schedule::new(100.0, arrivals, Duration::from_secs(1), 1);
             let mut together: Vec<_> = (0..3)

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_latency_counts_from_when_it_was_due() {
+    fn latency_counts_from_the_scheduled_send_time() {
         let (due, lag, elapsed) = (
             Instant::now(),
             LATE_THRESHOLD * 50,

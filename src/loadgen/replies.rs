@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_frontend_writes_is_counted() {
+    fn frontend_responses_are_counted() {
         for (header, expected) in [
             ("gcache; hit; ttl=59", &["hit"][..]),
             ("gcache; hit; ttl=-1", &["stale"]),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hit_ratio_is_of_all_replies() {
+    fn the_hit_ratio_covers_all_replies() {
         let mut replies = Replies::default();
         assert_eq!(replies.hit_ratio(), None);
         replies.count(None);

@@ -352,7 +352,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_run_fails_if_nothing_was_answered_or_something_wrong_was() {
+    fn a_run_fails_without_responses_or_with_a_wrong_one() {
         let reason = sample_report().failure().unwrap();
         assert!(
             reason.starts_with("1 of 400 keys had a value that differs"),

@@ -322,7 +322,7 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
     }
 
     #[test]
-    fn amounts_are_shown_in_units_that_people_read() {
+    fn amounts_are_shown_in_human_readable_units() {
         for (us, expected) in [(999, "999 µs"), (1500, "1.50 ms"), (12_000_000, "12.0 s")] {
             assert_eq!(Micros(us).to_string(), expected);
         }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_reported_and_not_tried_again() {
+    fn a_write_failure_is_reported_and_not_retried() {
         let Ok(mut timeline) = Timeline::create(Path::new("/dev/full")) else {
             return; // Not Linux.
         };

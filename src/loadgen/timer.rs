@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_due_time_is_rung_for_and_none_early() {
+    async fn every_deadline_fires_and_none_fires_early() {
         let full_schedule = Schedule::new(1000.0, Arrivals::Even, Duration::from_millis(50), 1);
         let (wakeup, start) = (Arc::new(Notify::new()), Instant::now());
         let notifier = Arc::clone(&wakeup);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_shutdown_ends_it() {
+    async fn shutdown_stops_the_timer() {
         let full_schedule = Schedule::new(0.001, Arrivals::Poisson, Duration::from_hours(1), 1);
         let shutdown = Shutdown::new();
         shutdown.begin();

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_origin_that_does_not_answer_is_no_clean_verification() {
+    async fn an_unresponsive_origin_does_not_pass_verification() {
         let faults = Faults {
             failure_ratio: 1.0,
             ..Faults::default()
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_origin_that_hangs_is_given_up_and_not_asked_for_all_keys() {
+    async fn a_hanging_origin_times_out_and_is_not_queried_for_all_keys() {
         let faults = Faults {
             hang_ratio: 1.0,
             ..Faults::default()

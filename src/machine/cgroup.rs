@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_is_read_with_the_limits_above() {
+    fn version_2_includes_the_limits_of_ancestors() {
         let mount = files(&[
             ("cgroup.controllers", "cpu memory"),
             ("memory.max", "max\n"),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_proposes_what_its_state_would_accept() {
+    fn a_leader_proposes_only_commands_that_its_state_would_accept() {
         let state = cluster(2);
         let (join, name_taken) = (Command::Join(named("c")), Command::Join(named("node-1")));
         let leave = status(2, MemberStatus::Leaving);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_asks_only_about_itself_and_its_cluster() {
+    fn a_node_may_send_requests_only_for_itself_and_its_cluster() {
         for (command, member) in [
             (Command::Join(named("c")), Some(0)),
             (resume(2), Some(2)),

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_member_asks_for_its_fate_and_then_again() {
+    fn a_refused_member_queries_its_membership_and_then_retries() {
         let populated = cluster(3);
         let mut announcer = Announcer::new(NodeId(3), joiner(Incarnation(2)));
         for _ in 0..2 {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_says_that_it_votes_last_once_the_cluster_keeps_that() {
+    fn a_member_announces_votes_last_once_the_cluster_version_supports_it() {
         let non_preferred_voter = Joiner {
             votes_last: true,
             ..joiner(Incarnation(1))

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_has_is_never_touched_and_the_youngest_stay() {
+    fn directories_of_members_and_the_newest_orphans_are_kept() {
         let state = cluster(2);
         let mut all = vec![
             node_dir("node-1", None),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_id_that_was_given_and_is_no_members_was_removed() {
+    fn only_an_assigned_id_that_is_no_longer_a_member_counts_as_removed() {
         let mut state = cluster(3);
         let cluster = state.cluster();
         let removed = NodeId(3);

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_shares_its_directory_with_most_seeds_or_is_named_as_one() {
+    fn a_bootstrap_node_shares_its_directory_with_most_seeds_or_is_designated() {
         let bootstrapper = Candidate {
             is_founder: true,
             ..candidate()
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_founders_the_one_that_the_latch_names_keeps_its_log() {
+    fn of_two_bootstrap_nodes_the_one_in_the_latch_keeps_its_log() {
         assert!(keeps(ClusterId(1), ClusterId(1)));
         assert!(!keeps(ClusterId(1), ClusterId(2)));
     }

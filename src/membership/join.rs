@@ -58,7 +58,7 @@ mod tests {
     use crate::membership::fixtures::seed;
 
     #[test]
-    fn the_latch_comes_before_the_seeds_and_a_cluster_before_founding() {
+    fn the_latch_takes_precedence_over_seeds_and_joining_over_bootstrapping() {
         let [cluster_1, cluster_2, cluster_3] = [1, 2, 3].map(ClusterId);
         let member_of = |cluster| SeedStatus {
             cluster: Some(cluster),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_begins_no_log_of_another_cluster_than_its_directorys() {
+    fn a_node_creates_a_log_only_for_the_cluster_of_its_directory() {
         assert_eq!(may_begin_in(ClusterId(1), ClusterId(1)), Ok(()));
         let error = may_begin_in(ClusterId(1), ClusterId(2)).unwrap_err();
         assert!(error.contains("the seeds belong to"), "{error}");

@@ -108,7 +108,7 @@ mod tests {
     use crate::topology::state::BootstrapParams;
 
     #[test]
-    fn a_recovery_counts_before_a_removal_and_that_before_a_later_start() {
+    fn a_recovery_takes_precedence_over_a_removal_and_a_removal_over_a_restart() {
         let initial = cluster(3);
         let (old, node) = (initial.cluster(), NodeId(3));
         let removed = {

@@ -252,7 +252,7 @@ mod tests {
     use crate::ids::{Incarnation, NodeId};
 
     #[test]
-    fn each_kind_has_a_label_of_its_own_and_an_unknown_word_is_a_refusal() {
+    fn each_kind_has_its_own_label_and_an_unknown_one_is_a_refusal() {
         for (kind, label) in Kind::ALL {
             assert_eq!((kind.label(), Kind::of_label(label)), (label, kind));
         }
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_refuses_has_its_kind() {
+    fn a_leaders_refusal_is_classified_by_kind() {
         let (id, by) = (NodeId(4), NodeId(5));
         let name: std::sync::Arc<str> = "a".into();
         let text = || String::new();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_that_answer_nothing_are_named() {
+    fn unresponsive_seeds_are_listed() {
         let seeds: Vec<String> = (1..=10).map(|seed| format!("n{seed}:8001")).collect();
         let single_seed = &seeds[..1];
         let (no_response, one_response) = (0, 1);

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_stays_while_another_is_missed() {
+    fn a_voter_is_protected_while_another_is_down() {
         let four_members = || voting(cluster(4), &[1, 2, 3]);
         for (state, node_id, is_protected) in [
             (four_members(), N1, false),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_partitions_stays_until_they_are_moved() {
+    fn the_source_of_a_move_is_protected_until_it_completes() {
         let mut state = cluster(2);
         for n in [3, 4] {
             let join =

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_from_when_it_has_been_up_until_it_leaves() {
+    fn a_node_is_ready_from_first_being_up_until_it_leaves() {
         let text = format!("member 3 of {}, term 5, leader", ClusterId(7));
         let unready = |reason: &str| Verdict::Unready(reason.to_owned());
         let degraded = |reason: &str| Verdict::Wrong(reason.to_owned());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_up_once_its_own_state_has_its_own_start() {
+    fn a_node_is_up_once_its_local_state_has_its_current_incarnation() {
         let mut state = cluster(3);
         let (node, first, second) = (NodeId(2), Incarnation(1), Incarnation(2));
         let is_node_up = |state: &State, incarnation| is_up(state, node, incarnation);

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_has_forgotten_a_promise_is_an_old_copy() {
+    fn a_log_that_lacks_acknowledged_state_is_stale() {
         let state = cluster(3);
         let (local_log, peer) = (local_log(&state), peer(&state));
         let promised = |change: fn(&mut AckedState)| {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_agreed_without_the_only_voter() {
+    fn a_sole_voters_log_is_stale_if_a_peer_is_ahead() {
         let state = cluster(3);
         let local_log = LocalLog {
             is_alone: true,
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_is_known_already_is_no_new_one() {
+    fn a_log_is_stale_if_its_incarnation_was_already_used() {
         let mut state = cluster(3);
         let resume = |n| {
             let node = Joiner {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_term_begins_with_no_promise() {
+    fn a_later_term_resets_the_acknowledged_state() {
         let mut promised = AckedState::default();
         let incarnation = Incarnation(2);
         for (term, promise, expected) in [

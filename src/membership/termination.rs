@@ -132,7 +132,7 @@ mod tests {
     use crate::topology::state::BootstrapParams;
 
     #[test]
-    fn a_node_is_relieved_by_a_topology_that_goes_on_without_it() {
+    fn a_node_is_released_by_a_topology_that_continues_without_it() {
         let local_state = cluster(3);
         let node_id = NodeId(3);
         let mut other = local_state.clone();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_log_is_opened_again_once_others_had_time_to_take_over() {
+    fn a_failed_log_is_reopened_once_others_had_time_to_take_over() {
         let degraded = DegradedMode::new(Millis(5));
         for (now, is_relieved, next) in [
             (5, false, DegradedStep::Waits),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_serves_on_without_a_control_plane() {
+    fn only_a_member_keeps_serving_without_a_control_plane() {
         assert_eq!(after(Some(NodeId(3))), EndAction::ServesOn(NodeId(3)));
         assert_eq!(after(None::<NodeId>), EndAction::Stops);
     }

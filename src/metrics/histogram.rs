@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_belongs_to_its_bucket() {
+    fn bucket_upper_bounds_are_inclusive() {
         let histogram = Histogram::new(Kind::Batch);
         for count in [1, 2, 3, 4, 1024, 1025, 9_999] {
             histogram.record(count);

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn gauges_are_brought_up_to_date_until_their_owner_is_gone() {
+    fn gauges_are_updated_until_their_owner_is_dropped() {
         let registry = Registry::new();
         let gauge = registry.gauge("gcache_cache_flights", &[]);
         let owner = Arc::new(7.0);

@@ -37,7 +37,7 @@ mod tests {
     const MARKER: &str = "<!-- generated from src/metrics/catalogue -->\n";
 
     #[test]
-    fn the_page_of_metrics_is_that_of_the_catalogue() {
+    fn the_metrics_reference_matches_the_catalogue() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
         let current = std::fs::read_to_string(path).unwrap();
         let (head, tables) = current.split_once(MARKER).expect("the page has the mark");

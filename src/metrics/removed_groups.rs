@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_lines_of_groups_that_have_gone_are_left_out_and_only_of_their_node() {
+    fn only_series_of_removed_groups_are_omitted_and_only_for_their_node() {
         let text = "# TYPE bytes gauge\n\
                     bytes{group=\"a\"} 1\n\
                     bytes{node=\"x\",group=\"a\"} 2\n\

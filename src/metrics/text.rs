@@ -114,7 +114,7 @@ mod tests {
     use crate::metrics::catalogue::find;
 
     #[test]
-    fn a_histogram_and_a_total_are_shown_as_prometheus_reads_them() {
+    fn a_histogram_and_a_counter_use_the_prometheus_text_format() {
         let families = Families::default();
         let labels = [("group", "a\"b".to_owned())];
         let metric = find("gcache_origin_group_load_seconds").unwrap();

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_may_ask_for_what_its_role_may_and_speaks_for_itself() {
+    fn a_caller_is_limited_to_its_role_and_its_own_identity() {
         for (role, expected) in [
             (Role::Node, [true, true, true, true]),
             (Role::Frontend, [true, false, true, false]),
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_of_another_cluster_is_refused_and_one_of_none_once_the_cluster_has_a_name() {
+    fn another_cluster_name_is_rejected_and_a_missing_one_once_the_cluster_is_named() {
         let gate = Gate::new("east".into());
         for (is_named, name, refusal) in [
             (false, Some("east"), None),

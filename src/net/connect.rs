@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_own_family_is_tried_first_and_a_silent_address_costs_one_delay() {
+    async fn the_local_address_family_is_tried_first_and_a_silent_address_costs_one_delay() {
         let [v6, v4]: [SocketAddr; 2] =
             ["[::1]:1", "127.0.0.1:1"].map(|text| text.parse().unwrap());
         for (from, delay) in [("0.0.0.0", Duration::ZERO), ("::", ATTEMPT_DELAY)] {

@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_core_is_crowded_with_two_pipelines_more_than_another_unless_all_have_many() {
+    fn a_core_is_overloaded_with_two_more_pipelines_than_another_unless_all_have_many() {
         let cores = Cores::start(2).unwrap();
         let (first, second) = (cores.first(), cores.iter().last().unwrap());
         let mut pipelines = vec![first.pipeline()];

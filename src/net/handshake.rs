@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_has_so_many_unknown_connections_and_no_more() {
+    fn unauthenticated_connections_are_limited_per_address() {
         let unauthenticated = PendingHandshakes::default();
         let (first, second) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let mut guards: Vec<_> = (0..MAX_HANDSHAKES_PER_ADDRESS)

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_taken_port_is_named() {
+    async fn a_port_in_use_is_named_in_the_error() {
         let first = listen(([127, 0, 0, 1], 0).into(), "HTTP", BACKLOG).unwrap();
         let address = first.local_addr().unwrap();
         let error = listen(address, "HTTP", BACKLOG).unwrap_err().to_string();

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn pings_are_answered_while_the_runtime_does_not_come_to_it() {
+    async fn pings_are_answered_while_the_runtime_is_busy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let accepted = incoming(listener, 4, ::metrics::Gauge::noop());

@@ -85,21 +85,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_is_gone_costs_a_moment() {
+    async fn an_unreachable_address_adds_only_a_short_delay() {
         assert_eq!(run(&["a", "b"]).await, (Ok("a"), 30, 1));
         assert_eq!(run(&["refuses", "refuses", "b"]).await, (Ok("b"), 30, 3));
         assert_eq!(run(&["silent", "silent", "b"]).await, (Ok("b"), 230, 3));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_so_many_are_opened_at_once() {
+    async fn concurrent_attempts_are_limited() {
         let slow_failures = ["gone"; 12];
         let result = run(&[&slow_failures[..], &["b", "c"]].concat()).await;
         assert_eq!(result, (Ok("b"), 2030, 13));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn every_failure_is_told() {
+    async fn every_failure_is_reported() {
         let (result, ..) = run(&["gone", "refuses"]).await;
         assert_eq!(result, Err(vec!["refuses".to_owned(), "gone".to_owned()]));
         assert_eq!(run(&[]).await, (Err(vec![]), 0, 0));

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_has_its_bound_and_a_place_that_is_given_back_is_free() {
+    fn a_group_is_limited_and_released_permits_are_reusable() {
         let mut shares = Shares::new(PermitLimits {
             in_all: 100,
             per_group: 10,
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn another_group_finds_a_place_however_many_take_all_they_can() {
+    fn another_group_gets_a_permit_however_many_groups_are_saturated() {
         let mut shares = Shares::new(PermitLimits {
             in_all: 1024,
             per_group: 1024,
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_gets_as_many_places_as_single_calls_would() {
+    fn a_batch_gets_as_many_permits_as_single_calls_would() {
         for in_all in 1..12 {
             for per_group in 1..8 {
                 let limits = PermitLimits { in_all, per_group };
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_given_back_once_however_they_are_split_and_joined() {
+    fn permits_are_released_once_however_they_are_split_and_merged() {
         let gate = Gate::new(PermitLimits {
             in_all: 100,
             per_group: 3,
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_without_places_is_not_remembered() {
+    fn a_group_without_permits_is_not_tracked() {
         let gate = Gate::new(PermitLimits {
             in_all: 1,
             per_group: 1,

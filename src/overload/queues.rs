@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn misses_and_refreshes_never_take_the_places_of_each_other() {
+    fn misses_and_refreshes_never_use_each_others_slots() {
         let mut queues = queues();
         for queue in [REFRESHES, MISSES] {
             assert!(matches!(
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn refreshes_have_a_queue_of_their_own_which_is_closed_while_misses_queue() {
+    fn refreshes_have_their_own_queue_which_is_closed_while_misses_queue() {
         let mut queues = queues();
         assert!(matches!(
             enter(&mut queues, REFRESHES, 0, 0),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_first_until_they_have_waited_for_half_the_timeout() {
+    fn the_queue_is_fifo_until_items_have_waited_half_the_timeout() {
         let mut queues = queues();
         for (item, now) in [(1, 0), (2, 100), (3, 200), (4, 300)] {
             enter(&mut queues, MISSES, item, now);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_that_has_queued_too_long_is_taken_out_at_its_timeout_and_not_before() {
+    fn a_queued_item_expires_exactly_at_its_timeout() {
         let mut queues = queues();
         for (item, now) in [(0, 0), (1, 0), (2, 0), (3, 250)] {
             enter(&mut queues, MISSES, item, now);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_forgotten_once_nothing_happens_in_it() {
+    fn an_idle_queue_is_removed() {
         let mut queues = queues();
         enter(&mut queues, MISSES, 1, 0);
         enter(&mut queues, MISSES, 2, 0);

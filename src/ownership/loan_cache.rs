@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_there_until_its_time_is_over_as_counted_from_the_question() {
+    fn a_value_is_cached_until_its_loan_expires_counted_from_the_request() {
         let (mut borrowed, tom) = (borrowed(), key(b"Tom"));
         let request = borrowed.ask(Millis(1_000));
         borrowed.keep(request, &tom, lent(7));
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recalled_goes_and_what_was_on_its_way_does_not_stay() {
+    fn a_recall_removes_the_entry_and_discards_in_flight_values() {
         let (mut borrowed, tom, ada) = (borrowed(), key(b"Tom"), key(b"Ada"));
         let request = borrowed.ask(Millis(0));
         borrowed.keep(request, &tom, lent(7));
@@ -325,14 +325,14 @@ mod tests {
     }
 
     #[test]
-    fn a_recall_that_was_missed_takes_everything_with_it() {
+    fn a_missed_recall_clears_the_cache() {
         let (mut recalls, hash) = (Recalls::default(), KeyHash(5));
         let results = [1, 2, 4, 5].map(|number| recalls.come(number, hash));
         assert_eq!(results, [Some(hash), Some(hash), None, Some(hash)]);
     }
 
     #[test]
-    fn there_is_no_more_than_there_is_room_for_and_what_is_over_makes_some() {
+    fn the_capacity_is_respected_and_expired_entries_free_space() {
         let mut borrowed = borrowed();
         let mut keep = |at: u64, name: &[u8]| {
             let request = borrowed.ask(Millis(at));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_a_part_of_all_calls_is_hot_and_one_among_equals_is_not() {
+    fn a_key_with_a_large_share_of_calls_is_hot_and_a_uniform_one_is_not() {
         let mut calls = HotKeyDetector::new(500);
         let (mut hot, mut others) = (0, 0);
         for call in 0_u64..20_000 {

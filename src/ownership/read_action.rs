@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_answers_in_a_role_that_its_own_view_agrees_with() {
+    fn a_member_serves_only_in_a_role_that_its_own_view_confirms() {
         use Role::{LastResort, Owner, Standby};
         // The requested role, and the result for an owner, a standby and any other member.
         let table = [
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_answered_as_far_as_duty_and_group_allow() {
+    fn the_read_action_depends_on_authority_and_the_groups_setting() {
         use OnIsolated::{Origin, Refuse, Serve};
         use Role::{LastResort, Owner, Standby};
         let ordinary = |role| ReadAction::LookUp(role, Detail::Ordinary);

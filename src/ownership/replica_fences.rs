@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_is_read_where_the_delete_has_been_replayed() {
+    fn a_deleted_key_is_read_only_from_servers_that_have_replayed_the_delete() {
         let mut fences = Fences::new(9);
         let (first, second) = (load(1, 1, 1), load(2, 1, 1));
         assert_eq!(
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_does_for_all_partitions_that_are_owned_when_it_is_asked_for() {
+    fn one_position_query_covers_all_partitions_owned_when_it_starts() {
         let mut fences = Fences::new(9);
         let [first, second, later] = [1 << 61, 1 << 62, 1 << 63].map(|key| load(key, 1, 1));
         fences.need(&first);
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn another_tenure_or_generation_is_fenced_anew() {
+    fn a_new_tenure_or_generation_needs_a_new_fence() {
         let mut fences = Fences::new(9);
         fences.need(&load(1, 1, 1));
         settle(&mut fences, at(1, 100));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_fence_is_that_of_all_keys() {
+    fn an_evicted_fence_applies_to_all_keys() {
         let mut fences = Fences::new(2);
         fences.need(&load(9, 1, 1));
         settle(&mut fences, at(1, 100));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_promotion_only_replicas_of_the_new_timeline_will_do() {
+    fn after_a_promotion_only_replicas_on_the_new_timeline_qualify() {
         let mut fences = Fences::new(9);
         let first = load(1, 1, 1);
         fences.need(&first);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn fences_before_the_oldest_answer_wait_for_that_one() {
+    fn fences_older_than_all_retained_positions_use_the_oldest() {
         let mut fences = Fences::new(9);
         let first = load(1, 1, 1);
         fences.need(&first);

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_is_acknowledged_at_once_by_an_owner_that_acts_alone_by_the_latest_view() {
+    fn a_drop_is_acknowledged_at_once_by_a_sole_acting_owner_with_the_latest_view() {
         let receipts = AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE);
         let arrival = AfterDrop::WaitToAct(ARRIVAL_PATIENCE);
         let isolated = AfterDrop::WaitToAct(ISOLATED_PATIENCE);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_ends_with_an_acknowledgement_only_if_all_have_heard_and_the_conditions_still_hold() {
+    fn a_wait_succeeds_only_if_all_holders_confirmed_and_the_conditions_still_hold() {
         let unacknowledged = AfterWait::GiveUp(Unsettled::Unheard);
         let ended = AckStatus::Ended(FeedEndReason::Broken);
         // The receipt status, whether the conditions hold, whether the wait timed out, and the next step.
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_to_act_that_does_not_end_in_time_names_its_reason() {
+    fn a_wait_to_act_that_times_out_reports_its_reason() {
         let table = [
             (Authority::Acts, AfterWait::Again),
             (Authority::TakesOver, AfterWait::GiveUp(Unsettled::Arriving)),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delete_is_done_where_the_member_owns_and_acts_by_now() {
+    fn a_delete_completes_if_the_member_has_become_the_acting_owner() {
         use ViewRole::{Neither, Owner, Standby};
         let two = group(2, 0);
         // The role, the group, the settled epoch, the time, and the expected result.

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_is_sent_and_expected_until_the_move_is_over() {
+    fn moving_partitions_are_sent_and_expected_until_the_move_ends() {
         let (moving, local, remote) = view(|assignment| {
             assignment.move_to = Some(PendingMove {
                 to: OTHER,
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_was_not_heard_is_unheard_for_all_that_it_should_have() {
+    fn an_unresponsive_standby_is_reported_for_all_copies_that_it_should_have() {
         let stamps = |stamp| CopyStamps::from([(Partition(1), Tenure(stamp))]);
         // The broken stream's stamp, the current stamp, whether the stream may restart, and the reported epoch.
         for (broken, now, may_restart, since) in

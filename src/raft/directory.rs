@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn its_nonce_is_drawn_once() {
+    fn the_nonce_is_generated_once() {
         let root = tempfile::tempdir().unwrap();
         let directory = Directory::new(root.path(), "a").unwrap();
         assert!(directory.nonce().is_err());
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_made_for_its_user_alone() {
+    fn the_directory_is_created_with_private_permissions() {
         let root = tempfile::tempdir().unwrap();
         let directory = Directory::new(&root.path().join("deep/root"), "a").unwrap();
         directory.create().unwrap();
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_aside_is_kept_with_its_reason_and_never_replaced() {
+    fn a_quarantined_directory_is_kept_with_its_reason_and_never_replaced() {
         let root = tempfile::tempdir().unwrap();
         let directory = Directory::new(root.path(), "a").unwrap();
         for n in 1..=3 {
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_set_aside_and_nothing_to_set_aside_are_errors() {
+    fn quarantine_fails_at_its_limit_and_without_a_directory() {
         let root = tempfile::tempdir().unwrap();
         let directory = Directory::new(root.path(), "a").unwrap();
         let missing = directory.set_aside("").unwrap_err();

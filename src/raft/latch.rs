@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_belongs_to_one_cluster_for_ever() {
+    fn a_directory_belongs_to_one_cluster_permanently() {
         let temp_dir = tempfile::tempdir().unwrap();
         let path = temp_dir.path().join("deep/root");
         let root = Root::open(&path).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_recovery_makes_it_another_clusters() {
+    fn only_a_recovery_changes_a_directorys_cluster() {
         let temp_dir = tempfile::tempdir().unwrap();
         let root = Root::open(temp_dir.path()).unwrap();
         // This also works without a latch file, which may itself have been lost.
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_founder_is_is_said_anew_each_time() {
+    fn the_bootstrap_nodes_address_is_overwritten_each_time() {
         let temp_dir = tempfile::tempdir().unwrap();
         let root = Root::open(temp_dir.path()).unwrap();
         assert_eq!(root.founder().unwrap(), None);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_founders_one_wins() {
+    fn one_of_many_bootstrap_nodes_wins() {
         let temp_dir = tempfile::tempdir().unwrap();
         let results: Vec<_> = std::thread::scope(|scope| {
             let spawn_publisher = |id| {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn another_content_is_reported_and_kept() {
+    fn unexpected_content_is_reported_and_kept() {
         let temp_dir = tempfile::tempdir().unwrap();
         let root = Root::open(temp_dir.path()).unwrap();
         let latch = temp_dir.path().join("CLUSTER");

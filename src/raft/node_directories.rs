@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_removed_members_log_is_deleted_and_only_while_nobody_has_it() {
+    fn only_a_removed_members_log_is_deleted_and_only_while_not_in_use() {
         let root = tempfile::tempdir().unwrap();
         for (name, node) in [("gone", 3), ("member", 4), ("busy", 3)] {
             Driver::join(&mut disk(root.path(), name), ClusterId(1), NodeId(node)).unwrap();
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_stays_and_what_was_being_deleted_goes() {
+    fn marks_persist_and_an_interrupted_deletion_is_completed() {
         let root = tempfile::tempdir().unwrap();
         let nodes = root.path().join("nodes");
         for name in ["a", "a~1", ".recovery~a", ".collected~b", "file"] {

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost_between_the_two() {
+    fn quorums_round_trip_through_raft_types() {
         let set = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let joint = Quorum {
             voters: set(&[1, 2, 9]),

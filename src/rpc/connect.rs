@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn every_received_byte_shows_life_once() {
+    async fn every_received_byte_signals_liveness_once() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, from) = (
             listener.local_addr().unwrap().port(),

@@ -182,7 +182,7 @@ mod tests {
     use crate::ids::Generation;
 
     #[test]
-    fn items_come_out_as_they_went_in_and_older_by_what_they_were() {
+    fn items_round_trip_and_keep_their_age() {
         let group = GroupId(3);
         let entry = Entry::new(&EntryParts {
             partition: KeyHash::of(group, b"Tom").partition(),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_no_caller_can_have_is_refused_with_its_message() {
+    fn an_invalid_key_causes_its_message_to_be_rejected() {
         for (bytes, is_accepted) in [(MAX_KEY_BYTES, true), (MAX_KEY_BYTES + 1, false)] {
             let record = HandOverItem {
                 key_bytes: len_u32(bytes),

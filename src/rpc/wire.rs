@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_come_out_as_they_went_in() {
+    fn calls_round_trip() {
         let message = PipelineRequest::assemble(
             ControlFields {
                 ping: 9,
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_value_is_cut_into_parts_and_all_that_is_said_of_it_goes_with_the_first() {
+    fn a_large_value_is_split_into_parts_with_its_metadata_in_the_first() {
         let parts = EntryParts {
             partition: Partition(7),
             group: GroupId(3),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_does_not_add_up_is_refused() {
+    fn an_inconsistent_message_is_rejected() {
         let mut message =
             PipelineRequest::assemble(ControlFields::default(), vec![item(1, b"Tom")]);
         message.calls[0].key_bytes = u32::MAX;

@@ -308,7 +308,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
     #[test]
-    fn a_rotation_has_three_steps_and_begins_again() {
+    fn a_rotation_cycles_through_three_steps() {
         let now = calendar();
         let mut bundles = new_bundles("east", now, DAY).unwrap();
         let first = bundles.clone();
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_bundle_is_named() {
+    fn an_invalid_bundle_is_explained() {
         let bundles = new_bundles("east", calendar(), DAY).unwrap();
         let text = &bundles[0].1;
         let key = text.find("-----BEGIN PRIVATE").unwrap();

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_is_read_as_it_is_written() {
+    fn an_identity_round_trips() {
         for (text, role, name) in [
             ("gcache://east/node/a-1", Role::Node, "a-1"),
             ("gcache://east/frontend/*", Role::Frontend, "*"),

@@ -73,7 +73,7 @@ async fn handshake(client: &Security, server: &Security, port: Port) -> Result<I
 }
 
 #[tokio::test]
-async fn a_port_admits_its_roles_and_nobody_else() {
+async fn a_port_admits_only_its_roles() {
     let (east, west) = (Files::new("east"), Files::new("west"));
     let node = east.open("east", Role::Node);
     let untrusted = Files::new("east");
@@ -118,7 +118,7 @@ async fn a_port_admits_its_roles_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn whom_no_authority_vouches_for_is_refused_with_the_reason() {
+async fn a_peer_without_a_trusted_ca_is_rejected_with_the_reason() {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let now = calendar();
     let files = Files::new("east");
@@ -167,7 +167,7 @@ async fn whom_no_authority_vouches_for_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() {
+async fn a_connection_closes_when_its_peer_is_no_longer_trusted_but_survives_a_rotation() {
     let files = Files::new("east");
     let (client, server) = (
         files.open("east", Role::Frontend),
@@ -211,7 +211,7 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
 }
 
 #[tokio::test]
-async fn a_connection_ends_with_its_peer_s_certificate() {
+async fn a_connection_closes_when_the_peer_certificate_expires() {
     let files = Files::new("east");
     let open = |role, lifetime| {
         let tls = TlsConfig {
@@ -265,7 +265,7 @@ fn a_ca_is_trusted_only_within_its_validity_period() {
 }
 
 #[test]
-fn plain_text_beyond_the_machine_must_be_said_out_loud() {
+fn plaintext_beyond_loopback_must_be_configured_explicitly() {
     let identity = || Identity::new("east", Role::Node, "a");
     let none = |mode| TlsConfig {
         bundle: None,

@@ -57,7 +57,7 @@ impl Shutdown {
 }
 
 #[tokio::test]
-async fn a_critical_task_that_ends_before_its_time_stops_the_process_with_the_reason() {
+async fn a_critical_task_that_exits_early_stops_the_process_with_the_reason() {
     for (mode, reason) in [
         (ExitMode::Return, "exited unexpectedly"),
         (ExitMode::Panic, "panicked: injected fault"),
@@ -80,7 +80,7 @@ async fn a_critical_task_that_ends_before_its_time_stops_the_process_with_the_re
 }
 
 #[tokio::test]
-async fn a_critical_task_that_was_asked_to_stop_may_end() {
+async fn a_critical_task_may_exit_during_shutdown() {
     let process = Shutdown::new();
     let child = process.child();
     let stop = child.clone();

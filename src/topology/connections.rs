@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_what_it_wants_or_as_much_as_the_others() {
+    fn each_member_gets_its_requested_connections_or_an_equal_share() {
         for (members, budget, requested, expected) in [
             (1, 80, 8, vec![8]),
             (3, 80, 8, vec![8, 8, 8]),
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_grows_before_the_others_have_shrunk() {
+    fn no_share_grows_before_the_others_have_shrunk() {
         let mut cluster = Cluster::new(2, 20, 30);
         assert_eq!(cluster.converge(&[]), [9, 9]);
         cluster.join(3);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_silent_member_has_is_free_only_when_it_is_removed() {
+    fn a_silent_members_connections_are_freed_only_by_its_removal() {
         let mut cluster = Cluster::new(3, 32, 30);
         assert_eq!(cluster.converge(&[]), [10, 10, 10]);
         let down = Command::SetStatus(SetStatus {
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_budget_takes_from_all_and_members_for_whom_there_is_none_wait() {
+    fn a_smaller_budget_shrinks_all_shares_and_members_without_one_wait() {
         let mut cluster = Cluster::new(4, 50, 30);
         assert_eq!(cluster.converge(&[]), [12, 12, 12, 12]);
         cluster.apply(&Command::SetConnections(6));

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_lost_is_said_in_words() {
+    fn possible_losses_are_described() {
         let (tolerates_one, tolerates_none) =
             ("tolerates one voter failure", "tolerates no voter failures");
         let quorum_lost = "quorum lost: no changes can be committed";

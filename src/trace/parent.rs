@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_is_not_valid_counts_as_none() {
+    fn an_invalid_header_is_ignored() {
         let zero = "0".repeat(32);
         for text in [
             "",

@@ -18,7 +18,7 @@ const TRACED: &[u8] = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 const NOT_TRACED: &[u8] = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00";
 
 #[tokio::test]
-async fn the_callers_word_counts_and_the_lot_only_without_it() {
+async fn the_callers_sampling_decision_overrides_the_sample_rate() {
     let (never, always) = (tracer(0.0, 100), tracer(1.0, 100));
     for (tracer, header, is_traced) in [
         (&never, Some(TRACED), true),
@@ -44,7 +44,7 @@ async fn the_callers_word_counts_and_the_lot_only_without_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_more_traces_begin_in_a_second_than_are_allowed() {
+async fn new_traces_are_rate_limited() {
     let tracer = tracer(1.0, 3);
     let begin = || {
         (0..10)

@@ -12,7 +12,7 @@ use x509_cert::der::Decode;
 const YEAR_MS: u128 = 366 * 24 * 3600 * 1000;
 
 #[test]
-fn the_authorities_of_rds_are_the_ones_that_were_checked_and_end_in_years() {
+fn the_rds_ca_bundle_matches_its_checksum_and_is_valid_for_a_year() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("ecs/image");
     let text = std::fs::read(folder.join("rds.pem")).unwrap();
     let digest = ring::digest::digest(&ring::digest::SHA256, &text);

@@ -25,7 +25,7 @@ type Rule = fn(&[File]) -> Vec<String>;
 type PageRule = fn(&[Page]) -> Vec<String>;
 
 #[test]
-fn the_tree_keeps_the_rules() {
+fn the_source_tree_follows_the_rules() {
     let files = source::tree();
     assert!(
         files.iter().any(|file| file.path == "src/lib.rs"),
@@ -53,7 +53,7 @@ fn the_tree_keeps_the_rules() {
 }
 
 #[test]
-fn the_pages_keep_the_rules() {
+fn the_pages_follow_the_rules() {
     let pages = pages::pages();
     assert!(
         pages.iter().any(|page| page.path == "docs/README.md"),

@@ -254,7 +254,7 @@ fn a_badly_named_metric_is_caught() {
 }
 
 #[test]
-fn a_component_that_no_metric_has_is_caught() {
+fn a_component_without_metrics_is_caught() {
     let file = File::new("src/x.rs", "const A: &str = \"gcache_cache_fills_total\";");
     let caught = metrics_use_every_component(&[file]);
     assert_eq!(caught.len(), COMPONENTS.len() - 1);
@@ -304,7 +304,7 @@ fn a_metric_that_is_read_and_not_declared_is_caught() {
 }
 
 #[test]
-fn a_message_that_is_no_phrase_is_caught() {
+fn a_badly_formatted_message_is_caught() {
     for (code, caught) in [
         ("info!(port, \"listening\");", false),
         ("tracing::info!(name = \"Node\", \"listening\");", false),

@@ -153,7 +153,7 @@ fn anchors(page: &Page) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_link_that_leads_nowhere_is_caught() {
+fn a_broken_link_is_caught() {
     let other = "# The `other` page\n\n## Who, and *why*?\n";
     for (target, caught) in [
         ("https://example.org/a", false),
@@ -178,7 +178,7 @@ fn a_link_that_leads_nowhere_is_caught() {
 }
 
 #[test]
-fn a_path_that_is_not_there_is_caught() {
+fn a_nonexistent_path_is_caught() {
     for (text, caught) in [
         ("`src/lib.rs`", false),
         ("`src/cache/`", false),

@@ -325,7 +325,7 @@ fn code_is_separated_from_comments_strings_and_characters() {
 }
 
 #[test]
-fn inline_tests_are_no_production_code_but_code_after_them_is() {
+fn production_code_excludes_inline_tests_but_not_code_after_them() {
     let file = File::new(
         "src/x.rs",
         "fn a() {}\n#[cfg(test)]\nmod tests;\nfn b() {}\n#[cfg(test)]\nmod c { fn d() {} }\nfn e() {}",

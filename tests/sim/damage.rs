@@ -64,7 +64,7 @@ fn sealed(column: Column, key: &[u8], mut payload: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn no_driver_starts_on_a_row_with_another_bit() {
+fn no_driver_starts_on_a_row_with_a_flipped_bit() {
     let (mut dice, disks) = (Dice::new(0), disks());
     for rows in &disks {
         open(rows.clone()).expect("an intact log");
@@ -82,7 +82,7 @@ fn no_driver_starts_on_a_row_with_another_bit() {
 }
 
 #[test]
-fn no_driver_starts_on_rows_that_are_cut_or_changed_places() {
+fn no_driver_starts_on_truncated_or_misplaced_rows() {
     let (mut dice, disks) = (Dice::new(1), disks());
     for number in 0..TRIES {
         let mut rows = disks[number as usize % disks.len()].clone();
@@ -104,7 +104,7 @@ fn no_driver_starts_on_rows_that_are_cut_or_changed_places() {
 
 /// A checksum detects corruption, not forgery. Given any row with a valid checksum, a driver fails cleanly or starts.
 #[test]
-fn no_row_makes_a_driver_panic_at_its_start() {
+fn no_row_makes_a_driver_panic_at_startup() {
     let (mut dice, disks) = (Dice::new(2), disks());
     let mut refused = 0;
     for number in 0..TRIES {
@@ -123,7 +123,7 @@ fn no_row_makes_a_driver_panic_at_its_start() {
 
 /// Decoding is lossless: whatever decodes re-encodes to the same bytes.
 #[test]
-fn no_damaged_state_or_command_is_read_as_another_that_it_does_not_spell() {
+fn a_corrupt_state_or_command_is_rejected_or_round_trips() {
     let mut dice = Dice::new(3);
     let states: Vec<_> = disks().iter().filter_map(snapshot_state).collect();
     for number in 0..TRIES {

@@ -112,7 +112,7 @@ pub(crate) fn accepts(run: &Run) -> bool {
 }
 
 #[test]
-fn what_is_expected_to_fail_still_fails() {
+fn known_violations_still_reproduce() {
     for expected in &EXPECTED {
         let shows = |seed: u64| expected.is_shown_by(&run::run_as(Kind::Wild, seed, None));
         if shows(expected.seed) {

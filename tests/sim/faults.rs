@@ -189,7 +189,7 @@ impl Seen {
 }
 
 #[test]
-fn a_kind_stands_where_its_number_says() {
+fn each_fault_is_listed_at_its_discriminant() {
     for (at, fault) in Fault::all().enumerate() {
         assert_eq!(fault as usize, at);
     }

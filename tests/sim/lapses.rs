@@ -96,7 +96,7 @@ fn the_checker_catches_a_lease_that_is_counted_from_arrival() {
 }
 
 #[test]
-fn the_checker_catches_a_renewal_that_is_answered_without_a_quorum() {
+fn the_checker_catches_a_renewal_granted_without_a_quorum() {
     is_caught(
         Lapse::NoQuorum,
         &[Promise::OneOwner, Promise::ResetsAreKnown],
@@ -112,7 +112,7 @@ fn the_checker_catches_a_member_that_is_down_after_one_second() {
 }
 
 #[test]
-fn the_checker_catches_a_grant_while_a_fail_over_is_under_way() {
+fn the_checker_catches_a_grant_during_a_failover() {
     is_caught(
         Lapse::GrantWhileFailing,
         &[Promise::OneOwner, Promise::ResetsAreKnown],
@@ -141,7 +141,7 @@ fn the_checker_catches_a_reset_that_is_acknowledged_too_early() {
 }
 
 #[test]
-fn the_checker_catches_a_down_time_that_is_lowered_at_once() {
+fn the_checker_catches_a_down_timeout_lowered_too_early() {
     is_caught(
         Lapse::LoweredAtOnce,
         &[Promise::OneOwner, Promise::ResetsAreKnown],
@@ -159,7 +159,7 @@ fn the_checker_catches_a_whole_share_on_an_old_state() {
 }
 
 #[test]
-fn the_checker_catches_a_clock_that_stands_still() {
+fn the_checker_catches_a_clock_that_stops_during_suspension() {
     let flaw = Some(Flaw::Lease(Lapse::ClockStandsStill));
     // The other seeds suspend no lease holder.
     let seeds = (0..).filter(|seed| wild::suspends_holders(*seed));

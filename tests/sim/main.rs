@@ -104,7 +104,7 @@ fn same_seed_same_history() {
 }
 
 #[test]
-fn no_seed_breaks_a_promise() {
+fn no_seed_violates_a_guarantee() {
     let (first, count) = (
         number("GCACHE_SIM_SEED", 0),
         number("GCACHE_SIM_SEEDS", SEEDS),
@@ -126,7 +126,7 @@ fn no_seed_breaks_a_promise() {
 }
 
 #[test]
-fn no_wild_seed_breaks_a_promise_but_as_expected() {
+fn no_wild_seed_violates_a_guarantee_unexpectedly() {
     let (first, count) = (
         number("GCACHE_SIM_SEED", 0),
         number("GCACHE_SIM_SEEDS", WILD_SEEDS),
@@ -151,7 +151,7 @@ fn no_wild_seed_breaks_a_promise_but_as_expected() {
 }
 
 #[test]
-fn seeds_that_once_failed_break_no_promise() {
+fn regression_seeds_pass() {
     for (kind, seed) in ONCE_FAILED {
         if run::run_as(kind, seed, None).violation.is_some() {
             panic!("{}", run::report(kind, seed, None));

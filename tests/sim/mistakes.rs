@@ -35,7 +35,7 @@ macro_rules! caught {
         )*
 
         #[test]
-        fn every_mistake_is_tried() {
+        fn every_injected_bug_has_a_test() {
             assert_eq!([$(Mistake::$mistake),*], Mistake::ALL);
         }
     };
@@ -54,17 +54,17 @@ caught! {
     the_checker_catches_two_changes_of_the_quorum_at_once: in Plain runs ConfChangeWhilePending breaks QuorumIsKept,
     the_checker_catches_a_leader_that_removes_itself: in Plain runs LeaderRemovesItself breaks QuorumIsKept | DriversLive | Progress,
     the_checker_catches_a_lost_snapshot_report: in Plain runs LostSnapshotReport breaks Progress,
-    the_checker_catches_a_failed_disk_that_is_written_on: in Plain runs DiskErrorIgnored breaks SyncedBeforeSent | AcknowledgedIsKept,
+    the_checker_catches_an_ignored_disk_error: in Plain runs DiskErrorIgnored breaks SyncedBeforeSent | AcknowledgedIsKept,
     the_checker_catches_a_joint_configuration_that_is_never_left: in Plain runs JointNeverLeft breaks Progress,
-    the_checker_catches_a_node_that_hears_another_cluster: in Wild runs OtherClusterHeard breaks StrangersAreRefused,
-    the_checker_catches_a_node_that_hears_what_is_for_another: in Wild runs OtherAddresseeHeard breaks StrangersAreRefused,
-    the_checker_catches_a_node_that_hears_a_removed_member: in Plain runs RemovedHeard breaks StrangersAreRefused,
-    the_checker_catches_a_node_that_hears_an_earlier_start: in Plain runs OldStartHeard breaks StrangersAreRefused,
-    the_checker_catches_a_node_that_hears_what_nobody_says: in Wild runs MalformedHeard breaks StrangersAreRefused | DriversLive,
-    the_checker_catches_a_node_that_campaigns_unasked: in Plain runs NoPreVote breaks TermsNeedAQuorum,
-    the_checker_catches_a_leader_that_no_quorum_hears: in Plain runs NoQuorumCheck breaks LeadersAreHeard,
+    the_checker_catches_accepting_another_clusters_message: in Wild runs OtherClusterHeard breaks StrangersAreRefused,
+    the_checker_catches_accepting_a_misaddressed_message: in Wild runs OtherAddresseeHeard breaks StrangersAreRefused,
+    the_checker_catches_accepting_a_removed_members_message: in Plain runs RemovedHeard breaks StrangersAreRefused,
+    the_checker_catches_accepting_an_old_incarnations_message: in Plain runs OldStartHeard breaks StrangersAreRefused,
+    the_checker_catches_accepting_a_malformed_message: in Wild runs MalformedHeard breaks StrangersAreRefused | DriversLive,
+    the_checker_catches_a_campaign_without_a_pre_vote: in Plain runs NoPreVote breaks TermsNeedAQuorum,
+    the_checker_catches_a_leader_without_a_quorum_check: in Plain runs NoQuorumCheck breaks LeadersAreHeard,
     the_checker_catches_a_clock_in_the_state: in Plain runs ClockApplied breaks SameState,
-    the_checker_catches_a_command_that_a_member_does_not_know: in Wild runs UnknownCommandApplied breaks SameState | DriversLive,
+    the_checker_catches_applying_an_unsupported_command: in Wild runs UnknownCommandApplied breaks SameState | DriversLive,
     the_checker_catches_a_command_that_is_skipped: in Wild runs UnknownCommandSkipped breaks SameState,
-    the_checker_catches_states_that_nobody_compares: in Wild runs StatesNotCompared breaks DivergenceIsReported,
+    the_checker_catches_a_skipped_state_comparison: in Wild runs StatesNotCompared breaks DivergenceIsReported,
 }

@@ -134,7 +134,7 @@ impl Network {
 }
 
 #[test]
-fn a_link_in_good_weather_keeps_its_order() {
+fn a_healthy_link_delivers_in_order() {
     let (mut network, mut dice) = (Network::default(), Dice::new(1));
     let mut last = 0;
     for leaves in 0..500 {
@@ -149,7 +149,7 @@ fn a_link_in_good_weather_keeps_its_order() {
 }
 
 #[test]
-fn a_cut_link_carries_nothing_and_only_in_its_direction() {
+fn a_cut_link_drops_messages_in_one_direction_only() {
     let (mut network, mut dice) = (Network::default(), Dice::new(1));
     network.cut(1, 2);
     let mut fate = |from, to| {

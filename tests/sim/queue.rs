@@ -81,7 +81,7 @@ impl<T> Ord for Planned<T> {
 }
 
 #[test]
-fn happenings_come_in_the_order_of_their_time_then_of_their_planning() {
+fn events_are_ordered_by_time_then_by_insertion() {
     let mut queue = Queue::new();
     for (after, what) in [(5, 'c'), (1, 'a'), (5, 'd'), (2, 'b')] {
         queue.push(after, what);

@@ -30,7 +30,7 @@ fn found(now: Count) -> Vec<Finding> {
 }
 
 #[test]
-fn the_same_counts_again_are_no_finding() {
+fn unchanged_counts_produce_no_finding() {
     assert_eq!(found(COUNT), []);
 }
 

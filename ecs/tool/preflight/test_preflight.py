@@ -166,7 +166,7 @@ class Deployed(Case):
         values = self.passes({}, "ClientCidr=203.0.113.0/24 DatabaseGiB=100 Egress=nat Monitoring=false;")
         self.assertEqual((values["Egress"], values["Zones"], values.get("Image")), ("nat", "", None))
 
-    def test_changes_that_it_cannot_take(self):
+    def test_unsupported_changes_are_refused(self):
         self.refuses(
             {
                 "Cidr": "10.0.0.0/16",
@@ -288,7 +288,7 @@ class Account(Case):
         self.refuses(EXISTING, "ExistingVpcCidr: could not be looked up")
         preflight.create_service_linked_roles()
 
-    def test_expired_credentials_end_it(self):
+    def test_expired_credentials_abort_the_preflight(self):
         self.fake.fail("iam get-role", "ExpiredToken")
         self.assertRaises(aws.Expired, self.check)
 

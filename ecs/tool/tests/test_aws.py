@@ -45,7 +45,7 @@ class Errors(unittest.TestCase):
             self.fake.fail("sts get-caller-identity", code, message, times=aws.ATTEMPTS - 1)
             self.assertIn("Account", aws.call("sts", "get-caller-identity"))
 
-    def test_retries_end(self):
+    def test_retries_are_limited(self):
         self.fake.fail("sts get-caller-identity", "Throttling", times=None)
         with self.assertRaises(aws.Failed) as raised:
             aws.call("sts", "get-caller-identity")

@@ -14,7 +14,7 @@ class Recover(Case):
     def setUp(self):
         self.start()
 
-    def test_without_survivors_it_stops_no_node_and_asks_nothing(self):
+    def test_without_survivors_it_stops_no_node_and_does_not_prompt(self):
         self.ecs.lose_quorum()
         self.tool(*RECOVER, says=["  recovered", "recovery: complete"], never=['"level"'])
         self.assertEqual(self.fake.named("ecs update-service"), [])

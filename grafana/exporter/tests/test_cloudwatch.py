@@ -102,7 +102,7 @@ class CloudWatch(unittest.TestCase):
         series = [each for each in SERIES if "5_xx" not in each.name]
         self.assert_values(series, {("alb", title, "__auto"): 0 for title in ("Target 5xx ratio", "ALB 5xx rate")})
 
-    def test_tiles_tell_a_missing_exporter_from_a_failed_one(self):
+    def test_tiles_distinguish_a_missing_exporter_from_a_failed_one(self):
         tile = ("alb", "Healthy targets", "__auto")
         self.assert_values([], {tile: NOT_CONFIGURED})
         self.assert_values([account.Series("up", {"job": "aws"}, 0)], {tile: None})

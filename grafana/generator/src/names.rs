@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_series_that_nobody_counts_is_found() {
+    fn an_unknown_series_is_found() {
         let rules = "  - record: gcache:a:rate1m\n    expr: ";
         for (expr, told) in [
             ("gcache_cache_entries", None),

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn matchers_are_put_in_beside_those_that_are_there() {
+    fn matchers_are_added_to_the_existing_ones() {
         let all = |_: &str| vec!["cluster", "node"];
         for (expr, narrowed) in [
             (

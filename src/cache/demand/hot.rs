@@ -88,7 +88,7 @@ mod tests {
     use crate::ids::GroupId;
 
     #[test]
-    fn keys_that_are_asked_for_most_stay_however_many_others_come() {
+    fn the_hottest_keys_stay_among_any_number_of_others() {
         let mut hot = HotKeys::default();
         let mut record = |key: &str| {
             let hash = KeyHash::of(GroupId(1), key.as_bytes());

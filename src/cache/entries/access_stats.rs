@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_history_is_as_old_by_any_clock_and_its_bits_stay_what_they_are() {
+    fn a_history_keeps_its_age_across_clocks_and_has_a_stable_layout() {
         let stats = (0..9).fold(AccessStats::new(70), |stats, _| stats.after_access(70, 0));
         let history = stats.history(100);
         assert_eq!(

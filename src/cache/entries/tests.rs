@@ -96,7 +96,7 @@ fn next_random(random: &mut u64) -> u64 {
 }
 
 #[test]
-fn it_holds_what_a_map_holds() {
+fn the_store_behaves_like_a_map() {
     for seed in 1..=8 {
         let (mut store, mut model, mut random) = (store(), BTreeMap::new(), seed);
         for step in 0..20_000u32 {
@@ -162,7 +162,7 @@ fn it_holds_what_a_map_holds() {
 }
 
 #[test]
-fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
+fn an_incremental_export_visits_all_remaining_entries_hottest_first() {
     let (mut store, mut random) = (store(), 3);
     (0..1_000).for_each(|key| store.load(key, Insertion::Loaded));
     for key in (0..100).cycle().take(500) {
@@ -191,7 +191,7 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
 }
 
 #[test]
-fn what_comes_with_its_history_is_no_hit_of_what_was_here() {
+fn a_transferred_entry_does_not_count_as_a_ghost_hit() {
     let mut store = store();
     (0..500).for_each(|key| store.load(key, Insertion::Loaded));
     // The first eviction allocates the ghost table.
@@ -214,7 +214,7 @@ fn what_comes_with_its_history_is_no_hit_of_what_was_here() {
 }
 
 #[test]
-fn keys_that_share_half_of_their_hashes_live_beside_each_other() {
+fn keys_that_share_half_of_their_hash_coexist() {
     let mut store = store();
     let shared_hash = hash(1);
     for key in 0..8 {
@@ -232,7 +232,7 @@ fn keys_that_share_half_of_their_hashes_live_beside_each_other() {
 }
 
 #[test]
-fn what_has_ended_goes_first() {
+fn expired_entries_are_evicted_first() {
     let mut store = store();
     (0..20).for_each(|key| store.load(key, Insertion::Moved(History::default())));
     store.insert(
@@ -249,7 +249,7 @@ fn what_has_ended_goes_first() {
 }
 
 #[test]
-fn what_is_used_outlives_a_scan() {
+fn hot_entries_survive_a_scan() {
     const CAPACITY: usize = 400;
     let mut store = store();
     let mut misses = 0;
@@ -270,7 +270,7 @@ fn what_is_used_outlives_a_scan() {
 
 /// A single shard learns slowly; 256 shards that share their hit rates converge much faster.
 #[test]
-fn a_loop_longer_than_the_cache_is_hit_for_the_most_part() {
+fn a_loop_larger_than_the_cache_mostly_hits() {
     let mut store = store();
     let hits = (0..50_000)
         .filter(|step| store.read(step % 500, 400))
@@ -279,7 +279,7 @@ fn a_loop_longer_than_the_cache_is_hit_for_the_most_part() {
 }
 
 #[test]
-fn listed_entries_go_in_the_order_of_their_use() {
+fn listed_entries_are_evicted_in_lru_order() {
     let mut store = store();
     (0..100).for_each(|key| store.load(key, Insertion::Lru));
     (0..50).for_each(|key| assert!(store.get(hash(key), has_key(key)).is_some()));

@@ -70,7 +70,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_standby_serves_copies_of_its_time_and_no_others() {
+fn a_standby_serves_only_copies_with_its_current_stamp() {
     let mut fixture = standby();
     assert!(!fixture.copy("a", "unexpected", STAMP, 0));
     fixture.expect_copies("a", STAMP);
@@ -90,7 +90,7 @@ fn a_standby_serves_copies_of_its_time_and_no_others() {
 }
 
 #[test]
-fn a_copy_past_its_time_is_not_served_and_keeps_nothing_out() {
+fn an_expired_copy_is_not_served_and_does_not_block_a_load() {
     let mut fixture = standby();
     fixture.expect_copies("a", STAMP);
     assert!(fixture.copy("a", "1", STAMP, 999));
@@ -103,7 +103,7 @@ fn a_copy_past_its_time_is_not_served_and_keeps_nothing_out() {
 }
 
 #[test]
-fn who_inherits_serves_copies_and_expects_no_more_of_them() {
+fn a_promoted_standby_serves_its_copies_and_rejects_late_ones() {
     let mut fixture = standby();
     fixture.expect_copies("a", STAMP);
     assert!(fixture.copy("a", "1", STAMP, 0));
@@ -118,7 +118,7 @@ fn who_inherits_serves_copies_and_expects_no_more_of_them() {
 }
 
 #[test]
-fn an_heir_that_is_not_known_yet_serves_what_it_inherits_and_loads_nothing_over_it() {
+fn an_unsettled_successor_serves_inherited_entries_and_does_not_overwrite_them() {
     let mut fixture = standby();
     fixture.expect_copies("a", STAMP);
     assert!(fixture.copy("a", "1", STAMP, 0));
@@ -131,7 +131,7 @@ fn an_heir_that_is_not_known_yet_serves_what_it_inherits_and_loads_nothing_over_
 }
 
 #[test]
-fn what_is_taken_back_by_the_owner_is_taken_back_here() {
+fn the_owners_invalidation_applies_to_the_copy() {
     let fixture = standby();
     fixture.expect_copies("a", STAMP);
     assert!(fixture.copy("a", "1", STAMP, 0));
@@ -181,7 +181,7 @@ fn groups_that_are_not_copied_are_not_reported() {
 }
 
 #[test]
-fn use_is_reported_once_in_a_while_and_keeps_a_copy_as_long_as_its_original() {
+fn accesses_are_reported_periodically_and_keep_a_copy_as_long_as_its_original() {
     let mut owner = Fixture::new();
     let feed = owner.subscribe_group("a");
     owner.rules.ttl_ms = 60_000;
@@ -214,7 +214,7 @@ fn use_is_reported_once_in_a_while_and_keeps_a_copy_as_long_as_its_original() {
 }
 
 #[test]
-fn copies_are_counted_by_themselves() {
+fn copies_are_counted_separately() {
     let fixture = standby();
     fixture.expect_copies("a", STAMP);
     assert!(fixture.copy("a", "1", STAMP, 0));
@@ -229,7 +229,7 @@ fn copies_are_counted_by_themselves() {
 }
 
 #[test]
-fn a_later_stamp_takes_the_place_of_an_earlier_one_and_an_owner_expects_nothing() {
+fn a_later_stamp_replaces_an_earlier_one_and_an_owner_expects_no_copies() {
     let fixture = standby();
     fixture.expect_copies("a", STAMP);
     fixture.expect_copies("a", Tenure(11));
@@ -244,7 +244,7 @@ fn a_later_stamp_takes_the_place_of_an_earlier_one_and_an_owner_expects_nothing(
 }
 
 #[test]
-fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
+fn in_flight_copies_from_a_restarted_owner_are_discarded() {
     let fixture = standby();
     fixture.expect_copies("a", STAMP);
     let partitions = [hash("a").partition()];
@@ -267,7 +267,7 @@ fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
 }
 
 #[test]
-fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
+fn a_delete_is_not_forwarded_back_to_its_sender() {
     let fixture = Fixture::new();
     let feed = fixture.subscribe_group("a");
     let invalidation = Invalidation {
@@ -295,7 +295,7 @@ fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
 }
 
 #[test]
-fn a_copy_that_does_not_count_keeps_nothing_out() {
+fn a_copy_with_an_invalid_stamp_does_not_block_a_load() {
     let mut fixture = standby();
     fixture.expect_copies("a", Tenure(30));
     assert!(fixture.copy("a", "1", Tenure(30), 0));
@@ -313,7 +313,7 @@ fn a_copy_that_does_not_count_keeps_nothing_out() {
 }
 
 #[test]
-fn what_was_there_before_takes_no_room_from_what_is_in_use() {
+fn spare_copies_do_not_evict_entries_in_use() {
     let fixture = Fixture {
         cache: Fixture::limited(1_000, 10, 10).cache,
         ..standby()
@@ -355,7 +355,7 @@ fn what_was_there_before_takes_no_room_from_what_is_in_use() {
 }
 
 #[test]
-fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
+fn a_standby_keeps_and_serves_its_copy_after_a_failed_load() {
     // Within the `stale` window, and after it ends.
     for age in [1_200, 1_600] {
         let mut fixture = standby();
@@ -387,7 +387,7 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
 }
 
 #[test]
-fn a_failed_load_of_an_heir_that_is_not_known_yet_leaves_what_was_handed_over() {
+fn an_unsettled_successor_keeps_transferred_entries_after_a_failed_load() {
     let mut fixture = Fixture::new();
     assert!(fixture.load_value("a", "handed over").stored);
     fixture.promote(STAMPS.tenure);
@@ -398,7 +398,7 @@ fn a_failed_load_of_an_heir_that_is_not_known_yet_leaves_what_was_handed_over() 
 }
 
 #[test]
-fn a_copy_that_comes_while_the_standby_loads_stays_whatever_its_stamp() {
+fn a_copy_received_during_a_standby_load_is_kept_regardless_of_stamp() {
     for stamp in [9, 10, 12].map(Tenure) {
         let mut fixture = standby();
         fixture.stamps.copies = Some(stamp);
@@ -418,7 +418,7 @@ fn a_copy_that_comes_while_the_standby_loads_stays_whatever_its_stamp() {
 }
 
 #[test]
-fn a_copy_takes_the_place_of_what_the_standby_loaded_whatever_its_stamp() {
+fn a_copy_replaces_a_standby_load_regardless_of_stamp() {
     for stamp in [9, 10, 12].map(Tenure) {
         let mut fixture = standby();
         fixture.stamps.copies = Some(stamp);

@@ -22,13 +22,13 @@ fn cyclic_hit_ratio(is_deleted: bool) -> f64 {
 }
 
 #[test]
-fn a_key_that_was_taken_back_is_a_miss_with_any_memory() {
+fn an_invalidated_key_is_a_miss_at_any_cache_size() {
     assert!(cyclic_hit_ratio(false) > 0.6, "only the first lookups miss");
     assert!(cyclic_hit_ratio(true) < 0.01);
 }
 
 #[test]
-fn the_versions_of_a_result_that_always_misses_are_no_hits() {
+fn the_versions_of_a_result_that_always_misses_are_not_hits() {
     let mut fixture = Fixture::new();
     fixture.rules.ttl_ms = 600_000;
     fixture.load_value("version", "value");
@@ -69,7 +69,7 @@ fn a_large_value_leaves_the_estimates_of_others_alone() {
 }
 
 #[test]
-fn what_nobody_asks_for_any_more_is_forgotten() {
+fn keys_that_are_no_longer_requested_are_forgotten() {
     let mut fixture = Fixture::new();
     fixture.load_value("once", "value");
     for _ in 0..200 {

@@ -22,7 +22,7 @@ fn parts<'a>(key: &'a [u8], value: &'a [u8]) -> EntryParts<'a> {
 }
 
 #[test]
-fn what_goes_in_comes_out() {
+fn an_entry_round_trips_its_fields() {
     let parts = EntryParts {
         partition: KeyHash::of(GroupId(3), b"key").partition(),
         ..parts(b"key", b"the value")
@@ -34,7 +34,7 @@ fn what_goes_in_comes_out() {
 }
 
 #[test]
-fn phases_follow_one_another_at_their_exact_moments() {
+fn phases_change_at_their_exact_boundaries() {
     let entry = Entry::new(&parts(b"k", b"v"));
     for (now, phase, ttl_left_ms) in [
         (0, Phase::Fresh, 100),
@@ -52,7 +52,7 @@ fn phases_follow_one_another_at_their_exact_moments() {
 }
 
 #[test]
-fn ending_freshness_moves_the_windows_forward_and_never_back() {
+fn expiring_an_entry_only_moves_its_stale_windows_earlier() {
     let entry = Entry::new(&parts(b"k", b"v"));
     entry.end_freshness(Millis(1_010));
     assert_eq!(entry.phase(Millis(1_010)), Phase::Stale);

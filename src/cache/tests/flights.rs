@@ -23,7 +23,7 @@ fn the_first_caller_leads_and_the_others_wait_for_the_same_bytes() {
 }
 
 #[test]
-fn whoever_comes_after_the_landing_finds_the_entry_and_starts_no_second_load() {
+fn a_caller_after_the_load_completes_hits_and_starts_no_second_load() {
     let fixture = Fixture::new();
     fixture.load_value("k", "v");
     assert!(matches!(fixture.lookup("k"), LookupResult::Fresh(_)));
@@ -31,7 +31,7 @@ fn whoever_comes_after_the_landing_finds_the_entry_and_starts_no_second_load() {
 }
 
 #[test]
-fn a_load_survives_the_caller_who_started_it() {
+fn a_load_survives_the_cancellation_of_its_first_caller() {
     let fixture = Fixture::new();
     let (permit, wait) = fixture.lead("k");
     let other = fixture.join("k");
@@ -43,7 +43,7 @@ fn a_load_survives_the_caller_who_started_it() {
 }
 
 #[test]
-fn a_load_nobody_waits_for_any_more_is_still_joined_and_still_stored() {
+fn a_load_without_waiters_can_still_be_joined_and_is_stored() {
     let fixture = Fixture::new();
     let (permit, wait) = fixture.lead("k");
     drop(wait);
@@ -54,7 +54,7 @@ fn a_load_nobody_waits_for_any_more_is_still_joined_and_still_stored() {
 }
 
 #[test]
-fn a_panicking_load_answers_its_waiters_and_leaves_nothing_behind() {
+fn a_panicking_load_fails_its_waiters_and_leaks_nothing() {
     let fixture = Fixture::new();
     let (permit, wait) = fixture.lead("k");
     let load = std::panic::AssertUnwindSafe(move || {
@@ -92,7 +92,7 @@ fn an_aborted_refresh_leaves_the_stale_value_and_the_next_caller_refreshes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiters_deadline_ends_his_wait_and_not_the_load() {
+async fn a_waiters_deadline_cancels_the_wait_but_not_the_load() {
     let fixture = Fixture::new();
     let (permit, wait) = fixture.lead("k");
     assert!(
@@ -113,7 +113,7 @@ async fn a_waiters_deadline_ends_his_wait_and_not_the_load() {
 }
 
 #[tokio::test]
-async fn ten_thousand_waiters_are_all_answered_from_one_load() {
+async fn ten_thousand_waiters_share_one_load() {
     let fixture = Fixture::new();
     let (permit, wait) = fixture.lead("k");
     let mut tasks = tokio::task::JoinSet::new();
@@ -196,7 +196,7 @@ fn waiters_per_group_are_bounded_exactly_and_a_refused_caller_opens_no_flight() 
 }
 
 #[test]
-fn groups_that_many_wait_for_leave_places_for_another() {
+fn busy_groups_leave_waiter_slots_for_another_group() {
     let fixture = Fixture::limited(1 << 20, 100, 8);
     let in_group = |group, key| {
         let request = Request {
@@ -226,7 +226,7 @@ fn groups_that_many_wait_for_leave_places_for_another() {
 }
 
 #[test]
-fn a_refused_caller_gets_the_value_that_may_be_served_on_errors() {
+fn a_rejected_caller_gets_the_stale_if_error_value() {
     let mut fixture = Fixture::limited(1 << 20, 1, 100);
     fixture.load_value("k", "v");
     fixture.advance(2_000);
@@ -268,7 +268,7 @@ fn a_late_guard_cannot_remove_its_successor() {
 }
 
 #[test]
-fn keys_with_one_hash_have_flights_of_their_own() {
+fn colliding_keys_have_separate_flights() {
     let fixture = Fixture::new();
     let collide = |key: &'static str| Request {
         hash: hash("a"),

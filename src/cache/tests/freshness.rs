@@ -98,7 +98,7 @@ fn once_the_stale_window_closes_callers_join_the_running_refresh() {
 }
 
 #[test]
-fn a_failed_refresh_keeps_the_stale_value_and_spares_the_origin_for_error_ttl() {
+fn a_failed_refresh_keeps_the_stale_value_and_backs_off_for_error_ttl() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
@@ -118,7 +118,7 @@ fn a_failed_refresh_keeps_the_stale_value_and_spares_the_origin_for_error_ttl() 
 }
 
 #[test]
-fn past_the_stale_window_a_failure_is_answered_with_the_old_value_up_to_its_cap() {
+fn past_the_stale_window_a_failure_serves_the_old_value_up_to_its_cap() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(5_900);
@@ -140,7 +140,7 @@ fn past_the_stale_window_a_failure_is_answered_with_the_old_value_up_to_its_cap(
 }
 
 #[test]
-fn overload_does_not_keep_the_origin_from_being_asked() {
+fn overload_does_not_suppress_later_origin_loads() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
@@ -156,7 +156,7 @@ fn overload_does_not_keep_the_origin_from_being_asked() {
 }
 
 #[test]
-fn a_failure_without_a_value_is_remembered_for_error_ttl() {
+fn a_failure_without_a_value_is_cached_for_error_ttl() {
     let mut fixture = Fixture::new();
     assert!(fixture.load("k", failed(UNAVAILABLE)).stored);
     fixture.advance(199);
@@ -174,7 +174,7 @@ fn a_failure_without_a_value_is_remembered_for_error_ttl() {
 }
 
 #[test]
-fn failures_that_are_not_the_origins_are_not_remembered() {
+fn only_origin_failures_are_cached() {
     let fixture = Fixture::new();
     for kind in [
         LoadErrorKind::Overloaded,
@@ -191,7 +191,7 @@ fn failures_that_are_not_the_origins_are_not_remembered() {
 }
 
 #[test]
-fn absence_is_believed_for_negative_ttl_and_replaces_a_stale_value() {
+fn absence_is_cached_for_negative_ttl_and_replaces_a_stale_value() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
@@ -213,7 +213,7 @@ fn absence_is_believed_for_negative_ttl_and_replaces_a_stale_value() {
 }
 
 #[test]
-fn an_answer_that_is_not_stored_still_ends_the_older_one() {
+fn a_result_that_is_not_stored_still_removes_the_older_entry() {
     type Case = (&'static str, Loaded<'static>, fn(&mut Freshness));
     let cases: [Case; 3] = [
         ("absent, no negative_ttl", Loaded::Absent, |rules| {
@@ -245,7 +245,7 @@ fn an_answer_that_is_not_stored_still_ends_the_older_one() {
 }
 
 #[test]
-fn the_sweep_drops_what_has_ended_and_nothing_else() {
+fn the_sweep_removes_only_expired_entries() {
     let mut fixture = Fixture::new();
     for i in 0..1_000 {
         fixture.load_value(&format!("early {i}"), "v");

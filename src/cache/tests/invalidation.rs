@@ -68,7 +68,7 @@ fn stamps_alone_keep_later_callers_out_of_an_older_flight() {
 }
 
 #[test]
-fn a_token_that_no_longer_holds_stores_nothing_even_if_its_flight_is_open() {
+fn an_invalid_token_stores_nothing_even_if_its_flight_is_open() {
     let mut fixture = Fixture::new();
     let (permit, _wait) = fixture.lead("k");
     fixture.stamps.tenure.0 += 1;
@@ -91,7 +91,7 @@ fn losing_other_partitions_closes_nothing() {
 }
 
 #[test]
-fn a_deleted_entry_is_gone_and_a_delete_says_whether_there_was_one() {
+fn a_delete_removes_the_entry_and_reports_whether_it_existed() {
     let fixture = Fixture::new();
     fixture.load_value("k", "v");
     assert!(fixture.delete("k"));
@@ -130,7 +130,7 @@ fn an_expired_entry_is_stale_from_now_and_its_windows_begin_now() {
 }
 
 #[test]
-fn what_has_no_windows_is_dropped_by_expire() {
+fn expire_removes_an_entry_without_stale_windows() {
     let fixture = Fixture::new();
     fixture.load("absent", Loaded::Absent);
     fixture.load("failed", failed(UNAVAILABLE));
@@ -141,7 +141,7 @@ fn what_has_no_windows_is_dropped_by_expire() {
 }
 
 #[test]
-fn entries_of_an_earlier_ownership_are_void_when_it_comes_back() {
+fn entries_of_an_earlier_tenure_stay_invalid_when_ownership_returns() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "first ownership");
     // The partition moved to another member for one tenure, then moved back.
@@ -172,7 +172,7 @@ fn entries_and_flights_of_an_inherited_tenure_stay_valid() {
 }
 
 #[test]
-fn a_caller_with_a_late_view_neither_sees_nor_drops_nor_displaces_newer_entries() {
+fn a_caller_with_an_outdated_view_neither_sees_nor_drops_nor_displaces_newer_entries() {
     let mut fixture = Fixture::new();
     let late = fixture.stamps;
     let (permit, wait) = fixture.lead("k");
@@ -189,7 +189,7 @@ fn a_caller_with_a_late_view_neither_sees_nor_drops_nor_displaces_newer_entries(
 }
 
 #[test]
-fn a_reset_gives_back_the_memory_of_its_group_only() {
+fn a_reset_frees_only_the_memory_of_its_group() {
     let mut fixture = Fixture::new();
     let other = GroupId(2);
     for i in 0..3_000 {
@@ -229,7 +229,7 @@ fn a_reset_gives_back_the_memory_of_its_group_only() {
 }
 
 #[test]
-fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
+fn a_newer_entry_blocks_an_inherited_load_only_until_it_expires() {
     for (elapsed_ms, is_stored) in [(1_999, false), (2_000, true)] {
         let mut fixture = Fixture::new();
         fixture.rules.ttl_ms = 60_000;
@@ -247,7 +247,7 @@ fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
 }
 
 #[test]
-fn a_load_while_all_is_cleared_is_not_stored_and_nothing_is_left() {
+fn a_clear_removes_everything_and_discards_a_concurrent_load() {
     assert_invalidates_pending_load(|fixture| {
         fixture.load_value("other", "v");
         assert_eq!(fixture.cache.clear().entries, 1);

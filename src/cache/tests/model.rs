@@ -469,14 +469,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn with_room_for_all_the_cache_answers_as_the_model_does(
+    fn without_eviction_the_cache_matches_the_model(
         steps in prop::collection::vec(step(), 1..150),
     ) {
         Model::new(1 << 20, true).run(&steps);
     }
 
     #[test]
-    fn with_little_room_the_cache_forgets_but_never_serves_what_the_model_forbids(
+    fn with_eviction_the_cache_never_serves_a_value_that_the_model_forbids(
         steps in prop::collection::vec(step(), 1..150),
     ) {
         Model::new(SMALL_BUDGET, false).run(&steps);

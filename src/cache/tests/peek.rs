@@ -20,7 +20,7 @@ fn a_peek_counts_nothing_and_opens_no_flight() {
 }
 
 #[test]
-fn a_peek_keeps_no_entry_from_being_evicted() {
+fn a_peek_does_not_prevent_eviction() {
     // Four times as many keys as fit. The first 100 are read throughout.
     let keys: Vec<String> = (0..4_000).map(|number| number.to_string()).collect();
     let survivors = |access: fn(&Fixture, &str)| {
@@ -41,7 +41,7 @@ fn a_peek_keeps_no_entry_from_being_evicted() {
 }
 
 #[test]
-fn what_has_ended_or_is_void_is_still_shown() {
+fn a_peek_shows_expired_and_invalidated_entries() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(60_000);

@@ -32,7 +32,7 @@ fn an_outdated_slot_hint_never_yields_another_keys_value() {
 }
 
 #[test]
-fn fast_hits_enter_the_estimates_and_the_eviction_policy_as_others_do() {
+fn fast_hits_update_the_estimates_and_the_eviction_policy() {
     let (fast, general) = (Fixture::new(), Fixture::new());
     let keys: Vec<String> = (0..200).map(|key| format!("key-{key}")).collect();
     for key in &keys {

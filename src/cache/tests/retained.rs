@@ -66,7 +66,7 @@ fn a_delete_a_reset_or_a_new_tenure_ends_a_retained_entry() {
 }
 
 #[test]
-fn a_retained_entry_outlives_failed_reloads_until_one_succeeds() {
+fn a_retained_entry_survives_failed_reloads_until_one_succeeds() {
     for loaded in [Loaded::Value(b"old"), Loaded::Absent] {
         let mut fixture = Fixture::new();
         fixture.load("a", loaded);

@@ -10,7 +10,7 @@ fn standby() -> Fixture {
 }
 
 #[test]
-fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
+fn a_standby_entry_expires_two_seconds_after_its_load_starts() {
     let mut fixture = standby();
     fixture.rules.ttl_ms = 60_000;
     let (permit, _wait) = fixture.lead("k");
@@ -40,7 +40,7 @@ fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
 }
 
 #[test]
-fn a_standbys_flight_older_than_two_seconds_takes_no_joiners() {
+fn a_standby_flight_older_than_two_seconds_cannot_be_joined() {
     let mut fixture = standby();
     let load_started = fixture.now;
     let (old, first) = fixture.lead("k");
@@ -61,7 +61,7 @@ fn a_standbys_flight_older_than_two_seconds_takes_no_joiners() {
 }
 
 #[test]
-fn a_last_resorts_flight_older_than_two_seconds_takes_no_joiners() {
+fn a_last_resort_flight_older_than_two_seconds_cannot_be_joined() {
     // A delete that the owner acknowledges in the meantime would not close this flight.
     let mut fixture = Fixture::new();
     fixture.role = Role::LastResort;
@@ -73,7 +73,7 @@ fn a_last_resorts_flight_older_than_two_seconds_takes_no_joiners() {
 }
 
 #[test]
-fn an_owners_flight_takes_joiners_at_any_age() {
+fn an_owner_flight_can_be_joined_at_any_age() {
     let mut fixture = Fixture::new();
     let (_lead, _wait) = fixture.lead("k");
     fixture.advance(60_000);
@@ -94,7 +94,7 @@ fn owner_and_standby_see_only_their_own_entries() {
 }
 
 #[test]
-fn a_last_resort_coalesces_looks_at_nothing_and_stores_nothing() {
+fn a_last_resort_coalesces_loads_but_neither_reads_nor_stores_entries() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "stored");
     fixture.role = Role::LastResort;

@@ -7,7 +7,7 @@ fn sized_value(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn the_budget_is_never_passed_and_the_least_recently_used_go_first() {
+fn the_budget_is_never_exceeded_and_eviction_is_in_lru_order() {
     let fixture = Fixture::limited(4 << 20, 10, 10);
     fixture.load_value("kept", "v");
     for i in 0..20_000 {
@@ -28,7 +28,7 @@ fn the_budget_is_never_passed_and_the_least_recently_used_go_first() {
 }
 
 #[test]
-fn entries_that_are_moved_closer_together_stay_what_they_are() {
+fn defragmentation_preserves_entries() {
     let fixture = Fixture::new();
     // More entries per shard than one defragmentation step moves.
     let keys: Vec<String> = (0..50_000).map(|number| format!("key-{number}")).collect();
@@ -65,7 +65,7 @@ fn entries_that_are_moved_closer_together_stay_what_they_are() {
 }
 
 #[test]
-fn room_is_made_in_other_shards_when_the_own_one_is_empty() {
+fn an_empty_shard_evicts_from_other_shards() {
     let fixture = Fixture::limited(200_000, 10, 10);
     for i in 0..2_000 {
         fixture.load_value(&format!("{i}"), "small");
@@ -82,7 +82,7 @@ fn room_is_made_in_other_shards_when_the_own_one_is_empty() {
 }
 
 #[test]
-fn a_large_value_is_paid_for_by_all_shards_alike() {
+fn a_large_value_evicts_evenly_from_all_shards() {
     let fixture = Fixture::limited(16 << 20, 10, 10);
     let mut keys: Vec<String> = (0..80_000).map(|i| format!("small-{i}")).collect();
     for key in &keys {
@@ -118,7 +118,7 @@ fn a_large_value_is_paid_for_by_all_shards_alike() {
 }
 
 #[test]
-fn what_can_never_fit_is_served_and_stored_nowhere_and_evicts_nothing() {
+fn a_value_that_cannot_fit_is_served_but_not_stored_and_evicts_nothing() {
     let fixture = Fixture::limited(100_000, 10, 10);
     fixture.load_value("small", "v");
     let outcome = fixture.load("big", Loaded::Value(&sized_value(100_000)));
@@ -156,7 +156,7 @@ fn a_cache_without_memory_coalesces_and_stores_nothing() {
 }
 
 #[test]
-fn keys_with_one_hash_are_two_keys() {
+fn colliding_keys_are_distinct() {
     let fixture = Fixture::new();
     let collide = |key: &'static str| Request {
         hash: hash("a"),
@@ -184,7 +184,7 @@ fn keys_with_one_hash_are_two_keys() {
 }
 
 #[test]
-fn the_same_bytes_in_another_group_are_another_key() {
+fn equal_keys_in_different_groups_are_distinct() {
     let fixture = Fixture::new();
     fixture.load_value("k", "v");
     let other = Request {
@@ -195,7 +195,7 @@ fn the_same_bytes_in_another_group_are_another_key() {
 }
 
 #[test]
-fn a_transferred_entry_is_void_until_its_tenure_is_activated() {
+fn a_transferred_entry_is_invalid_until_its_tenure_is_activated() {
     let mut fixture = Fixture::new();
     let next = Tenure(STAMPS.tenure.0 + 1);
     let source = Fixture::new().load_value("k", "moved").entry;
@@ -237,7 +237,7 @@ fn a_handle_outlives_the_entry_in_the_cache() {
 }
 
 #[test]
-fn a_group_whose_values_go_in_the_order_of_their_use_keeps_what_is_new() {
+fn a_group_with_lru_eviction_keeps_new_entries() {
     let fixture = Fixture::limited(1 << 20, 10, 10);
     fixture.cache.list_groups([GROUP].into_iter());
     for n in 0..20_000 {

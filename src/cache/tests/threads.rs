@@ -34,7 +34,7 @@ fn each_key_is_loaded_by_one_thread() {
 }
 
 #[test]
-fn threads_that_fill_evict_and_delete_keep_the_books_and_the_budget() {
+fn concurrent_fills_evictions_and_deletes_preserve_the_accounting_and_the_budget() {
     const BUDGET: u64 = 300_000;
     let fixture = Fixture::limited(BUDGET, 100, 100);
     std::thread::scope(|scope| {
@@ -65,7 +65,7 @@ fn threads_that_fill_evict_and_delete_keep_the_books_and_the_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_landing_between_a_waiters_look_and_his_sleep_is_not_missed() {
+async fn a_waiter_does_not_miss_a_load_that_completes_just_before_it_sleeps() {
     let fixture = Fixture::new();
     for round in 0..5_000 {
         let key = format!("{round}");

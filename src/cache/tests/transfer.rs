@@ -57,7 +57,7 @@ fn drain_feed(feed: &Feed) -> Vec<String> {
 }
 
 #[test]
-fn what_happens_to_a_tapped_partition_is_reported_in_order() {
+fn changes_to_a_subscribed_partition_are_reported_in_order() {
     let fixture = Fixture::new();
     let feed = fixture.subscribe("a");
     fixture.load_value("a", "1");
@@ -76,7 +76,7 @@ fn what_happens_to_a_tapped_partition_is_reported_in_order() {
 }
 
 #[test]
-fn an_absence_is_reported_and_a_failure_and_what_a_standby_keeps_are_not() {
+fn absences_are_reported_but_failures_and_standby_entries_are_not() {
     let mut fixture = Fixture::new();
     let feed = fixture.subscribe("a");
     fixture.load("a", Loaded::Absent);
@@ -90,7 +90,7 @@ fn an_absence_is_reported_and_a_failure_and_what_a_standby_keeps_are_not() {
 }
 
 #[test]
-fn a_walk_reports_all_that_is_meant_once_and_what_ends_last_first() {
+fn an_export_reports_each_selected_entry_once_latest_expiry_first() {
     let mut fixture = Fixture::new();
     for n in 0..1_000 {
         fixture.load_value(&format!("key{n}"), "v");
@@ -119,7 +119,7 @@ fn a_walk_reports_all_that_is_meant_once_and_what_ends_last_first() {
 }
 
 #[test]
-fn the_number_of_batches_follows_the_entries_and_not_the_shards() {
+fn the_number_of_batches_depends_on_entries_and_not_on_shards() {
     for (entries, expected) in [(0, 1..=1), (100, 1..=1), (1_000, 7..=10), (10_000, 50..=90)] {
         let fixture = Fixture::limited(64 << 20, 10, 10);
         for n in 0..entries {
@@ -141,7 +141,7 @@ fn the_number_of_batches_follows_the_entries_and_not_the_shards() {
 }
 
 #[test]
-fn a_walk_passes_over_other_partitions() {
+fn an_export_skips_other_partitions() {
     let fixture = Fixture::limited(64 << 20, 10, 10);
     for n in 0..10_000 {
         fixture.load_value(&format!("key{n}"), "v");
@@ -168,7 +168,7 @@ fn a_walk_passes_over_other_partitions() {
 }
 
 #[test]
-fn a_walk_waits_for_room_and_leaves_nothing_out() {
+fn an_export_waits_for_feed_capacity_and_omits_nothing() {
     let fixture = Fixture::limited(64 << 20, 10, 10);
     let value = "v".repeat(64 << 10);
     let is_in_first_shards = |n: &u64| hash(&format!("key{n}")).shard() < 8;
@@ -192,7 +192,7 @@ fn a_walk_waits_for_room_and_leaves_nothing_out() {
 }
 
 #[test]
-fn many_feeds_have_no_more_memory_together_than_a_few() {
+fn many_feeds_use_no_more_memory_in_total_than_a_few() {
     let fixture = Fixture::limited(256 << 20, 10, 10);
     let value = "v".repeat(64 << 10);
     let feeds: Vec<Feed> = (0..64).map(|_| Feed::new()).collect();
@@ -209,7 +209,7 @@ fn many_feeds_have_no_more_memory_together_than_a_few() {
 }
 
 #[test]
-fn what_is_sent_counts_from_the_activation_on_with_its_age() {
+fn a_transferred_entry_is_valid_from_activation_and_keeps_its_age() {
     let mut fixture = Fixture::new();
     assert!(!fixture.import("a", "unexpected", 0));
     fixture.expect("a");
@@ -224,7 +224,7 @@ fn what_is_sent_counts_from_the_activation_on_with_its_age() {
 }
 
 #[test]
-fn the_owner_is_heard_and_nothing_older_comes_back_for_what_was_taken_back_here() {
+fn the_owners_invalidations_apply_and_a_local_delete_blocks_older_transfers() {
     let mut fixture = Fixture::new();
     fixture.expect("a");
     fixture.import("a", "1", 0);
@@ -257,7 +257,7 @@ fn the_owner_is_heard_and_nothing_older_comes_back_for_what_was_taken_back_here(
 }
 
 #[test]
-fn a_member_that_is_given_a_key_back_hears_an_echo_of_its_delete() {
+fn a_delete_is_echoed_to_a_member_that_is_sent_the_key_back() {
     let fixture = Fixture::new();
     fixture.expect("a");
     fixture.import("a", "1", 0);
@@ -296,7 +296,7 @@ fn a_member_that_is_given_a_key_back_hears_an_echo_of_its_delete() {
 }
 
 #[test]
-fn what_is_expected_no_more_is_not_accepted() {
+fn transfers_that_are_no_longer_expected_are_rejected() {
     let fixture = Fixture::new();
     let partitions = [hash("a").partition()];
     fixture.cache.expect(partitions, (NEXT, STREAM), |_| false);
@@ -312,7 +312,7 @@ fn what_is_expected_no_more_is_not_accepted() {
 }
 
 #[test]
-fn a_partition_of_which_too_much_is_taken_back_is_closed() {
+fn a_partition_with_too_many_invalidations_is_closed() {
     let fixture = Fixture::new();
     fixture.expect("a");
     let partition = hash("a").partition();
@@ -326,7 +326,7 @@ fn a_partition_of_which_too_much_is_taken_back_is_closed() {
 }
 
 #[test]
-fn what_was_sent_ahead_keeps_no_answer_of_a_standby_out_and_outlasts_its_failures() {
+fn a_transferred_entry_does_not_block_standby_loads_and_survives_their_failures() {
     let mut fixture = Fixture::new();
     fixture.expect("a");
     assert!(fixture.import("a", "sent ahead", 0));
@@ -347,7 +347,7 @@ fn what_was_sent_ahead_keeps_no_answer_of_a_standby_out_and_outlasts_its_failure
 }
 
 #[test]
-fn a_later_stream_takes_the_place_of_an_earlier_one_and_forgets_nothing() {
+fn a_later_stream_replaces_an_earlier_one_and_keeps_its_state() {
     let mut fixture = Fixture::new();
     fixture.expect("a");
     fixture.activate_next_tenure();
@@ -372,7 +372,7 @@ fn a_later_stream_takes_the_place_of_an_earlier_one_and_forgets_nothing() {
 }
 
 #[test]
-fn a_flight_ends_with_what_the_old_owner_keeps_unless_it_was_closed() {
+fn a_flight_completes_with_the_old_owners_entry_unless_it_was_closed() {
     let mut fixture = Fixture::new();
     fixture.activate_next_tenure();
     let parts = EntryParts {

@@ -64,7 +64,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over() {
+fn a_member_keeps_the_most_valuable_of_its_own_and_transferred_entries() {
     const NEXT: Tenure = Tenure(20);
     let zipf = Zipf::new(KEYS, 0.99).expect("there are keys");
     let mut workload = Workload(Xoshiro256PlusPlus::seed_from_u64(1), zipf);

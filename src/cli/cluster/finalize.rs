@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_taken_into_use_once_every_member_knows_it() {
+    fn a_version_is_finalized_once_every_member_supports_it() {
         let too_old = plan(&state(2), 3).unwrap_err();
         assert!(
             too_old.contains("a supports up to 2, b supports up to 2"),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_is_described() {
+    fn the_outcome_is_described() {
         assert_eq!(
             describe(None, 3, true),
             "cluster version 3 is already active"

@@ -96,7 +96,7 @@ mod tests {
     use crate::topology::state::BootstrapParams;
 
     #[test]
-    fn a_member_is_named_by_its_name_or_its_id_also_when_it_is_gone() {
+    fn a_member_is_found_by_name_or_id_even_after_removal() {
         let mut state = State::found(BootstrapParams {
             cluster: ClusterId(1),
             supersedes: Vec::new(),

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_made_whole_for_its_user_alone_and_never_replaced() {
+    fn a_file_is_written_atomically_with_private_permissions_and_never_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state");
         create_atomically(&path, b"first").unwrap();

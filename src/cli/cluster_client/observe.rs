@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_state_is_of_the_cluster_that_supersedes_the_others() {
+    fn the_newest_state_comes_from_the_cluster_that_supersedes_the_others() {
         let (stale, newer) = (state(1, &[], 3), state(1, &[], 5));
         let states = vec![stale.clone(), newer.clone(), stale.clone()];
         assert_eq!(newest(states), Ok(newer.clone()));

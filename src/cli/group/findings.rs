@@ -189,7 +189,7 @@ mod tests {
     use crate::rpc::control_proto::Finding;
 
     #[test]
-    fn what_is_said_of_many_groups_is_one_line_behind_what_matters() {
+    fn a_finding_shared_by_many_groups_is_one_line_after_the_important_ones() {
         let superuser = |group: &str| finding(Some(group), "warning", "a superuser");
         let findings = Findings {
             statements: Vec::new(),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_origin_refuses_is_an_error() {
+    fn only_a_rejection_by_the_origin_is_an_error() {
         let entry = |is_error, text: &str| Finding {
             is_error,
             text: text.into(),

@@ -319,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_stand_side_by_side() {
+    fn members_are_shown_side_by_side() {
         let members = json!([
             { "role": "owner", "name": "n1", "cached": true, "age_ms": 7 },
             { "role": "standby", "name": "n2", "cached": false, "age_ms": null },
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_an_answer_has_every_field_and_no_entry() {
+    fn an_unresponsive_member_has_every_field_and_no_entry() {
         assert!(entry(None).iter().all(|(_, value)| value.is_null()));
         let cached = CachedEntry {
             kind: EntryKind::Absent.into(),

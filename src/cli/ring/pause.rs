@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ring_is_described_as_it_stands() {
+    fn the_current_ring_state_is_described() {
         assert_eq!(describe(true, false, 0), PAUSED);
         assert_eq!(describe(true, true, 0), format!("already {PAUSED}"));
         assert!(describe(true, false, 7).ends_with("; 7 partition moves in progress will finish"));

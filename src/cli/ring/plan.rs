@@ -301,7 +301,7 @@ mod tests {
     use crate::topology::model::member::{Member, MemberStatus, Zone};
 
     #[test]
-    fn changes_are_read_as_they_are_written() {
+    fn changes_are_parsed() {
         let joined = |name: &str, zone: Option<&str>, weight| Change::Join {
             name: name.into(),
             zone: zone.map(str::to_owned),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_by_people() {
+    fn sizes_are_human_readable() {
         for (bytes, expected) in [
             (0, "0 B"),
             (1023, "1023 B"),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_is_worth_its_even_share_of_its_member() {
+    fn a_partition_is_estimated_as_an_even_share_of_its_member() {
         let member = Member {
             id: NodeId(1),
             name: "n1".into(),

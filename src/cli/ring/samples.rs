@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_what_was_counted_between_the_two_looks() {
+    fn rates_use_the_difference_between_two_scrapes() {
         let reading = |hits, bytes| Sample {
             hits,
             bytes,

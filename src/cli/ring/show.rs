@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_are_as_long_as_what_they_stand_for() {
+    fn bar_lengths_are_proportional_to_their_values() {
         let member = |name, partitions, standby, deviation: Option<f64>| {
             json!({
                 "name": name, "status": "up", "zone": "a", "weight": 1, "partitions": partitions,

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_is_named() {
+    fn each_error_is_reported() {
         let many = format!("follow = [{}]", "{ table = 't', reset = true },".repeat(65));
         for (options, expected) in [
             ("follow = true", "list the tables that the query reads"),

@@ -91,7 +91,7 @@ mod tests {
     const QUERY: &str = "SELECT k, v FROM t WHERE k = ANY($1)";
 
     #[test]
-    fn a_dollar_sign_in_a_comment_string_or_name_is_no_parameter() {
+    fn a_dollar_sign_in_a_comment_string_or_name_is_not_a_parameter() {
         for tail in [
             "-- costs $5",
             "/* $5 /* $6 */ $7 */",

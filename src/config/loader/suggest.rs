@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_near_name_is_proposed_and_a_far_one_is_answered_with_the_list() {
+    fn a_similar_name_is_suggested_and_otherwise_all_names_are_listed() {
         let known = ["memory", "grpc_port"];
         assert_eq!(
             suggest_name("memroy", known.into_iter()),

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cache_leaves_room_for_the_rest_of_its_process() {
+    fn the_cache_leaves_memory_for_the_rest_of_its_process() {
         let mib = |size: u64| ByteSize::mib(size);
         // The process limit, the task memory and the expected budget, in MiB.
         for (limit, task, expected) in [

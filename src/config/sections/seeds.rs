@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_of_cloud_map_is_a_seed_like_others() {
+    fn a_cloud_map_service_is_a_valid_seed() {
         let text = "127.0.0.1,cloudmap:gcache-dev.internal/nodes,cloudmap:a/b:9001";
         let seeds = read_seeds(text).unwrap();
         let ports: Vec<_> = seeds.iter().map(Seed::port).collect();
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_are_read_as_people_list_them() {
+    fn common_seed_list_formats_are_parsed() {
         let expected = read_seeds("gcache_node_1,b:1").unwrap();
         for text in [
             "gcache_node_1, b:1,",

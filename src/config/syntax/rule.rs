@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_belong_to_the_range() {
+    fn ranges_are_inclusive() {
         let count = Count { min: 1u16, max: 9 };
         for (text, expected) in [("0", None), ("1", Some(1)), ("9", Some(9)), ("10", None)] {
             assert_eq!(count.read(&untyped(text)), expected, "{text}");
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_on_or_off_and_nothing_between() {
+    fn a_switch_accepts_only_boolean_values() {
         for (raw, expected) in [
             (untyped("true"), Some(true)),
             (untyped("false"), Some(false)),
@@ -357,14 +357,14 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_numbers_is_neither_between_them_nor_a_word() {
+    fn a_choice_of_two_numbers_rejects_other_values() {
         for (text, expected) in [("3", Some(3)), ("5", Some(5)), ("4", None), ("three", None)] {
             assert_eq!(Either(3, 5).read(&untyped(text)), expected, "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_number_is_no_number() {
+    fn non_numeric_values_are_rejected() {
         let ratio = FloatRange { min: 0.0, max: 1.0 };
         let count = Count {
             min: 0u64,

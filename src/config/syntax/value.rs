@@ -240,7 +240,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_reads_back(amount in any::<u64>(), unit in 0usize..4) {
+        fn displayed_values_parse_back(amount in any::<u64>(), unit in 0usize..4) {
             let size = ByteSize(amount >> (unit * 10) << (unit * 10));
             prop_assert_eq!(read_size(&size.to_string()), Ok(size.0));
             let duration = Duration::from_millis(amount);

@@ -30,7 +30,7 @@ fn outcome(path: &Path) -> String {
 
 /// `GCACHE_BLESS=1 cargo test` regenerates the expected files.
 #[test]
-fn files_lead_to_what_is_expected_of_them() {
+fn files_produce_the_expected_output() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/config");
     let bless = std::env::var_os("GCACHE_BLESS").is_some();
     let mut checked = 0;

@@ -32,7 +32,7 @@ fn build_view(cluster: &str, member: &Member, group: &str) -> Arc<View> {
 }
 
 #[tokio::test]
-async fn a_node_answers_nobody_who_follows_another_cluster() {
+async fn a_node_rejects_callers_that_follow_another_cluster() {
     let config = load_layers(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
     let listener = listen((host, 0).into(), "gRPC", BACKLOG).unwrap();

@@ -92,7 +92,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_critical_task_ends_without_ending_the_process_with_a_reason() {
+async fn the_exit_of_any_critical_task_stops_the_process_with_a_reason() {
     let shutdown = Shutdown::with_injected_exit(None);
     assert!(start_all(&shutdown).await);
     assert_eq!(shutdown.failure(), None);

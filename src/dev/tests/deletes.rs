@@ -103,7 +103,7 @@ async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value() {
+async fn after_an_acknowledged_delete_no_frontend_serves_the_older_value() {
     let (origin, shutdown) = (Arc::new(Versions::default()), Shutdown::new());
     let frontends = start(&origin, &shutdown).await;
     let url = |key: usize| {

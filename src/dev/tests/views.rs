@@ -132,7 +132,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn a_frontend_that_is_behind_hears_so_and_asks_the_new_owner() {
+async fn a_frontend_with_an_outdated_view_is_notified_and_calls_the_new_owner() {
     let cluster = cluster().await;
     let (key, value) = cluster.moved_key();
     let (response, ()) = tokio::join!(cluster.get(&key), async {
@@ -147,7 +147,7 @@ async fn a_frontend_that_is_behind_hears_so_and_asks_the_new_owner() {
 }
 
 #[tokio::test]
-async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
+async fn a_frontend_whose_view_stays_outdated_reads_from_a_fallback_and_cannot_delete() {
     let cluster = cluster().await;
     let (key, value) = cluster.moved_key();
     let response = cluster.get(&key).await;
@@ -166,7 +166,7 @@ async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
 }
 
 #[tokio::test]
-async fn an_owner_that_does_not_know_yet_that_it_is_one_is_stood_in_for() {
+async fn another_node_serves_for_an_owner_whose_view_is_outdated() {
     let cluster = cluster_with_views([NEW, OLD], NEW).await;
     let (key, value) = cluster.moved_key();
     let response = cluster.get(&key).await;
@@ -202,7 +202,7 @@ fn metric(registry: &Registry, name: &str) -> (f64, Vec<String>) {
 }
 
 #[tokio::test]
-async fn whatever_members_think_of_each_other_no_look_up_goes_round_in_circles() {
+async fn lookups_never_loop_when_views_disagree() {
     let nodes = [[OLD, OLD], [OLD, NEW], [NEW, OLD], [NEW, NEW]];
     for (number, nodes) in nodes.into_iter().enumerate() {
         for frontends in [OLD, NEW] {

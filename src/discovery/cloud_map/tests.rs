@@ -50,7 +50,7 @@ fn call_counts(scripted: &MockCloudMap) -> (usize, usize) {
 }
 
 #[tokio::test]
-async fn the_list_is_asked_for_when_its_revision_is_another() {
+async fn instances_are_listed_when_the_revision_changes() {
     let (scripted, _serving, cloud_map, _) = start_mock().await;
     let lookup = async || cloud_map.lookup(&service()).await.unwrap();
     // An empty list is refetched without a revision check.
@@ -73,7 +73,7 @@ async fn the_list_is_asked_for_when_its_revision_is_another() {
 }
 
 #[tokio::test]
-async fn unhealthy_instances_count_and_come_last() {
+async fn unhealthy_instances_are_included_last() {
     let (scripted, _serving, cloud_map, _) = start_mock().await;
     let many = ips(0..1000);
     scripted.set(
@@ -87,7 +87,7 @@ async fn unhealthy_instances_count_and_come_last() {
 }
 
 #[tokio::test]
-async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
+async fn errors_have_a_message_and_a_kind() {
     let (scripted, serving, cloud_map, port) = start_mock().await;
     scripted.register(ips([1]));
     let service = service();

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directives_are_read_in_any_form_and_place() {
+    fn directives_are_parsed_in_any_form_and_position() {
         let parsed = |values: &[&'static str]| {
             let values = values.iter().map(|value| HeaderValue::from_static(value));
             Directives::from_headers(&values.map(|value| (header::CACHE_CONTROL, value)).collect())
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_without_asking_begins_with_the_answer() {
+    fn max_age_counts_from_the_time_of_the_response() {
         assert_eq!(for_value(Duration::ZERO, 5_000), "no-cache");
         assert_eq!(
             for_value(Duration::from_secs(10), 5_900),

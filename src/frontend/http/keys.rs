@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_text_whole_numbers_or_any_bytes() {
+    fn keys_are_text_integers_or_any_bytes() {
         let read = |text: &str| {
             let names = names(text.as_bytes())?;
             let keys = names

@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comma_between_quotes_separates_nothing() {
+    fn a_quoted_comma_is_not_a_separator() {
         assert_eq!(
             split(r#"a="b,no-cache,c" , d"#, Quoted::Strings),
             [r#"a="b,no-cache,c""#, "d"]

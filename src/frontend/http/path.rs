@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_encoding_is_named_by_its_place() {
+    fn malformed_encoding_is_reported_with_its_position() {
         for (path, offset) in [
             ("/v1/g/ab%", 2),
             ("/v1/g/%4", 0),

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_is_refused_for_now_hears_when_to_come_back() {
+    fn a_temporary_rejection_has_retry_after() {
         let load_latency = || Duration::from_millis(2_100);
         let problem_for = |status: Status, ttl_ms| {
             let mut response = Answer {

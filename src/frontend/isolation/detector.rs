@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frontend_that_hears_from_no_node_is_partitioned_unless_they_refuse_connections() {
+    fn a_frontend_with_only_silent_nodes_is_partitioned_unless_they_refuse_connections() {
         assert!(
             observe_all(&[(three_members(0, 3), None)])
                 .0

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_status_says_how_the_answer_came_about() {
+    fn cache_status_describes_how_the_response_was_produced() {
         let owner = Role::Owner;
         assert_eq!(status(Via::Hit, |_| (), owner), "gcache; hit; ttl=59");
         assert_eq!(

@@ -256,7 +256,7 @@ mod tests {
     use crate::metrics::sample::{self, Sample};
 
     #[test]
-    fn every_word_finds_its_own_place() {
+    fn every_label_value_has_its_own_index() {
         for (index, (op, _)) in Op::ALL.iter().enumerate() {
             assert_eq!(*op as usize, index);
         }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_status_says_is_counted() {
+    fn responses_are_counted_by_status() {
         for (status, outcome) in [
             (204, Outcome::Ok),
             (413, Outcome::Refused),

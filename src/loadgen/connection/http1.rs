@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_was_closed_while_idle_is_opened_again_and_no_request_fails() {
+    async fn a_connection_closed_while_idle_is_reopened_without_a_failed_request() {
         let reply = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n630";
         let (mut connection, keys) = connection(reply).await;
         for connects in 1..=3 {
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_closed_long_after_its_last_reply_is_opened_again() {
+    async fn a_connection_closed_long_after_its_last_reply_is_reopened() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (close, mut closes) = tokio::sync::mpsc::channel::<()>(1);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reply_that_says_close_is_the_last_of_its_connection() {
+    async fn a_reply_with_connection_close_ends_its_connection() {
         let reply = b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n";
         let (mut connection, keys) = connection(reply).await;
         for connects in 1..=3 {

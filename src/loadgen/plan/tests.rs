@@ -23,7 +23,7 @@ pub(in crate::loadgen) fn options() -> Options {
 }
 
 #[test]
-fn a_distribution_reads_back_and_nonsense_is_refused() {
+fn a_distribution_round_trips_and_invalid_ones_are_rejected() {
     for text in ["zipf:0.99", "zipf:1", "uniform", "hot:10"] {
         assert_eq!(text.parse::<Distribution>().unwrap().to_string(), text);
     }
@@ -47,7 +47,7 @@ fn a_distribution_reads_back_and_nonsense_is_refused() {
 }
 
 #[test]
-fn neither_rate_nor_connections_is_an_even_open_loop_of_1000() {
+fn the_default_is_an_even_open_loop_at_1000_per_second() {
     let plan = Plan::new(options()).unwrap();
     let expected = Pacing::Open {
         rate_per_second: 1000.0,
@@ -59,7 +59,7 @@ fn neither_rate_nor_connections_is_an_even_open_loop_of_1000() {
 }
 
 #[test]
-fn every_mistake_is_reported_at_once() {
+fn all_errors_are_reported_at_once() {
     let invalid = Options {
         urls: vec!["ftp://h".into(), "nonsense with spaces".into()],
         group: String::new(),

@@ -41,7 +41,7 @@ fn paused(mut state: State) -> State {
 }
 
 #[test]
-fn a_member_has_left_once_others_own_all_and_every_member_knows() {
+fn a_member_has_left_once_its_partitions_have_moved_and_all_members_know_it() {
     use KnownLeader::{Another, Itself, Nobody};
     let (up, announced, drained) = (cluster(3), announced(3), drained(3));
     let old = Epoch(0);
@@ -115,7 +115,7 @@ fn announce_leave(state: &mut State, id: u64) {
 }
 
 #[test]
-fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
+fn a_voter_that_leaves_permanently_waits_for_its_replacement() {
     use KnownLeader::{Another, Itself, Nobody};
     let scenario = |count, voters, leaving: &[u64]| {
         let mut state = ephemeral_cluster(count, voters);
@@ -202,7 +202,7 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
 }
 
 #[test]
-fn a_paused_ring_holds_partitions_and_no_votes() {
+fn a_paused_ring_blocks_partition_moves_but_not_voter_changes() {
     // Other leaving members rely on the announcement, even if the vote cannot be transferred.
     let no_learner = paused(ephemeral_cluster(3, 3));
     let mut leaving = GracefulLeave::new(NodeId(1), Incarnation(2), Millis(0));
@@ -228,7 +228,7 @@ fn a_paused_ring_holds_partitions_and_no_votes() {
 }
 
 #[test]
-fn a_voter_that_comes_back_keeps_its_vote() {
+fn a_voter_that_will_return_keeps_its_vote() {
     let mut state = cluster(2);
     let node_id = NodeId(1);
     state.apply(&status(1, MemberStatus::Leaving)).unwrap();
@@ -241,7 +241,7 @@ fn a_voter_that_comes_back_keeps_its_vote() {
 }
 
 #[test]
-fn a_member_gives_up_where_nothing_can_move() {
+fn a_member_stops_waiting_if_no_partition_can_move() {
     let alone = announced(1);
     let all_leave = {
         let mut state = announced(2);

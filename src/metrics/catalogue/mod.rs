@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_given_once_and_phrases_are_phrases() {
+    fn names_are_unique_and_descriptions_are_phrases() {
         let names: BTreeSet<&str> = all().map(|metric| metric.name).collect();
         assert_eq!(names.len(), all().count());
         for metric in all() {

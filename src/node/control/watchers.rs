@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reach_waits_for_all_followers_but_not_for_ever() {
+    async fn reach_waits_for_all_followers_up_to_a_timeout() {
         let watchers = Arc::new(Watchers::default());
         let count = async |epoch| {
             let reply = watchers.reach(Epoch(epoch)).await;

@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_outcome_finds_its_own_label() {
+    fn every_outcome_has_its_own_label() {
         for (index, (outcome, _)) in CallOutcome::ALL.iter().enumerate() {
             assert_eq!(*outcome as usize, index);
         }

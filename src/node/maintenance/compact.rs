@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_move_when_a_tenth_of_much_memory_is_wasted() {
+    fn defragmentation_starts_when_a_tenth_of_a_large_heap_is_wasted() {
         let cases = [
             (heap(1_024, 100), false),
             (heap(1_024, 110), true),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_cached_moves_once_memory_is_sparse_and_stays_where_it_is_before() {
+    async fn entries_are_relocated_only_once_memory_is_fragmented() {
         const ENTRIES: u64 = 1_000;
         let cache = Cache::new(Limits {
             memory_bytes: MIB,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn walks_that_are_of_no_use_become_rare() {
+    fn ineffective_passes_back_off() {
         let mut pause = CHECK_INTERVAL;
         for _ in 0..20 {
             pause = next_pause(pause, &heap(100, 90), &heap(100, 80));

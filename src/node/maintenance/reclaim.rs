@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn many_resets_at_once_are_one_walk_after_the_one_under_way() {
+    async fn concurrent_resets_share_one_pass_after_the_current_one() {
         let (reclaimer, stop) = (Reclaimer::default(), Shutdown::new());
         let (scan_sender, mut scans) = tokio::sync::mpsc::unbounded_channel();
         let (resume, resumed) = mpsc::channel::<()>();

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_rest_the_longer_the_later_timers_are() {
+    fn streams_back_off_longer_as_timer_lag_grows() {
         let delay = TimerDelay::default();
         let backoffs: Vec<_> = [1, 2, 5, 0, 0, 0, 0, 500, 0]
             .into_iter()
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_watched_once_and_as_long_as_somebody_wants_to_know() {
+    async fn one_probe_task_runs_while_any_handle_exists() {
         let (throttle, shutdown) = (Throttle::default(), Shutdown::new());
         let first = throttle.measure(slice::from_ref(&shutdown));
         let second = throttle.measure(slice::from_ref(&shutdown));

@@ -83,7 +83,7 @@ mod tests {
     use crate::topology::fixtures::cluster;
 
     #[test]
-    fn what_a_removed_member_has_left_goes_after_a_day_and_the_youngest_stay() {
+    fn directories_of_removed_members_are_deleted_after_a_day_except_the_newest() {
         let mut state = cluster(3);
         let removed = NodeId(3);
         state

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_directory_that_takes_writes_is_well_and_none_is_not() {
+    async fn a_writable_directory_is_healthy_and_a_missing_one_is_not() {
         let root = tempfile::tempdir().unwrap();
         assert!(is_disk_healthy(root.path().to_owned()).await);
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);

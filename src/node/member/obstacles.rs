@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_obstacle_is_shown_until_it_is_overcome() {
+    fn one_obstacle_is_shown_until_it_is_resolved() {
         let registry = Registry::new();
         let obstacles = Obstacles::register(&registry);
         let assert_gauge = |label: &str, value: u8| {

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_stream_begins_anew_for_later_copies_only() {
+    fn a_broken_stream_restarts_only_for_later_copies() {
         let (cache, groups) = (cache(), [GroupId(1)]);
         let copier = Copier::new(NodeId(2));
         copier.assign(&cache, stamps(5), &groups);

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_come_with_their_bare_keys_validators_and_traces() {
+    fn calls_are_decoded_with_their_bare_keys_validators_and_traces() {
         let sent = [
             ("Tom", Validator::IfNoneMatch([7; 16]), false),
             ("", Validator::None, true),

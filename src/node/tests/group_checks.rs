@@ -118,7 +118,7 @@ async fn new_groups_are_checked_at_once_and_all_groups_every_ten_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_another_checks_for_looks_at_new_groups_and_rarely_at_all() {
+async fn a_secondary_checker_checks_new_groups_at_once_and_all_groups_rarely() {
     let (sender, mut checked) = mpsc::unbounded_channel();
     let (views, view_receiver) = watch::channel(view(1, &[("a", "t")]));
     let checker = checker(2, Arc::new(RecordingOrigin(sender)), view_receiver);

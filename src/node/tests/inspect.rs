@@ -87,7 +87,7 @@ fn unchecked(reply: &CheckGroupsReply) -> Vec<&str> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_origin_costs_no_more_than_the_deadline() {
+async fn an_unresponsive_origin_times_out_at_the_deadline() {
     let (inspector, _) = inspector();
     let started_at = tokio::time::Instant::now();
     let reply = inspector.check(&command_with_groups(5)).await.unwrap();
@@ -113,7 +113,7 @@ async fn a_silent_origin_costs_no_more_than_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn few_requests_may_wait_for_their_turn() {
+async fn the_request_queue_is_limited() {
     let (inspector, origin) = inspector();
     let single = command_with_groups(1);
     let requests: Vec<_> = (0..9)
@@ -136,7 +136,7 @@ async fn few_requests_may_wait_for_their_turn() {
 }
 
 #[tokio::test]
-async fn a_group_that_the_log_would_refuse_becomes_no_part_of_a_statement() {
+async fn an_invalid_group_never_reaches_a_sql_statement() {
     let (inspector, _) = inspector();
     let mut injected = definition();
     injected.source = GroupSource::table("t\" WHERE false; DROP TABLE t; --", "k", "v");

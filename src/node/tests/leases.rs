@@ -44,7 +44,7 @@ fn unsettle(node: &TestNode) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_isolated_owner_serves_what_it_has_and_caches_its_loads_briefly() {
+async fn an_isolated_owner_serves_cached_entries_and_caches_its_loads_briefly() {
     let node = test_node(1, 10);
     node.get("Tom").await;
     isolate(&node);
@@ -72,7 +72,7 @@ async fn an_isolated_owner_serves_what_it_has_and_caches_its_loads_briefly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_setting_of_a_group_decides_what_an_isolated_owner_answers() {
+async fn a_groups_setting_decides_how_an_isolated_owner_responds() {
     let node = test_node(1, 10);
     for group in [GROUP, REFUSING, STRICT] {
         node.request(group_call(group, Op::Get), "Tom").await;
@@ -89,7 +89,7 @@ async fn the_setting_of_a_group_decides_what_an_isolated_owner_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_isolated_owner_acknowledges_no_delete_and_does_not_wait_for_ever() {
+async fn an_isolated_owner_acknowledges_no_delete_and_times_out() {
     let node = test_node(1, 10);
     isolate(&node);
     let started_at = node.clock.now();
@@ -162,8 +162,7 @@ async fn a_delete_waits_until_the_next_owner_of_the_key_has_applied_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delete_that_does_not_reach_the_next_owner_is_tried_until_its_deadline_and_then_refused()
-{
+async fn a_delete_that_cannot_reach_the_next_owner_is_retried_until_its_deadline_and_fails() {
     let node = test_node(1, 10);
     let feed = Feed::new();
     feed.finish(FeedEndReason::Broken);
@@ -183,7 +182,7 @@ async fn a_delete_that_does_not_reach_the_next_owner_is_tried_until_its_deadline
 }
 
 #[tokio::test]
-async fn nothing_is_kept_of_a_cluster_that_was_recovered() {
+async fn cluster_recovery_discards_all_entries() {
     let node = test_node(1, 10);
     let control_state = ControlState {
         from: std::net::Ipv4Addr::UNSPECIFIED.into(),

@@ -10,7 +10,7 @@ use super::{Behavior, call, status, test_node, test_node_with};
 use crate::rpc::proto::{Call, Op, Role, Status, Via};
 
 #[tokio::test]
-async fn misses_that_wait_together_go_in_one_call() {
+async fn concurrent_misses_are_batched_into_one_call() {
     let node = test_node_with(1, 0, |settings| settings.max_concurrent_loads = 1);
     let keys: Vec<String> = (0..100).map(|i| format!("key-{i}")).collect();
     let all = async {
@@ -41,7 +41,7 @@ async fn an_origin_that_panics_or_miscounts_fails_only_its_callers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hanging_origin_is_given_up_and_then_left_alone_for_a_moment() {
+async fn a_hanging_origin_times_out_and_causes_a_brief_backoff() {
     let node = test_node(1, 0);
     assert_eq!(status(&node.get("Tom").await), Status::OriginTimeout);
     assert_eq!(status(&node.get("Tom").await), Status::OriginTimeout);
@@ -67,7 +67,7 @@ async fn a_failed_call_fails_every_key_in_it_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_full_queue_refuses_and_what_was_queued_is_served() {
+async fn a_full_queue_rejects_new_loads_and_serves_queued_ones() {
     let node = test_node_with(1, 0, |settings| {
         settings.max_concurrent_loads = 1;
         settings.miss_queue = 2;
@@ -128,7 +128,7 @@ async fn a_full_queue_of_one_group_does_not_refuse_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_queued_miss_that_no_caller_waits_for_any_more_is_not_loaded() {
+async fn a_queued_miss_without_waiters_is_not_loaded() {
     let node = test_node_with(1, 0, |settings| settings.max_concurrent_loads = 1);
     let short_deadline = Call {
         deadline_ms: 50,
@@ -208,7 +208,7 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refresh_that_queued_too_long_is_dropped_and_begun_anew_by_the_next_reader() {
+async fn a_refresh_that_queued_too_long_is_dropped_and_restarted_by_the_next_reader() {
     let node = test_node_with(1, 2, |settings| {
         settings.miss_queue_timeout = Duration::from_millis(100);
     });

@@ -59,7 +59,7 @@ fn borrow(node: &TestNode, frontend: &Borrower) -> u32 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delete_waits_until_the_frontend_has_given_the_value_back() {
+async fn a_delete_waits_until_the_frontend_confirms_the_recall() {
     let node = with_tom().await;
     let (borrower, mut sent) = frontend();
     assert_eq!(borrow(&node, &borrower), 500);
@@ -79,7 +79,7 @@ async fn a_delete_waits_until_the_frontend_has_given_the_value_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_answer() {
+async fn a_delete_waits_for_an_unresponsive_frontend_only_until_the_loan_expires() {
     let node = with_tom().await;
     let (borrower, _sent) = frontend();
     borrow(&node, &borrower);
@@ -100,7 +100,7 @@ async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_ans
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_back_while_a_delete_waits_for_a_frontend_is_dropped_too() {
+async fn an_entry_reimported_while_a_delete_waits_for_a_frontend_is_dropped_too() {
     let node = with_tom().await;
     let (borrower, _sent) = frontend();
     borrow(&node, &borrower);
@@ -137,7 +137,7 @@ async fn a_new_view_recalls_the_loans_and_waits_for_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_lent_without_the_right_to_acknowledge_deletes() {
+async fn loans_require_the_authority_to_acknowledge_deletes() {
     let node = with_tom().await;
     let (borrower, _sent) = frontend();
     let now = node.clock.now();

@@ -25,7 +25,7 @@ async fn a_miss_is_loaded_and_then_a_hit() {
 }
 
 #[tokio::test]
-async fn each_role_is_answered_only_by_the_member_that_has_it() {
+async fn each_role_is_served_only_by_the_member_that_has_it() {
     use crate::topology::Role as ViewRole;
     let node = test_node(3, 100);
     let view = node.path.view();
@@ -53,7 +53,7 @@ async fn each_role_is_answered_only_by_the_member_that_has_it() {
 }
 
 #[tokio::test]
-async fn a_last_resort_keeps_nothing() {
+async fn a_last_resort_caches_nothing() {
     let node = test_node(3, 100);
     let key = key_where(&node.path.view(), crate::topology::Role::Neither);
     for _ in 0..2 {
@@ -64,7 +64,7 @@ async fn a_last_resort_keeps_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_with_a_newer_epoch_waits_for_it_and_is_then_not_answered() {
+async fn a_call_with_a_newer_epoch_waits_for_it_and_is_rejected_on_timeout() {
     let node = test_node(1, 10);
     let newer = Call {
         epoch: 2,
@@ -80,7 +80,7 @@ async fn a_call_with_a_newer_epoch_waits_for_it_and_is_then_not_answered() {
 }
 
 #[tokio::test]
-async fn a_value_loaded_in_an_earlier_tenure_is_answered_and_not_kept() {
+async fn a_value_loaded_in_an_earlier_tenure_is_returned_but_not_cached() {
     let node = test_node(1, 0);
     let (item, ()) = tokio::join!(node.get("Tom"), async {
         node.origin.called.notified().await;
@@ -92,7 +92,7 @@ async fn a_value_loaded_in_an_earlier_tenure_is_answered_and_not_kept() {
 }
 
 #[tokio::test]
-async fn a_delete_during_a_load_keeps_its_result_out() {
+async fn a_delete_during_a_load_prevents_caching_its_result() {
     let node = test_node(1, 0);
     let (item, ()) = tokio::join!(node.get("Tom"), async {
         node.origin.called.notified().await;
@@ -107,7 +107,7 @@ async fn a_delete_during_a_load_keeps_its_result_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_gives_up_leaves_a_load_that_fills_the_cache() {
+async fn a_load_fills_the_cache_after_its_caller_cancels() {
     let node = test_node(1, 0);
     let short_deadline = Call {
         deadline_ms: 50,

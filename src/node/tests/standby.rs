@@ -111,7 +111,7 @@ fn summary(node: &TestNode, item: &ResponseItem) -> (Status, Via, usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_answers_for_a_failing_origin_at_the_standby_and_at_the_heir() {
+async fn the_standby_and_the_successor_serve_a_copy_when_the_origin_fails() {
     let node = test_node(2, 10);
     node.views.send_replace(standby_view());
     tokio::time::advance(Duration::from_secs(10)).await;
@@ -134,7 +134,7 @@ async fn a_copy_answers_for_a_failing_origin_at_the_standby_and_at_the_heir() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_comes_during_a_standbys_load_stays() {
+async fn a_copy_received_during_a_standby_load_is_kept() {
     let node = test_node(2, 0);
     node.views.send_replace(standby_view());
     tokio::time::advance(Duration::from_secs(10)).await;

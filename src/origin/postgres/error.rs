@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_cannot_be_read_is_told_from_a_row_that_cannot() {
+    fn an_invalid_key_is_distinguished_from_an_unreadable_row() {
         for (code, message, is_key_error) in [
             ("22P02", "invalid input value for enum mood: \"sad\"", true),
             ("22P02", "ungültige Eingabe für Enum mood: »sad«", true),
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn the_class_of_the_state_says_whose_fault_it_is() {
+    fn the_sqlstate_class_determines_the_cause() {
         for (code, expected) in [
             ("57014", LoadErrorKind::Timeout),
             ("55P03", LoadErrorKind::Timeout),

@@ -276,7 +276,7 @@ impl World {
 const SEEDS: u64 = 40;
 
 #[test]
-fn nobody_is_told_an_older_value_than_was_acknowledged_to_be_gone() {
+fn no_read_returns_a_value_older_than_an_acknowledged_delete() {
     for seed in 0..SEEDS {
         let hits = World::new(seed, InjectedBug::None).run();
         let hits = hits.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
@@ -285,7 +285,7 @@ fn nobody_is_told_an_older_value_than_was_acknowledged_to_be_gone() {
 }
 
 #[test]
-fn each_mistake_that_the_rules_are_there_for_is_found() {
+fn each_injected_bug_is_detected() {
     for (name, bug) in [
         ("a loan that is recorded late", InjectedBug::RecordedLate),
         (
@@ -300,7 +300,7 @@ fn each_mistake_that_the_rules_are_there_for_is_found() {
 }
 
 #[test]
-fn a_member_lends_while_it_acts_and_for_half_of_its_lease_at_most() {
+fn a_member_lends_only_with_authority_and_for_at_most_half_of_its_lease() {
     let lease = |until| LeaseState {
         until: Millis(until),
         settled: Epoch(0),
@@ -320,7 +320,7 @@ fn a_member_lends_while_it_acts_and_for_half_of_its_lease_at_most() {
 }
 
 #[test]
-fn loans_stay_noted_until_they_are_over_and_no_more_are_made_than_are_kept_in_mind() {
+fn loans_are_tracked_until_they_expire_and_limited_by_the_tracking_capacity() {
     let mut loans = Loans::default();
     let loan = |hash, to, over_at| Loan {
         hash: KeyHash(hash),
@@ -344,7 +344,7 @@ fn loans_stay_noted_until_they_are_over_and_no_more_are_made_than_are_kept_in_mi
 }
 
 #[test]
-fn who_borrows_a_key_again_has_one_loan_of_it_which_lasts_as_long_as_the_longest() {
+fn repeated_loans_of_a_key_to_one_borrower_merge_with_the_latest_expiry() {
     let mut loans = Loans::default();
     for (to, over_at) in [('a', 500), ('b', 600), ('a', 700), ('a', 650)] {
         let loan = Loan {

@@ -60,7 +60,7 @@ fn refusal(envelope: &Envelope, last_incarnation: Option<u64>) -> Option<Message
 }
 
 #[test]
-fn only_what_nodes_send_each_other_passes() {
+fn only_peer_to_peer_message_types_pass() {
     let mut accepted = Vec::new();
     for number in 0..40 {
         let mut message = message(MessageType::MsgHeartbeat);
@@ -88,7 +88,7 @@ fn only_what_nodes_send_each_other_passes() {
 }
 
 #[test]
-fn an_envelope_is_of_this_cluster_for_this_node_and_not_from_it() {
+fn an_envelope_must_be_from_another_node_of_this_cluster_and_for_this_node() {
     let valid = envelope(&message(MessageType::MsgHeartbeat));
     assert_eq!(refusal(&valid, None), None);
     let other = Envelope {
@@ -109,7 +109,7 @@ fn an_envelope_is_of_this_cluster_for_this_node_and_not_from_it() {
 }
 
 #[test]
-fn an_older_start_of_the_sender_is_refused() {
+fn an_older_incarnation_of_the_sender_is_rejected() {
     let valid = envelope(&message(MessageType::MsgHeartbeat));
     for (incarnation, last_incarnation, expected) in [
         (3, None, None),
@@ -132,7 +132,7 @@ fn an_older_start_of_the_sender_is_refused() {
 }
 
 #[test]
-fn a_message_agrees_with_its_envelope_and_with_itself() {
+fn a_message_must_be_consistent_with_its_envelope_and_itself() {
     let malformed = Some(MessageRefusal::Malformed);
     for change in [
         (|message: &mut Message| message.from = 9) as fn(&mut Message),
@@ -171,7 +171,7 @@ fn filter_append(entries: &[(u64, u64)], entry_type: i32) -> Option<MessageRefus
 }
 
 #[test]
-fn entries_follow_each_other() {
+fn entries_must_be_consecutive() {
     let append = |entries: &[(u64, u64)]| filter_append(entries, 0);
     assert_eq!(filter_append(&[(8, 2)], 2), None);
     assert_eq!(filter_append(&[(8, 2)], 9), Some(MessageRefusal::Malformed));
@@ -193,7 +193,7 @@ fn entries_follow_each_other() {
 }
 
 #[test]
-fn a_snapshot_is_what_its_sender_hashed() {
+fn a_snapshot_must_match_its_senders_hash() {
     let filter_snapshot = |snapshot: Snapshot| {
         let mut message = message(MessageType::MsgSnapshot);
         message.set_snapshot(snapshot);
@@ -217,7 +217,7 @@ fn a_snapshot_is_what_its_sender_hashed() {
 }
 
 #[test]
-fn who_was_removed_is_refused() {
+fn a_removed_member_is_rejected() {
     let mut state = state();
     let joiner = Joiner {
         name: "n2".into(),

@@ -152,14 +152,14 @@ fn open_error(disk: &MemoryDisk) -> String {
 }
 
 #[test]
-fn it_is_what_rafts_own_storage_is_through_restarts_and_losses_of_power() {
+fn the_log_matches_rafts_own_storage_across_restarts_and_power_loss() {
     for seed in 0..200 {
         conformance::check(&mut MemoryDisk::default(), seed, 60);
     }
 }
 
 #[test]
-fn it_opens_after_a_crash_between_any_two_writes() {
+fn the_log_opens_after_a_crash_between_any_two_writes() {
     for seed in 0..20 {
         let mut disk = MemoryDisk::default();
         conformance::check(&mut disk, seed, 60);
@@ -183,7 +183,7 @@ fn a_disk_without_rows_is_empty_and_one_with_rows_is_occupied() {
 }
 
 #[test]
-fn no_cluster_is_founded_on_nothing() {
+fn bootstrap_rejects_an_invalid_snapshot() {
     for invalid in [
         snapshot(0, 1, &[1]),
         snapshot(1, 0, &[1]),
@@ -201,7 +201,7 @@ fn no_cluster_is_founded_on_nothing() {
 }
 
 #[test]
-fn every_start_counts_before_it_is_answered() {
+fn opening_increments_and_syncs_the_incarnation() {
     let (log, disk) = log();
     assert_eq!(log.ident().incarnation, Incarnation(1));
     drop(log);
@@ -231,7 +231,7 @@ fn any_flipped_bit_of_any_row_is_refused() {
 }
 
 #[test]
-fn a_row_in_anothers_place_is_refused() {
+fn a_row_under_the_wrong_key_is_rejected() {
     let (_, disk) = log();
     let third = disk.value(Column::Log, &3_u64.to_be_bytes());
     let moved = disk.with(Column::Log, &4_u64.to_be_bytes(), Some(third));
@@ -261,7 +261,7 @@ fn a_missing_row_is_refused() {
 }
 
 #[test]
-fn another_format_is_named() {
+fn an_unknown_format_is_reported() {
     let (_, disk) = log();
     let mut batch = Batch::new();
     let next = (FORMAT + 1).to_le_bytes().to_vec();
@@ -335,7 +335,7 @@ fn rows_that_contradict_each_other_are_refused() {
 }
 
 #[test]
-fn entries_of_falling_terms_are_refused() {
+fn entries_with_decreasing_terms_are_rejected() {
     let (mut log, _) = log();
     let decreasing = [entry(6, 1), entry(7, 0)];
     let error = log.persist(None, &decreasing, None, true).unwrap_err();
@@ -346,7 +346,7 @@ fn entries_of_falling_terms_are_refused() {
 }
 
 #[test]
-fn what_could_not_be_opened_again_is_refused_and_changes_nothing() {
+fn a_write_that_would_corrupt_the_log_is_rejected_and_changes_nothing() {
     let (mut log, disk) = log();
     let before = (log.bounds().last, log.hard_state().clone(), log.writes());
     let results = [
@@ -378,7 +378,7 @@ fn what_could_not_be_opened_again_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn nothing_is_in_memory_or_written_after_the_disk_has_failed() {
+fn neither_memory_nor_disk_changes_after_a_disk_failure() {
     let (mut log, disk) = log();
     disk.0.lock().is_failing = true;
     let failed = log.persist(None, &[entry(6, 2)], Some(&hard(2, 1, 5)), true);
@@ -391,7 +391,7 @@ fn nothing_is_in_memory_or_written_after_the_disk_has_failed() {
 }
 
 #[test]
-fn a_snapshot_for_a_peer_is_of_what_is_applied_and_names_the_peer() {
+fn a_snapshot_for_a_peer_has_the_applied_state_and_includes_the_peer() {
     let (mut log, _) = log();
     let snapshot_for = |log: &Log<MemoryDisk>, request, to| log.snapshot(request, to);
     let unavailable = Err(raft::Error::Store(
@@ -465,7 +465,7 @@ fn compaction_keeps_a_tail_and_never_goes_back() {
 }
 
 #[test]
-fn entries_out_of_reach_are_reported_and_do_not_panic() {
+fn out_of_range_entries_are_reported_without_a_panic() {
     let (log, _) = log();
     let entries = |low, high| log.entries(low, high, None, GetEntriesContext::empty(false));
     assert_eq!(

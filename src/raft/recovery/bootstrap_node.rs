@@ -74,7 +74,7 @@ mod tests {
     use crate::topology::fixtures::cluster;
 
     #[test]
-    fn a_new_node_is_like_a_member_and_where_it_says() {
+    fn a_new_node_takes_defaults_from_a_member_and_uses_its_given_address_and_zone() {
         let state = cluster(2);
         let member = state.members().next().unwrap();
         let existing = BootstrapNode::from(&*member.name).joiner(&state);

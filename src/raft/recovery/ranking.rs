@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_term_and_then_the_highest_index_win_wherever_the_log_lies() {
+    fn the_latest_term_and_then_the_highest_index_win_in_any_location() {
         let latched = Some(ClusterId(1));
         let logs = [
             summary(1, 4, 90, false),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn between_clusters_nobody_chooses() {
+    fn logs_of_several_clusters_need_an_explicit_choice() {
         let several = Err(vec![ClusterId(1), ClusterId(2)]);
         let logs = [summary(2, 1, 1, false), summary(1, 5, 5, false)];
         assert_eq!(order(None, &logs), several);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_that_continues_others_is_the_lost_one() {
+    fn the_cluster_that_supersedes_the_others_is_recovered() {
         let mut logs = vec![
             summary(1, 9, 9, false),
             summary(2, 2, 2, true),

@@ -151,7 +151,7 @@ fn assert_recovered(root: &TempDir, context: &str) {
 }
 
 #[test]
-fn the_most_advanced_log_is_continued_and_kept_aside() {
+fn the_most_advanced_log_is_continued_and_quarantined() {
     let root = lost_cluster();
     let plan = inventory(&root).plan(None, None).unwrap();
     assert_eq!(plan.log.as_deref(), Some("n2"));
@@ -167,7 +167,7 @@ fn the_most_advanced_log_is_continued_and_kept_aside() {
 }
 
 #[test]
-fn after_a_crash_at_any_point_the_same_command_goes_on() {
+fn the_same_command_resumes_after_a_crash_at_any_point() {
     for completed in 0..=STAGES.len() {
         let root = lost_cluster();
         let inventory = inventory(&root);
@@ -193,7 +193,7 @@ fn after_a_crash_at_any_point_the_same_command_goes_on() {
 }
 
 #[test]
-fn a_draft_that_was_not_written_whole_is_made_anew() {
+fn an_incomplete_draft_is_recreated() {
     let root = lost_cluster();
     let draft = root.path().join("nodes/.recovery~n2/log");
     std::fs::create_dir_all(&draft).unwrap();
@@ -223,7 +223,7 @@ fn nodes_that_started_too_early_do_no_harm() {
 }
 
 #[test]
-fn a_begun_recovery_has_one_founder() {
+fn a_recovery_in_progress_has_one_bootstrap_node() {
     let root = lost_cluster();
     let first = inventory(&root);
     let plan = first.plan(None, None).unwrap();
@@ -243,7 +243,7 @@ fn a_begun_recovery_has_one_founder() {
 }
 
 #[test]
-fn a_log_in_use_refuses_the_whole() {
+fn a_log_in_use_aborts_the_recovery() {
     let root = lost_cluster();
     let open_disk = disk(&root, "n1");
     let error = LogInventory::take(root.path(), true).unwrap_err();
@@ -257,7 +257,7 @@ fn a_log_in_use_refuses_the_whole() {
 }
 
 #[test]
-fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
+fn the_most_advanced_log_is_used_even_if_quarantined() {
     let root = lost_cluster();
     Directory::new(root.path(), "n2")
         .unwrap()
@@ -286,7 +286,7 @@ fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
 }
 
 #[test]
-fn where_every_voters_log_is_in_place_nothing_is_lost() {
+fn nothing_is_lost_if_every_voters_log_is_present() {
     let root = lost_cluster();
     let error = inventory(&root).check_loss().unwrap_err().to_string();
     assert!(
@@ -307,7 +307,7 @@ fn where_every_voters_log_is_in_place_nothing_is_lost() {
 }
 
 #[test]
-fn a_recovery_is_recognised_until_its_founder_has_started() {
+fn a_recovery_is_detected_until_its_bootstrap_node_has_started() {
     let root = lost_cluster();
     assert!(inventory(&root).done().is_none());
     let recovered = recover(&root);
@@ -354,7 +354,7 @@ fn a_damaged_log_is_reported() {
 }
 
 #[test]
-fn any_node_founds_also_one_that_was_no_member() {
+fn any_node_can_bootstrap_including_a_non_member() {
     let root = lost_cluster();
     let result = inventory(&root).plan(None, Some(&"no name".into()));
     assert!(matches!(result, Err(RecoveryError::Refused(_))));
@@ -375,7 +375,7 @@ fn any_node_founds_also_one_that_was_no_member() {
 }
 
 #[test]
-fn a_node_that_waits_to_join_is_in_nobodys_way_and_founds_nothing_itself() {
+fn a_node_waiting_to_join_neither_blocks_recovery_nor_bootstraps() {
     let root = lost_cluster();
     let waiting = disk(&root, "task-8");
     let scan = inventory(&root);

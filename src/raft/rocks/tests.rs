@@ -66,7 +66,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
-fn it_is_what_rafts_own_storage_is() {
+fn the_log_matches_rafts_own_storage() {
     for seed in 0..10 {
         conformance::check(&mut ProcessCrash::new(), seed, 60);
     }
@@ -177,7 +177,7 @@ fn a_flipped_bit_in_a_table_is_refused() {
 }
 
 #[test]
-fn somebody_elses_database_is_refused() {
+fn a_foreign_database_is_rejected() {
     let root = database_with_rows(1);
     let mut options = Options::default();
     options.create_missing_column_families(true);
@@ -190,7 +190,7 @@ fn somebody_elses_database_is_refused() {
 }
 
 #[test]
-fn a_log_with_a_hole_is_refused() {
+fn a_log_with_a_gap_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let ident = Ident {
         cluster: ClusterId(1),
@@ -232,13 +232,13 @@ fn a_path_that_cannot_be_a_directory_is_an_error() {
 }
 
 #[test]
-fn no_log_file_of_rocksdb_lies_in_the_directory() {
+fn rocksdb_writes_no_info_log_to_the_directory() {
     let root = database_with_rows(1);
     assert!(!root.path().join("LOG").exists());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_waited_for() {
+async fn opening_waits_for_a_lock() {
     let root = tempfile::tempdir().unwrap();
     let holder = RocksDisk::open_now(root.path()).unwrap();
     let waiting = async { RocksDisk::open(root.path(), &Shutdown::new()).await };
@@ -251,7 +251,7 @@ async fn a_lock_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_stays_is_an_error_after_the_patience_is_over() {
+async fn a_held_lock_is_an_error_after_the_timeout() {
     let root = tempfile::tempdir().unwrap();
     let _holder = RocksDisk::open_now(root.path()).unwrap();
     let started_at = Instant::now();
@@ -265,7 +265,7 @@ async fn a_lock_that_stays_is_an_error_after_the_patience_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_is_asked_to_stop_waits_for_no_lock() {
+async fn shutdown_cancels_the_wait_for_a_lock() {
     let root = tempfile::tempdir().unwrap();
     let _holder = RocksDisk::open_now(root.path()).unwrap();
     let shutdown = Shutdown::new();

@@ -124,7 +124,7 @@ async fn end(raft: &Handle) -> ExitReason {
 }
 
 #[tokio::test]
-async fn a_lone_node_leads_commits_and_answers_reads() {
+async fn a_single_node_leads_commits_and_serves_reads() {
     let single_node = single_node().await;
     let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
     let Outcome::Applied { index, .. } = outcome else {
@@ -142,7 +142,7 @@ async fn a_lone_node_leads_commits_and_answers_reads() {
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_ends_the_thread_and_leaves_the_request_unknown() {
+async fn a_disk_failure_stops_the_thread_and_leaves_the_outcome_unknown() {
     let single_node = single_node().await;
     single_node.fails.store(true, Ordering::SeqCst);
     let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
@@ -175,7 +175,7 @@ async fn the_thread_ends_with_its_last_handle() {
 }
 
 #[tokio::test]
-async fn a_disk_that_hangs_ends_the_thread_for_good_even_if_it_comes_back() {
+async fn a_hung_disk_stops_the_thread_permanently_even_if_it_recovers() {
     let single_node = single_node_with_timeout(Duration::from_secs(2)).await;
     single_node.hangs.store(true, Ordering::SeqCst);
     let raft = single_node.raft.clone();

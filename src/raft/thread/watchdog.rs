@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_is_noticed_after_a_second_and_given_up_after_thirty() {
+    fn a_stalled_turn_is_reported_after_a_second_and_abandoned_after_thirty() {
         assert_eq!(classify(IDLE, 99_999, STALL_MAX), TurnHealth::Healthy);
         assert_eq!(classify(5_000, 5_999, STALL_MAX), TurnHealth::Healthy);
         assert_eq!(classify(5_000, 6_000, STALL_MAX), TurnHealth::Slow);

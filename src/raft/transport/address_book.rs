@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_as_they_are_written() {
+    fn addresses_round_trip() {
         for text in ["node-1.example:7000", "10.0.0.1:7000", "[::1]:7000"] {
             assert_eq!(text.parse::<Address>().unwrap().to_string(), text);
         }
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_start_overrides_the_state_until_it_has_caught_up() {
+    fn a_later_incarnation_overrides_the_state_until_it_has_caught_up() {
         let mut book = AddressBook::default();
         book.replace([listing(2, 5, "old:7000")]);
         assert!(!book.learn(listing(2, 5, "new:7000")), "same incarnation");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_learnt_without_a_state_outlives_an_empty_one() {
+    fn addresses_learned_without_a_state_survive_an_empty_state() {
         let mut book = AddressBook::default();
         assert!(book.learn(listing(1, 3, "leader:7000")));
         book.replace([]);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_the_state_lacks_is_not_learnt() {
+    fn a_node_missing_from_the_state_is_not_learned() {
         let mut book = AddressBook::default();
         assert!(
             book.learn(listing(1, 1, "leader:7000")),
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_learnt_without_a_state_is_bounded() {
+    fn addresses_learned_without_a_state_are_limited() {
         let mut book = AddressBook::default();
         for node in 0..1000 {
             book.learn(listing(node, 1, "a:7000"));

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_finds_its_own_label() {
+    fn every_reason_has_its_own_label() {
         for (index, (reason, label)) in DropReason::ALL.iter().enumerate() {
             assert_eq!((*reason as usize, reason.label()), (index, *label));
         }

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn both_bounds_hold_and_room_comes_back() {
+    fn both_limits_hold_and_capacity_is_released() {
         let queue = queue();
         assert!(!queue.push(envelope(1000)), "too many bytes");
         assert!((1..=3).all(|bytes| queue.push(envelope(bytes))));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_reader_takes_nothing() {
+    fn a_replaced_reader_receives_nothing() {
         let queue = queue();
         let old = queue.read();
         assert_eq!(next(&old), Poll::Pending);

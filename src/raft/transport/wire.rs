@@ -158,12 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn an_envelope_comes_out_as_it_went_in() {
+    fn an_envelope_round_trips() {
         assert_eq!(decode(encode(envelope(5), None)), Ok(envelope(5)));
     }
 
     #[test]
-    fn what_is_no_envelope_is_refused() {
+    fn an_invalid_envelope_is_rejected() {
         let mut cluster = encode(envelope(5), None);
         cluster.cluster = Bytes::from_static(b"abc");
         assert_eq!(decode(cluster), Err(Malformed::Cluster(3)));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_comes_out_as_it_went_in() {
+    fn every_refusal_round_trips() {
         for (refusal, _) in Refusal::ALL {
             assert_eq!(Refusal::from(proto::Nack::from(refusal)), refusal);
         }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_add_up_and_only_the_first_has_a_head() {
+    fn chunks_reassemble_and_only_the_first_has_a_header() {
         for (bytes, count) in [(0, 1), (1, 1), (SNAPSHOT_CHUNK_BYTES + 1, 2)] {
             let all: Vec<_> = chunks(envelope(bytes)).collect();
             assert_eq!(all.len(), count);

@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn prost_reads_what_is_written(
+        fn prost_decodes_the_encoders_output(
             calls in prop::collection::vec(any_record::<Call>(), 0..40),
             answers in prop::collection::vec(any_answer(), 0..9),
         ) {
@@ -296,7 +296,7 @@ mod tests {
         }
 
         #[test]
-        fn what_prost_writes_is_read_as_prost_reads_it_even_if_it_is_damaged(
+        fn decoding_matches_prost_even_for_corrupted_input(
             answers in prop::collection::vec(any_answer(), 0..9),
             (ping, values) in (any::<u64>(), prop::collection::vec(any::<u8>(), 0..99)),
             (offset, replacement) in (any::<prop::sample::Index>(), any::<Option<u8>>()),
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_a_later_version_is_read_without_what_is_new() {
+    fn unknown_fields_of_a_later_version_are_skipped() {
         let mut bytes = Vec::new();
         // Unknown fields: one numbered below 16, one above, and a string.
         for unknown_field in [&[0x78, 1][..], &[0x80, 1, 1], &[0x7a, 1, b'x']] {

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn departures_reach_only_callers_that_ask_for_them() {
+    fn departures_are_sent_only_to_callers_that_request_them() {
         let process = |name: &str| Process {
             name: name.into(),
             ..Process::default()

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_asked_next() {
+    fn a_redirect_to_the_leader_is_followed() {
         let mut search = Search::new(vec![target("a"), target("b")], 4, FROM.into());
         assert_eq!(search.next(), Some(target("b")));
         assert!(search.follow(&redirect_to("c:8001")));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_send_on_to_one_another_are_not_asked_for_ever() {
+    fn a_redirect_loop_ends() {
         let mut search = Search::new(vec![target("a")], 3, FROM.into());
         let mut attempts = 0;
         while let Some(node) = search.next() {

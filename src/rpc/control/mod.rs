@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_reason_is_told_once() {
+    fn each_reason_is_reported_once() {
         let errors = [
             ("a", "timed out"),
             ("b", "name mismatch"),

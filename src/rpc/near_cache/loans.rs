@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_on_loan_grows_older_and_says_where_it_is_from() {
+    fn a_borrowed_response_ages_and_reports_its_source() {
         let borrowing = borrowing();
         let loan_request = borrowing.wish(Millis(100));
         assert_eq!(loan_request.borrow_ms, 500);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_lent_or_too_long_is_not_kept() {
+    fn a_response_without_a_loan_or_too_large_is_not_cached() {
         let borrowing = borrowing();
         for reply in [reply(0, 3), reply(500, MAX_VALUE_BYTES + 1)] {
             let loan_request = borrowing.wish(Millis(0));

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_a_second_look_finds_alive_is_forgiven_until_the_stream_is_given_up() {
+    async fn an_out_of_band_pong_keeps_a_node_alive_until_the_stream_times_out() {
         let mut detector = FailureDetector::new(&settings());
         detector.ping_sent();
         for _ in 0..9 {

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_in_parts_becomes_whole_whatever_short_ones_come_between() {
+    fn a_value_is_reassembled_from_parts_interleaved_with_small_values() {
         let mut reassembler = Reassembler::new(MAX);
         let mut take = |part| {
             let reply = reassembler.take(part).unwrap()?;
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_do_not_add_up_are_refused() {
+    fn inconsistent_parts_are_rejected() {
         for parts in [
             [part(1, "a", 2), part(1, "b", 0)],
             [part(1, "a", 2), part(1, "b", 2)],
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frontend_says_that_it_takes_parts() {
+    fn a_frontend_advertises_support_for_parts() {
         let mut headers = MetadataMap::new();
         assert!(!takes_parts(&headers), "an older one does not");
         accept_parts(&mut headers);

@@ -466,8 +466,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_goes_late_gets_the_time_that_is_left_and_none_goes_for_a_caller_that_left()
-    {
+    async fn a_delayed_call_carries_its_remaining_time_and_a_cancelled_one_is_not_sent() {
         let pending = open(2);
         let (cancelled, active) = (
             pending.register(GROUP).unwrap(),
@@ -556,7 +555,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_finds_its_call_and_a_late_one_nobody() {
+    async fn a_response_reaches_its_call_and_a_late_one_is_discarded() {
         let pending = open(2);
         let (late, mut active) = (
             pending.register(GROUP).unwrap(),

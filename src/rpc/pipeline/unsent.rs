@@ -135,7 +135,7 @@ mod tests {
     const MAX: usize = 4 << 20;
 
     #[test]
-    fn slow_readers_share_what_there_is_and_leave_room_for_the_next() {
+    fn slow_readers_share_the_budget_and_leave_some_for_the_next() {
         let unsent = Unsent::new(MAX);
         let mut waiting = [0; 3];
         for _ in 0..10_000 {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn loads_stand_still_while_too_much_is_held_and_that_time_does_not_count() {
+    async fn loads_pause_under_backpressure_and_the_paused_time_does_not_count() {
         const LIMIT: Duration = Duration::from_secs(5);
         let unsent = Unsent::new(MAX);
         let load = || unsent.paced(LIMIT, sleep(Duration::from_secs(4)));

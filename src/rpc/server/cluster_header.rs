@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipeline_says_which_cluster_it_is_meant_for() {
+    fn a_pipeline_names_its_target_cluster() {
         let mut headers = MetadataMap::new();
         assert_eq!(meant(&headers), None, "an older frontend sends no ID");
         set_cluster_id("0123-ab", &mut headers);

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_method_is_known_by_its_path() {
+    fn a_method_is_identified_by_its_path() {
         for (path, method) in [
             ("/gcache.cache.v1.Cache/Pipeline", "Pipeline"),
             ("/gcache.control.v1.Control/Renew", "Renew"),

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_down_goes() {
+    fn a_learner_that_is_down_is_removed() {
         let mut four_members = state(4, 3);
         down(&mut four_members, 4);
         let (descriptions, final_step) = steps(&mut four_members, 4);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voters_place_goes_to_a_learner() {
+    fn a_learner_replaces_a_removed_voter() {
         let mut four_members = state(4, 3);
         down(&mut four_members, 2);
         let (descriptions, final_step) = steps(&mut four_members, 2);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_is_needed_stays_and_nothing_is_done() {
+    fn a_required_voter_is_not_removed() {
         let mut three_members = state(3, 3);
         down(&mut three_members, 2);
         assert_refused(step(&three_members, &[2], 2), "start a replacement node");
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_leads_or_lives_stays() {
+    fn the_leader_or_a_live_member_is_not_removed() {
         let mut four_members = state(4, 3);
         assert_refused(step(&four_members, &[], 1), "gcache cluster transfer");
         assert_refused(step(&four_members, &[], 4), "is alive: stop it first");
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_joining_member_goes_once_its_silence_is_certain() {
+    fn a_silent_joining_member_is_removed_once_its_silence_is_certain() {
         let mut four_members = state(3, 3);
         four_members.apply(&Command::Join(named("n4"))).unwrap();
         let step_without_contact = |led_ticks| {
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_partitions_of_the_member_are_given_away_first() {
+    fn the_members_partitions_are_reassigned_first() {
         let mut four_members = state(4, 3);
         // Marked down without a failover, as an older admin tool might do.
         four_members.apply(&status(4, MemberStatus::Down)).unwrap();

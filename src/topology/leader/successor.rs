@@ -49,7 +49,7 @@ mod tests {
     use crate::topology::model::quorum::Quorum;
 
     #[test]
-    fn the_voter_with_the_longest_log_that_was_heard_is_the_heir() {
+    fn the_responsive_voter_with_the_longest_log_is_the_successor() {
         let mut state = cluster(4);
         state.set_quorum(Quorum {
             voters: [1, 2, 3].map(NodeId).into(),

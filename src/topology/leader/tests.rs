@@ -180,7 +180,7 @@ fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
 }
 
 #[test]
-fn every_caller_is_answered_when_the_term_ends() {
+fn every_caller_gets_a_response_when_the_term_ends() {
     let mut harness = Harness::new(3);
     let renewal = harness.renewal(2);
     let effects = harness.turn(Event::Renew(Caller(1), renewal));
@@ -211,7 +211,7 @@ fn every_caller_is_answered_when_the_term_ends() {
 }
 
 #[test]
-fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_last() {
+fn a_silent_member_is_failed_over_and_each_step_waits_for_the_previous_one() {
     let mut harness = Harness::new(3);
     let granted = harness.renew(&[1, 2, 3]);
     assert_eq!(granted.len(), 3, "{granted:?}");
@@ -252,7 +252,7 @@ fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_las
 }
 
 #[test]
-fn a_fail_over_that_nobody_knows_the_outcome_of_is_taken_again() {
+fn a_failover_with_an_unknown_outcome_is_retried() {
     let mut harness = Harness::new(3);
     harness.renew(&[1, 2, 3]);
     harness.now = harness.now.plus(DOWN_MS);
@@ -268,7 +268,7 @@ fn a_fail_over_that_nobody_knows_the_outcome_of_is_taken_again() {
 }
 
 #[test]
-fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
+fn a_removal_proceeds_once_a_quorum_has_confirmed_it() {
     let mut harness = Harness::new(5);
     harness.renew(&[1, 2, 3, 4, 5]);
     harness.disconnect(5);
@@ -313,7 +313,7 @@ fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
 }
 
 #[test]
-fn a_removal_that_cannot_be_says_why() {
+fn an_impossible_removal_reports_the_reason() {
     let mut harness = Harness::new(3);
     harness.renew(&[1, 2, 3]);
     let request_removal = |harness: &mut Harness, id| {
@@ -354,7 +354,7 @@ fn a_removal_that_cannot_be_says_why() {
 }
 
 #[test]
-fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refused() {
+fn a_removal_ends_when_its_caller_disconnects_and_yields_when_its_step_is_refused() {
     let mut harness = Harness::new(5);
     harness.renew(&[1, 2, 3, 4, 5]);
     harness.disconnect(5);
@@ -403,7 +403,7 @@ fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refuse
 }
 
 #[test]
-fn more_removals_than_there_is_room_for_are_not_begun() {
+fn removals_beyond_the_limit_are_not_started() {
     let mut harness = Harness::new(3);
     for _ in 0..REMOVALS_MAX {
         let caller = harness.caller();

@@ -50,7 +50,7 @@ fn grant(sent_at: u64, epoch: u64) -> Grant {
 }
 
 #[test]
-fn a_lease_runs_from_its_sending_and_is_never_shortened() {
+fn a_lease_counts_from_when_it_was_requested_and_is_never_shortened() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
     assert!(!lease.is_valid(Millis(0)));
     // (grant arrival time, send time, expected expiry)
@@ -69,7 +69,7 @@ fn a_lease_runs_from_its_sending_and_is_never_shortened() {
 }
 
 #[test]
-fn a_grant_for_another_start_or_member_is_ignored() {
+fn a_grant_for_another_incarnation_or_member_is_ignored() {
     let mut lease = Lease::new(NodeId(1), Incarnation(2));
     lease.granted(&grant(500, 0), Millis(600));
     assert!(!lease.is_valid(Millis(600)));
@@ -92,7 +92,7 @@ fn a_grant_counts_once_its_epoch_is_applied() {
 }
 
 #[test]
-fn grants_that_wait_are_bounded() {
+fn pending_grants_are_limited() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
     for sent_at in 0..100 {
         lease.granted(&grant(sent_at, 7), Millis(sent_at));
@@ -207,7 +207,7 @@ fn a_new_leader_waits_three_seconds_from_its_first_commit() {
 }
 
 #[test]
-fn a_member_that_comes_has_three_seconds_from_then() {
+fn a_new_member_gets_three_seconds_from_joining() {
     let mut state = cluster(4);
     state.apply(&status(4, MemberStatus::Down)).unwrap();
     let mut leases = leases(&state, &[1, 2, 3]);
@@ -245,7 +245,7 @@ fn no_member_is_down_while_most_members_are_silent() {
 }
 
 #[test]
-fn a_leader_that_is_confirmed_for_half_a_minute_is_not_itself_cut_off() {
+fn a_leader_confirmed_for_thirty_seconds_is_not_considered_partitioned() {
     let state = cluster(5);
     let mut leases = leases(&state, &[1, 2, 3, 4, 5]);
     for now in (500..40_000).step_by(500) {
@@ -259,7 +259,7 @@ fn a_leader_that_is_confirmed_for_half_a_minute_is_not_itself_cut_off() {
 }
 
 #[test]
-fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
+fn a_bootstrap_node_waits_for_no_earlier_leases() {
     let state = cluster(1);
     let mut leases = LeaseTable::default();
     leases.first_committed(Millis(0), &state);
@@ -365,7 +365,7 @@ fn a_new_leader_settles_nothing_while_grants_of_the_previous_one_may_run() {
 }
 
 #[test]
-fn a_fail_over_that_can_never_be_applied_is_forgotten() {
+fn a_failover_that_can_never_be_applied_is_discarded() {
     let mut state = cluster(3);
     let mut leases = leases(&state, &[1, 2, 3]);
     leases.failing(NodeId(3), state.epoch());
@@ -376,7 +376,7 @@ fn a_fail_over_that_can_never_be_applied_is_forgotten() {
 }
 
 #[test]
-fn a_fail_over_without_an_outcome_is_proposed_again_and_nothing_is_granted_meanwhile() {
+fn a_failover_without_an_outcome_is_proposed_again_and_blocks_grants_meanwhile() {
     let mut state = cluster(3);
     let mut leases = leases(&state, &[1, 2, 3]);
     round(&mut leases, 3_000, &state, &[1, 2]);

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn newcomers_leave_some_to_those_who_come_with_them() {
+    fn initial_shares_leave_connections_for_concurrent_joiners() {
         let (mut free, mut initial_shares) = (60, Vec::new());
         while free > 0 {
             let share = Share::first(free, Epoch(1));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_has_one_for_each_member_and_some_for_members_to_come() {
+    fn a_budget_has_one_connection_per_member_and_a_reserve_for_new_ones() {
         assert_eq!((mistake(5, 3), mistake(CONNECTIONS_MAX, 256)), (None, None));
         assert_eq!(
             mistake(4, 3).unwrap(),

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_refused_with_the_rule_and_all_mistakes_at_once() {
+    fn invalid_timing_reports_all_violated_rules_at_once() {
         // (lease duration, down timeout, expected error count)
         let table = [
             (LEASE_MS, DOWN_MS, 0),
@@ -203,7 +203,7 @@ mod tests {
 
     /// Holds even if the member's clock is 1% slow and the leader's is 1% fast.
     #[test]
-    fn every_lease_that_may_be_set_is_over_before_its_member_is_down() {
+    fn every_valid_lease_expires_before_its_member_is_down() {
         for lease_ms in (LEASE_MIN_MS..=LEASE_MAX_MS).step_by(97) {
             let down_ms = least_down_ms(lease_ms).max(DOWN_MIN_MS);
             assert_eq!(mistakes(lease_ms, down_ms), [""; 0]);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_down_time_comes_with_the_lease_and_a_shorter_one_after_it() {
+    fn a_longer_down_time_applies_with_the_lease_and_a_shorter_one_after_it() {
         let timing = |lease_ms, down_ms, lowers_to, since| Timing {
             lease_ms,
             down_ms,

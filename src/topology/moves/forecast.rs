@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_forecast_of_a_join_comes_true() {
+    fn the_forecast_of_a_join_is_accurate() {
         let mut state = state();
         let forecast = Forecast::of(&state, &[join("n4")]).unwrap();
         let fourth = forecast.shares.last().unwrap();

@@ -32,7 +32,7 @@ fn moving(state: &State) -> usize {
 const NEW_MEMBER: NodeId = NodeId(4);
 
 #[test]
-fn a_newcomer_gets_its_fair_share_in_waves_and_no_other_partition_moves() {
+fn a_new_member_gets_its_fair_share_in_waves_and_no_other_partition_moves() {
     let mut state = cluster_with_new_member(3);
     let before = PartitionTable::clone(state.table());
     let mut scheduler = MoveTracker::default();
@@ -74,7 +74,7 @@ fn a_newcomer_gets_its_fair_share_in_waves_and_no_other_partition_moves() {
 }
 
 #[test]
-fn a_move_ends_once_all_members_know_of_it_and_it_is_warm_or_late() {
+fn a_move_ends_once_all_members_know_of_it_and_it_is_warm_or_timed_out() {
     let mut state = cluster_with_new_member(3);
     apply_plan(&mut state, |state| state.plan_moves(WAVE_MAX));
     let tenure = Tenure(state.epoch().0);
@@ -97,7 +97,7 @@ fn a_move_ends_once_all_members_know_of_it_and_it_is_warm_or_late() {
 }
 
 #[test]
-fn a_move_whose_owner_cannot_send_is_given_up_and_the_others_go_on() {
+fn a_move_whose_owner_cannot_send_is_aborted_and_the_others_continue() {
     let mut state = cluster_with_new_member(3);
     apply_plan(&mut state, |state| state.plan_moves(WAVE_MAX));
     let tenure = Tenure(state.epoch().0);
@@ -119,7 +119,7 @@ fn a_move_whose_owner_cannot_send_is_given_up_and_the_others_go_on() {
 }
 
 #[test]
-fn a_move_to_a_member_that_leaves_is_given_up() {
+fn a_move_to_a_leaving_member_is_aborted() {
     let mut state = cluster_with_new_member(3);
     apply_plan(&mut state, |state| state.plan_moves(WAVE_MAX));
     state.apply(&status(4, MemberStatus::Leaving)).unwrap();
@@ -145,7 +145,7 @@ fn cluster_with_leaving_member() -> (State, Tenure) {
 }
 
 #[test]
-fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
+fn moves_from_a_leaving_member_have_a_longer_timeout() {
     let (mut state, tenure) = cluster_with_leaving_member();
     let total = moving(&state);
     let mut scheduler = MoveTracker::default();

@@ -102,7 +102,7 @@ fn render(text: &str) -> String {
 }
 
 #[test]
-fn golden_tables_hold() {
+fn tables_match_the_golden_values() {
     let cases = cases();
     assert!(cases.len() >= 6, "only {} cases", cases.len());
     for case in cases {

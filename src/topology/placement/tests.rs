@@ -301,7 +301,7 @@ proptest! {
     }
 
     #[test]
-    fn a_join_to_any_members_moves_no_more_than_its_share_and_less_than_one_each(
+    fn a_join_to_any_members_moves_at_most_its_share_plus_less_than_one_per_member(
         mut members in any_members(),
         weight in 1..=100u32,
     ) {
@@ -406,7 +406,7 @@ fn a_dead_owners_partitions_go_to_their_standbys_where_quotas_allow() {
 }
 
 #[test]
-fn moved_partitions_are_spread_over_the_circle() {
+fn moved_partitions_are_spread_over_the_ring() {
     let before = place(&equal_members(3, 3), None, Epoch(1));
     let after = place(&equal_members(4, 3), Some(&before), Epoch(2));
     let moved = moves(&before, &after);
@@ -471,7 +471,7 @@ fn avoidable_standby_changes(
 }
 
 #[test]
-fn hardly_a_standby_changes_that_could_have_stayed() {
+fn standbys_rarely_change_unnecessarily() {
     // About a hundred pairs can be rounded either way. Ignoring the current standbys would cause 14 avoidable changes
     // among the 4096 partitions.
     let weighted = |count, second| {

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_stay_and_their_cached_entries_are_void() {
+    fn groups_are_kept_and_their_cached_entries_are_invalidated() {
         let old = old();
         let new = old.recover(recovery(2)).unwrap();
         assert_eq!(new.group_revisions(), old.group_revisions());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_founder_is_alone_under_an_id_that_no_member_had() {
+    fn the_bootstrap_node_is_the_only_member_and_has_a_new_id() {
         let old = old();
         let new = old.recover(recovery(2)).unwrap();
         let members: Vec<_> = new.members().collect();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn it_supersedes_all_earlier_clusters_and_the_one_of_the_directory() {
+    fn a_recovered_cluster_supersedes_all_earlier_ones_and_that_of_the_directory() {
         let old = old();
         let new = old.recover(recovery(1)).unwrap();
         let expected = [ClusterId(7), ClusterId(8), old.cluster()];
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_cannot_be_a_member_is_refused() {
+    fn a_bootstrap_node_that_cannot_be_a_member_is_rejected() {
         let mut invalid = recovery(1);
         invalid.founder.weight = 0;
         assert_eq!(old().recover(invalid), Err(Refusal::BadWeight(0)));

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damage_is_reported() {
+    fn all_corruption_is_reported() {
         let file = encode(&cluster(2));
         for length in 0..file.len() {
             assert!(decode(&file[..length]).is_err(), "cut at {length}");

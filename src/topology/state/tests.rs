@@ -352,7 +352,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_stay_the_same_and_nothing_goes_back(
+    fn replicas_stay_identical_and_nothing_regresses(
         size in 1..6u64,
         templates in prop::collection::vec(any_template(), 1..60),
     ) {
@@ -390,7 +390,7 @@ fn no_plan_follows_a_plan_that_was_applied() {
 }
 
 #[test]
-fn a_founder_that_could_not_join_is_refused() {
+fn a_bootstrap_node_that_could_not_join_is_rejected() {
     assert_eq!(founding().check(), Ok(()));
     let mut bad = founding();
     bad.first.weight = 0;
@@ -410,7 +410,7 @@ fn the_oldest_superseded_clusters_are_forgotten() {
 }
 
 #[test]
-fn a_state_of_a_dozen_members_and_a_score_of_groups_is_below_64_kib() {
+fn a_state_with_12_members_and_20_groups_is_below_64_kib() {
     let mut state = cluster(1);
     // Members join one by one, so that partitions have many tenures and there is a history of removed
     // members.

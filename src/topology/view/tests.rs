@@ -66,7 +66,7 @@ fn hashes(count: u64) -> impl Iterator<Item = KeyHash> {
 }
 
 #[test]
-fn a_route_is_the_tables_entry_of_the_hashs_partition() {
+fn a_route_is_the_table_entry_for_the_partition_of_the_hash() {
     let members = members(&[30, 10, 20, 40]);
     let table = place(&members, None, Epoch(5));
     let table = PartitionTable::from_fn(|partition| Assignment {
@@ -96,7 +96,7 @@ fn a_route_is_the_tables_entry_of_the_hashs_partition() {
 }
 
 #[test]
-fn one_look_says_route_copies_role_and_what_is_valid() {
+fn one_lookup_returns_the_route_copies_role_and_valid_stamps() {
     let ids = [1, 2, 3];
     let placed = place(&members(&ids), None, Epoch(5));
     let table = PartitionTable::from_fn(|partition| Assignment {
@@ -185,7 +185,7 @@ fn a_topology_without_members_has_a_view_and_routes_nowhere() {
 }
 
 #[test]
-fn a_member_that_is_down_may_still_own_but_is_the_last_of_last_resorts() {
+fn a_member_that_is_down_may_still_own_but_ranks_last_as_a_last_resort() {
     let mut members = members(&[1, 2]);
     let table = place(&members, None, Epoch(1));
     members[0].status = MemberStatus::Down;
@@ -201,7 +201,7 @@ fn a_member_that_is_down_may_still_own_but_is_the_last_of_last_resorts() {
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once() {
+fn all_errors_are_reported_at_once() {
     let mut members = members(&[1, 2, 2, 3]);
     members[3].name = "node-1".into();
     members[0].weight = 0;
@@ -283,7 +283,7 @@ fn all_mistakes_are_reported_at_once() {
 }
 
 #[test]
-fn more_members_than_the_most_are_refused() {
+fn members_beyond_the_limit_are_rejected() {
     let ids: Vec<u64> = (1..=MAX_MEMBERS as u64 + 1).collect();
     let table = PartitionTable::from_fn(|_| Assignment::default());
     let error = View::build("test", Epoch(1), members(&ids), &table, vec![]).unwrap_err();
@@ -317,7 +317,7 @@ fn an_unreachable_last_resort_passes_on_only_its_own_keys_and_evenly() {
 /// Each line of `tests/data/rendezvous.txt` has a key hash, followed by the member IDs in last-resort order. Frozen;
 /// written by `GCACHE_BLESS=1 cargo test golden`.
 #[test]
-fn golden_last_resorts_hold() {
+fn last_resorts_match_the_golden_values() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/rendezvous.txt");
     let ids = [1, 2, 3, 4, 5, 77, 1 << 32, u64::MAX];
     let view = view(members(&ids));

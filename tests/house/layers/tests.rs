@@ -87,7 +87,7 @@ fn a_confined_crate_elsewhere_is_caught() {
 }
 
 #[test]
-fn a_node_that_could_ask_another_for_a_key_is_caught() {
+fn a_node_that_could_forward_a_lookup_is_caught() {
     for (path, text, caught) in [
         (
             "src/node/read.rs",

@@ -6,7 +6,7 @@ use crate::cli::bad_input::{assert_usage, files, run_in};
 use crate::testkit::address::Block;
 
 #[tokio::test]
-async fn a_node_at_an_address_that_nobody_can_connect_to_is_refused() {
+async fn a_node_at_an_unconnectable_address_is_refused() {
     let files = files();
     let node = "node --id one --seeds 127.0.0.1 --data-dir data --origin memory:rows.csv";
     for host in ["0.0.0.0", "::"] {

@@ -52,7 +52,7 @@ async fn an_unknown_flag_or_command_is_named() {
 }
 
 #[tokio::test]
-async fn every_mistake_of_every_layer_is_listed_with_its_place() {
+async fn every_error_of_every_layer_is_listed_with_its_location() {
     let files = files();
     let text = "[node]\nmemroy = '1GiB'\n[origin]\ntimeout = 5\n";
     std::fs::write(files.path().join("gcache.toml"), text).unwrap();
@@ -80,7 +80,7 @@ async fn every_mistake_of_every_layer_is_listed_with_its_place() {
 }
 
 #[tokio::test]
-async fn what_is_not_given_is_asked_for() {
+async fn missing_required_settings_are_reported() {
     let files = files();
     let node = "node --seeds 127.0.0.1 --data-dir data --origin memory:rows.csv";
     let cluster = "node --seeds 127.0.0.1 --data-dir data";
@@ -129,7 +129,7 @@ async fn files_that_are_missing_or_wrong_are_named() {
 }
 
 #[tokio::test]
-async fn print_config_shows_what_applies_and_where_it_comes_from() {
+async fn print_config_shows_effective_values_and_their_sources() {
     let files = files();
     std::fs::write(
         files.path().join("gcache.toml"),
@@ -168,7 +168,7 @@ async fn print_config_shows_what_applies_and_where_it_comes_from() {
 }
 
 #[tokio::test]
-async fn what_is_compiled_in_is_a_configuration_of_each_role() {
+async fn the_built_in_defaults_are_a_valid_configuration_of_each_role() {
     let files = files();
     for command in ["node --print-config", "frontend --print-config"] {
         let ended = run_in(files.path(), &[], command).await;

@@ -67,7 +67,7 @@ async fn get_prints_the_value_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn del_deletes_and_says_nothing_and_fails_without_the_owner() {
+async fn del_deletes_silently_and_fails_without_the_owner() {
     let mut cluster = Cluster::start(Setup {
         frontends: 1,
         ..Setup::default()
@@ -93,7 +93,7 @@ async fn del_deletes_and_says_nothing_and_fails_without_the_owner() {
 }
 
 #[tokio::test]
-async fn a_url_where_nobody_answers_exits_1_and_one_that_is_none_exits_2() {
+async fn an_unreachable_url_exits_1_and_an_invalid_url_exits_2() {
     let block = Block::claim();
     let url = format!("http://{}:9999", block.frontend(0));
     assert_failed(&run(&["get", "scores", "Tom", "--url", &url]).await, &url);
@@ -133,7 +133,7 @@ async fn a_command_that_prints_json_fails_in_json() {
 }
 
 #[tokio::test]
-async fn healthcheck_tells_alive_from_ready() {
+async fn healthcheck_distinguishes_liveness_from_readiness() {
     let mut cluster = Cluster::start(Setup {
         frontends: 1,
         nodes: 1,

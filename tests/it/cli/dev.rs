@@ -28,7 +28,7 @@ async fn reachable(dev: &Dev) -> f64 {
 }
 
 #[tokio::test]
-async fn the_sample_and_what_operators_see_of_one_dev() {
+async fn dev_serves_the_sample_and_reports_its_state_to_operators() {
     claims!(Dev::start(&[]).await;
         the_sample_is_a_miss_and_then_a_hit,
         its_nodes_are_three_voters_that_operators_commands_reach,
@@ -53,7 +53,7 @@ async fn the_sample_is_a_miss_and_then_a_hit(dev: &Dev) {
 }
 
 #[tokio::test]
-async fn what_the_banner_says_can_be_typed_and_stdout_holds_nothing_else() {
+async fn the_banner_commands_work_and_stdout_has_nothing_else() {
     let dev = Dev::start(&[]).await;
     let banner = dev.process.stdout();
     assert!(
@@ -110,7 +110,7 @@ async fn its_nodes_are_three_voters_that_operators_commands_reach(dev: &Dev) {
 }
 
 #[tokio::test]
-async fn a_data_directory_that_is_kept_holds_the_same_cluster_the_next_time() {
+async fn a_persistent_data_directory_keeps_the_cluster_across_restarts() {
     let data = tempfile::tempdir().unwrap();
     let path = data.path().join("data").display().to_string();
     let first = Dev::start(&["--data-dir", &path]).await;
@@ -152,7 +152,7 @@ async fn a_data_directory_that_is_kept_holds_the_same_cluster_the_next_time() {
 }
 
 #[tokio::test]
-async fn without_a_data_directory_nothing_is_left() {
+async fn without_a_data_directory_no_files_remain() {
     let dev = Dev::start(&[]).await;
     let banner = dev.process.stdout();
     let data = banner
@@ -165,7 +165,7 @@ async fn without_a_data_directory_nothing_is_left() {
 }
 
 #[tokio::test]
-async fn ctrl_c_ends_it_with_0_soon_and_frees_its_ports() {
+async fn ctrl_c_exits_0_promptly_and_frees_the_ports() {
     // On 127.0.0.1, another test can take a port as soon as it is free.
     let block = Block::claim();
     let dev = Dev::start(&["--host", &block.frontend(0).to_string()]).await;
@@ -208,7 +208,7 @@ async fn one_node_is_enough_and_five_share_the_keys() {
 }
 
 #[tokio::test]
-async fn own_groups_and_rows_take_the_place_of_the_sample() {
+async fn custom_groups_and_rows_replace_the_sample() {
     let folder = tempfile::tempdir().unwrap();
     let rows = folder.path().join("people.csv");
     let groups = folder.path().join("groups.toml");
@@ -256,7 +256,7 @@ async fn an_origin_that_cannot_be_read_is_a_usage_error_that_names_it() {
 }
 
 #[tokio::test]
-async fn a_number_of_nodes_that_cannot_be_is_a_usage_error() {
+async fn an_invalid_node_count_is_a_usage_error() {
     let folder = tempfile::tempdir().unwrap();
     for nodes in ["0", "-1", "1000000", "three"] {
         let ended = spawn(&folder, &[], &[&format!("--nodes={nodes}")])

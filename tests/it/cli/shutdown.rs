@@ -18,7 +18,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(8);
 const TOM: &str = "/v1/scores/Tom";
 
 #[tokio::test]
-async fn a_frontend_that_is_stopped_answers_what_it_was_asked_and_ends_with_0() {
+async fn a_frontend_that_is_stopped_completes_in_flight_requests_and_exits_0() {
     let set = ["origin.memory_latency=1s"];
     let mut cluster = Cluster::start(Setup {
         frontends: 1,
@@ -61,7 +61,7 @@ async fn a_frontend_that_is_stopped_answers_what_it_was_asked_and_ends_with_0() 
 }
 
 #[tokio::test]
-async fn an_idle_process_ends_at_once() {
+async fn an_idle_process_exits_immediately() {
     let mut cluster = Cluster::start(Setup {
         frontends: 1,
         ..Setup::default()
@@ -87,7 +87,7 @@ async fn an_idle_process_ends_at_once() {
 }
 
 #[tokio::test]
-async fn work_that_does_not_end_is_cut_off_after_the_grace() {
+async fn unfinished_work_is_aborted_after_the_grace_period() {
     let set = [
         "origin.memory_hang_ratio=1",
         "origin.timeout=5m",
@@ -127,7 +127,7 @@ async fn work_that_does_not_end_is_cut_off_after_the_grace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_stopped_under_load_costs_no_request() {
+async fn stopping_a_node_under_load_fails_no_request() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let load = Load::start(&cluster.all_http());
     load.go_on_for(2_000).await;

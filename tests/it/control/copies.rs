@@ -67,7 +67,7 @@ async fn delete(grown: &Grown, row: usize) -> u64 {
 }
 
 #[tokio::test]
-async fn a_killed_node_costs_not_one_hit() {
+async fn a_killed_node_causes_no_miss() {
     let mut grown = serving().await;
     fill(&grown, ask_for_all).await;
     copied(&grown).await;
@@ -96,7 +96,7 @@ async fn a_killed_node_costs_not_one_hit() {
 }
 
 #[tokio::test]
-async fn what_was_deleted_is_not_there_when_the_standby_takes_over() {
+async fn deleted_keys_stay_deleted_when_the_standby_takes_over() {
     let mut grown = serving().await;
     fill(&grown, ask_for_all).await;
     copied(&grown).await;
@@ -117,7 +117,7 @@ async fn what_was_deleted_is_not_there_when_the_standby_takes_over() {
 }
 
 #[tokio::test]
-async fn a_standby_that_does_not_hear_keeps_nobody_from_deleting_for_long() {
+async fn an_unresponsive_standby_blocks_deletes_only_briefly() {
     let grown = serving().await;
     fill(&grown, ask_for_all).await;
     copied(&grown).await;
@@ -138,7 +138,7 @@ async fn a_standby_that_does_not_hear_keeps_nobody_from_deleting_for_long() {
 }
 
 #[tokio::test]
-async fn copies_are_kept_from_when_a_group_has_two_until_it_has_one() {
+async fn copies_are_kept_only_while_a_group_has_two() {
     let mut grown = serving().await;
     apply(&grown, 1).await;
     ask_for_all(&grown).await;
@@ -180,7 +180,7 @@ async fn all_copied(grown: &Grown, rows: std::ops::Range<usize>) {
 }
 
 #[tokio::test]
-async fn who_owned_before_and_stands_by_now_has_copies_too() {
+async fn a_previous_owner_that_becomes_standby_has_copies_too() {
     let mut grown = Grown::new(2);
     grown.run(0);
     grown.run(1);

@@ -31,7 +31,7 @@ fn assert_same(before: &[StatusReply], after: &[StatusReply], absent: &Absent) {
 }
 
 #[tokio::test]
-async fn a_killed_leader_is_followed_by_another_and_comes_back_as_a_follower() {
+async fn a_killed_leader_is_replaced_and_rejoins_as_a_follower() {
     let mut controlled = Controlled::start(3, &[]).await;
     let before = controlled.settled().await;
     let mut absent = Absent::default();
@@ -99,7 +99,7 @@ async fn assert_commits_nothing(controlled: &Controlled, alone: usize, absent: &
 }
 
 #[tokio::test]
-async fn all_nodes_restarted_elsewhere_find_each_other() {
+async fn killing_followers_leaders_or_all_nodes_loses_nothing() {
     let mut controlled = Controlled::start(3, &[]).await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
@@ -123,7 +123,7 @@ async fn all_nodes_restarted_elsewhere_find_each_other() {
 }
 
 #[tokio::test]
-async fn a_frozen_leader_is_followed_by_another_and_steps_down() {
+async fn a_frozen_leader_is_replaced_and_steps_down() {
     let controlled = Controlled::start(3, &[]).await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;

@@ -64,7 +64,7 @@ fn reason(controlled: &Controlled) -> String {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_write_ahead_log_sets_the_directory_aside() {
+async fn a_flipped_bit_in_the_write_ahead_log_quarantines_the_directory() {
     let mut controlled = Controlled::start(3, &[]).await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
@@ -78,7 +78,7 @@ async fn a_flipped_bit_in_the_write_ahead_log_sets_the_directory_aside() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_a_table_sets_the_directory_aside() {
+async fn a_flipped_bit_in_a_table_quarantines_the_directory() {
     let mut controlled = Controlled::start(3, &[]).await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
@@ -96,7 +96,7 @@ async fn a_flipped_bit_in_a_table_sets_the_directory_aside() {
 }
 
 #[tokio::test]
-async fn the_log_of_another_cluster_is_set_aside() {
+async fn the_log_of_another_cluster_is_quarantined() {
     let mut stranger = Controlled::start(1, &[]).await;
     let theirs = stranger.settled().await.remove(0);
     stranger.kill(&[0]);

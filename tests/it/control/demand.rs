@@ -11,7 +11,7 @@ const OFTEN: usize = 900;
 const RARELY: usize = 50;
 
 #[tokio::test]
-async fn operators_see_the_hottest_key_and_what_other_sizes_would_do() {
+async fn operators_see_the_hottest_key_and_estimates_for_other_cache_sizes() {
     let dev = Dev::start(&["--set", "origin.memory_latency=1ms"]).await;
     let mut keys = vec!["Tom"; OFTEN];
     for key in ["Ada", "nobody"] {

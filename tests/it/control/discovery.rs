@@ -13,7 +13,7 @@ use crate::testkit::processes::{Seeds, name};
 use crate::testkit::wait::{PATIENCE, until};
 
 #[tokio::test]
-async fn a_name_is_all_that_a_cluster_and_its_frontend_need() {
+async fn a_dns_name_suffices_for_a_cluster_and_its_frontend() {
     let mut grown = Grown::named(3);
     grown.resolve(&[0, 1, 2]);
     for node in [2, 0, 1] {
@@ -36,7 +36,7 @@ async fn a_name_is_all_that_a_cluster_and_its_frontend_need() {
 }
 
 #[tokio::test]
-async fn a_name_without_addresses_is_a_hint_that_is_missing() {
+async fn a_dns_name_without_addresses_is_reported_until_it_resolves() {
     let mut grown = Grown::named(3);
     grown.run(0);
     grown.front();
@@ -62,7 +62,7 @@ async fn a_name_without_addresses_is_a_hint_that_is_missing() {
 }
 
 #[tokio::test]
-async fn nodes_that_dns_shows_alone_do_not_found_two_clusters() {
+async fn nodes_that_resolve_only_themselves_do_not_bootstrap_two_clusters() {
     let mut grown = Grown::named(3);
     for (node, data) in ["one", "two", "three"].into_iter().enumerate() {
         // Each node's first DNS response contains only its own address.

@@ -8,7 +8,7 @@ use crate::testkit::process::Process;
 use crate::testkit::wait::until;
 
 #[tokio::test]
-async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
+async fn a_full_disk_stops_raft_and_the_node_exits_once_others_own_its_partitions() {
     const FULL: usize = 2;
     let mut controlled = Controlled::new(3, &[]);
     let at = controlled.folder().join("small");
@@ -47,7 +47,7 @@ async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
 
 /// No other node can take over, so it keeps serving. It needs no restart, and keeps its cache.
 #[tokio::test]
-async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
+async fn a_single_node_reopens_its_log_once_its_disk_has_space() {
     let mut controlled = Controlled::new(1, &[]);
     let at = controlled.folder().join("small");
     let disk = Disk::mount(&at).expect("mounting a disk needs root");
@@ -95,7 +95,7 @@ async fn alone(data: impl FnOnce(&Controlled) -> PathBuf, words: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_data_directory_that_is_a_file_is_said_to_be_none() {
+async fn a_data_directory_that_is_a_file_is_reported_as_not_a_directory() {
     let at = |controlled: &Controlled| controlled.folder().join("rows.jsonl");
     alone(at, &["failed to create", "rows.jsonl", "File exists"]).await;
 }

@@ -9,7 +9,7 @@ use crate::testkit::processes::Seeds;
 use crate::testkit::wait::until;
 
 #[tokio::test]
-async fn every_process_is_found_shown_and_missed_when_it_is_gone() {
+async fn every_process_is_discovered_listed_and_reported_when_it_is_down() {
     let mut grown = Grown::start(3, 2).await;
     let admin = grown.node_admin(0);
     until("both frontends follow a node", async || {

@@ -43,7 +43,7 @@ async fn assert_one(controlled: &Controlled) {
 }
 
 #[tokio::test]
-async fn three_nodes_started_at_once_are_one_cluster() {
+async fn three_nodes_started_at_once_form_one_cluster() {
     let controlled = Controlled::start(3, &[]).await;
     assert_one(&controlled).await;
     controlled.tells(0, "[+] raft: member ").await;
@@ -53,7 +53,7 @@ async fn three_nodes_started_at_once_are_one_cluster() {
 }
 
 #[tokio::test]
-async fn three_nodes_started_in_any_order_are_one_cluster() {
+async fn three_nodes_started_in_any_order_form_one_cluster() {
     for order in ORDERS {
         let mut controlled = Controlled::new(3, &[]);
         for node in order {
@@ -68,7 +68,7 @@ async fn three_nodes_started_in_any_order_are_one_cluster() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_late_joins_the_cluster_of_the_others() {
+async fn a_late_node_joins_the_existing_cluster() {
     let mut controlled = Controlled::new(3, &[]);
     controlled.run(2);
     // On its own it is not a member, so it must not report readiness, which would let another node be stopped.
@@ -95,7 +95,7 @@ async fn a_node_that_comes_late_joins_the_cluster_of_the_others() {
 }
 
 #[tokio::test]
-async fn eight_founders_of_one_directory_are_one_cluster() {
+async fn eight_nodes_bootstrapping_in_one_directory_form_one_cluster() {
     let controlled = Controlled::start(8, &[]).await;
     assert_one(&controlled).await;
 }

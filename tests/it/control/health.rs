@@ -40,7 +40,7 @@ async fn a_frontend_without_a_topology_answers_503_and_names_its_seeds() {
 }
 
 #[tokio::test]
-async fn two_sigterms_at_once_are_one() {
+async fn two_simultaneous_sigterms_count_as_one() {
     let mut grown = Grown::start(3, 0).await;
     let leaver = grown.nodes[1].take().expect("it runs");
     leaver.signal(Signal::SIGTERM);
@@ -51,7 +51,7 @@ async fn two_sigterms_at_once_are_one() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_status_says_so_at_once_and_shows_the_newest_state() {
+async fn without_a_quorum_status_reports_it_immediately_and_shows_the_newest_state() {
     let mut grown = Grown::start(3, 0).await;
     grown.write(
         "groups.toml",
@@ -105,7 +105,7 @@ fn with_stderr(grown: &Grown, name: &str, redirection: &str, args: &[&str]) -> P
 }
 
 #[tokio::test]
-async fn a_log_that_cannot_be_written_costs_lines_and_no_task() {
+async fn an_unwritable_log_drops_lines_but_stops_no_task() {
     for redirection in ["2>/dev/full", "2>broken", "2>&-"] {
         let mut grown = Grown::new(3);
         for node in 0..2 {

@@ -159,7 +159,7 @@ async fn a_node_takes_its_name_its_zone_and_its_address_from_its_task() {
 }
 
 #[tokio::test]
-async fn a_zone_that_was_given_wins_over_the_one_of_the_task() {
+async fn a_configured_zone_overrides_the_task_zone() {
     let tasked = Tasked::start().await;
     let id = ["--set", "process.id=from-task-metadata"];
     tasked.front(0, &id, "us-west-2b").await;
@@ -173,7 +173,7 @@ async fn a_zone_that_was_given_wins_over_the_one_of_the_task() {
 }
 
 #[tokio::test]
-async fn a_process_that_cannot_learn_who_it_is_says_what_it_tried() {
+async fn a_process_that_cannot_determine_its_identity_reports_what_it_tried() {
     let tasked = Tasked::start().await;
     let args = [
         &["node", "--id", "from-task-metadata", "--seeds", "127.0.0.1"][..],

@@ -18,7 +18,7 @@ async fn members(grown: &Grown) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_node_that_is_stopped_owns_nothing_by_then_and_has_its_share_when_it_is_back() {
+async fn a_stopped_node_hands_over_all_partitions_and_regains_its_share_on_restart() {
     let mut grown = Grown::start(3, 1).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     for node in [1, 0] {
@@ -43,7 +43,7 @@ async fn a_node_that_is_stopped_owns_nothing_by_then_and_has_its_share_when_it_i
 const ENDS_WITHIN: Duration = Duration::from_secs(45);
 
 #[tokio::test]
-async fn on_an_idle_cluster_every_node_ends_soon_after_it_is_told_to_alone_and_with_all_others() {
+async fn nodes_of_an_idle_cluster_exit_promptly_when_stopped_alone_or_together() {
     let mut grown = Grown::start(3, 0).await;
     for node in [0, 1, 2] {
         let stopped = tokio::time::timeout(ENDS_WITHIN, grown.stop(node)).await;
@@ -95,13 +95,13 @@ async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
 }
 
 #[tokio::test]
-async fn a_lone_node_stops_without_waiting_for_anybody() {
+async fn a_single_node_stops_without_waiting() {
     let mut grown = Grown::start(1, 0).await;
     grown.stop(0).await;
 }
 
 #[tokio::test]
-async fn who_leaves_for_good_is_removed_and_its_vote_is_another_s() {
+async fn a_node_that_leaves_permanently_is_removed_and_another_becomes_a_voter() {
     let mut grown = Grown::new(4);
     for node in 0..4 {
         grown.run_in("data", node, &["--set", "node.leave_on_term=true"]);

@@ -123,7 +123,7 @@ async fn kept(grown: &Grown, node: usize) -> f64 {
 }
 
 #[tokio::test]
-async fn a_newcomer_has_what_the_others_kept_and_the_origin_hears_nothing() {
+async fn a_new_node_receives_the_cached_entries_without_origin_loads() {
     let mut grown = serving(&[]).await;
     fill(&grown, ask_for_all).await;
     let before = loaded(&grown).await;
@@ -141,7 +141,7 @@ async fn a_newcomer_has_what_the_others_kept_and_the_origin_hears_nothing() {
 }
 
 #[tokio::test]
-async fn without_transfers_a_newcomer_begins_empty() {
+async fn without_transfers_a_new_node_starts_empty() {
     let mut grown = serving(&["transfer.enabled=false"]).await;
     fill(&grown, ask_for_all).await;
     let before = loaded(&grown).await;
@@ -168,7 +168,7 @@ async fn ask_for_big(grown: &Grown) -> usize {
 }
 
 #[tokio::test]
-async fn what_is_not_sent_in_time_is_asked_of_the_owner_before() {
+async fn entries_not_transferred_in_time_are_fetched_from_the_previous_owner() {
     let mut grown = serving(&["transfer.max_rate=64KiB"]).await;
     fill(&grown, ask_for_big).await;
     let before = loaded(&grown).await;
@@ -191,7 +191,7 @@ async fn what_is_not_sent_in_time_is_asked_of_the_owner_before() {
 }
 
 #[tokio::test]
-async fn who_leaves_hands_over_and_who_comes_back_is_warmed() {
+async fn a_leaving_node_hands_over_and_is_warmed_when_it_returns() {
     let mut grown = serving(&[]).await;
     fill(&grown, ask_for_all).await;
     let load = Load::start(&[grown.http(0)]);
@@ -215,7 +215,7 @@ async fn who_leaves_hands_over_and_who_comes_back_is_warmed() {
 }
 
 #[tokio::test]
-async fn who_leaves_hands_over_all_that_it_keeps_however_long_that_takes() {
+async fn a_leaving_node_transfers_all_its_entries_however_long_that_takes() {
     let mut grown = serving(&["transfer.max_rate=64KiB", "node.leave_timeout=60s"]).await;
     fill(&grown, ask_for_big).await;
     let own = loaded_by(&grown, 1).await;
@@ -230,7 +230,7 @@ async fn who_leaves_hands_over_all_that_it_keeps_however_long_that_takes() {
 }
 
 #[tokio::test]
-async fn who_has_no_time_to_send_all_leaves_in_time_all_the_same() {
+async fn a_node_that_cannot_transfer_everything_still_leaves_in_time() {
     let mut grown = serving(&["transfer.max_rate=64KiB", "node.leave_timeout=4s"]).await;
     fill(&grown, ask_for_big).await;
     let load = Load::start(&[grown.http(0)]);
@@ -244,7 +244,7 @@ async fn who_has_no_time_to_send_all_leaves_in_time_all_the_same() {
 }
 
 #[tokio::test]
-async fn who_is_ended_while_it_leaves_costs_no_read_and_what_it_had_sent_is_kept() {
+async fn aborting_a_leave_fails_no_read_and_keeps_the_transferred_entries() {
     let mut grown = serving(&["transfer.max_rate=64KiB", "node.leave_timeout=60s"]).await;
     fill(&grown, ask_for_big).await;
     let own = loaded_by(&grown, 1).await;
@@ -276,7 +276,7 @@ async fn who_is_ended_while_it_leaves_costs_no_read_and_what_it_had_sent_is_kept
 }
 
 #[tokio::test]
-async fn what_was_deleted_stays_deleted_while_partitions_move_to_and_fro() {
+async fn deleted_keys_stay_deleted_while_partitions_move_back_and_forth() {
     let (_folder, postgres) = server(&rows(), &[], None);
     let mut grown = Grown::start_over(postgres.url(), 3, 2).await;
     shared_out(&grown, 3).await;

@@ -17,7 +17,7 @@ const WEST: [&str; 2] = ["--cluster-name", "west"];
 const REFUSED: &str = "this node belongs to cluster \"east\", but the caller belongs to \"west\"";
 
 #[tokio::test]
-async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
+async fn processes_with_another_cluster_name_are_refused_everywhere_and_report_it() {
     let mut grown = Grown::new(3);
     grown.set = vec!["cluster.name=east".into()];
     grown.run(0);
@@ -73,7 +73,7 @@ async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
 }
 
 #[tokio::test]
-async fn a_log_of_another_name_is_not_run_and_a_recovery_may_rename_it() {
+async fn a_log_with_another_cluster_name_is_refused_and_a_recovery_may_rename_it() {
     let mut grown = Grown::start(1, 0).await;
     grown.process(0).signal(Signal::SIGTERM);
     let _stopped = grown.nodes[0]

@@ -34,7 +34,7 @@ async fn is_kept_out(processes: &Processes, node: usize, reason: &str, words: &s
 }
 
 #[tokio::test]
-async fn a_cluster_that_is_full_takes_nobody() {
+async fn a_full_cluster_refuses_new_nodes() {
     let mut controlled = Controlled::new(2, &[]);
     controlled.run_with(0, &["--bootstrap"]);
     controlled.leader().await;
@@ -55,7 +55,7 @@ async fn a_cluster_that_is_full_takes_nobody() {
 }
 
 #[tokio::test]
-async fn a_node_whose_raft_port_is_not_reached_says_so() {
+async fn a_node_whose_raft_port_is_unreachable_reports_it() {
     let mut grown = Grown::apart(2, 0);
     grown.network().cut_port(grown.hosts[1], RAFT);
     grown.run_with(0, &["--bootstrap"]);

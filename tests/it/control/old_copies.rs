@@ -52,7 +52,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn an_old_copy_of_the_founder_does_not_lead_a_cluster_of_its_own() {
+async fn an_old_copy_of_the_bootstrap_node_does_not_lead_a_separate_cluster() {
     let mut grown = Grown::new(3);
     grown.run_with(0, &["--bootstrap"]);
     grown.complete(1).await;

@@ -64,7 +64,7 @@ async fn status(grown: &Grown, name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn everything_is_told_of_every_member() {
+async fn every_member_is_reported_in_full() {
     let grown = Grown::start(3, 0).await;
     let told = grown.json(&["cluster", "members"]).await;
     assert_eq!(told["tombstones"], json!([]));
@@ -86,7 +86,7 @@ async fn everything_is_told_of_every_member() {
 }
 
 #[tokio::test]
-async fn a_member_that_leads_lives_or_is_unknown_is_not_removed() {
+async fn a_leader_a_live_member_or_an_unknown_member_is_not_removed() {
     let grown = Grown::start(3, 0).await;
     let leader = format!("n{}", grown.leader().await + 1);
     let other = match leader.as_str() {
@@ -103,7 +103,7 @@ async fn a_member_that_leads_lives_or_is_unknown_is_not_removed() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_written_once_and_says_what_it_holds() {
+async fn a_snapshot_is_written_once_and_reports_its_contents() {
     let mut grown = serving(0).await;
     let told = grown.json(&["cluster", "snapshot", "state"]).await;
     assert_eq!(told["groups"], json!(["scores"]));
@@ -237,7 +237,7 @@ async fn a_cluster_is_recovered_from_a_file_on_an_empty_directory() {
 }
 
 #[tokio::test]
-async fn nodes_with_directories_of_their_own_follow_a_recovery() {
+async fn nodes_with_separate_directories_follow_a_recovery() {
     let mut grown = Grown::new(3);
     let own = ["one", "two", "three"];
     for (node, data) in own.into_iter().enumerate() {
@@ -272,7 +272,7 @@ async fn nodes_with_directories_of_their_own_follow_a_recovery() {
 }
 
 #[tokio::test]
-async fn who_joined_and_never_came_is_removed_for_ever() {
+async fn a_member_that_joined_but_never_started_is_removed_permanently() {
     let grown = Grown::start(3, 0).await;
     until("the member joins", async || {
         for seed in grown.seeds().split(',') {
@@ -311,7 +311,7 @@ async fn who_joined_and_never_came_is_removed_for_ever() {
 }
 
 #[tokio::test]
-async fn a_member_that_joined_and_went_is_removed() {
+async fn a_member_that_joined_and_went_down_is_removed() {
     let mut grown = Grown::start(4, 0).await;
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");

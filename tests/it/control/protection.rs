@@ -52,7 +52,7 @@ impl Agent {
 }
 
 #[tokio::test]
-async fn a_voter_is_protected_while_another_is_missing_whatever_ecs_says() {
+async fn a_voter_is_protected_while_another_is_missing_even_if_ecs_first_refuses() {
     let agent = Agent::default();
     let uri: &'static str = format!("http://{}/api", agent.serve().await).leak();
     let mut grown = Grown::new(3);

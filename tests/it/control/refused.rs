@@ -52,7 +52,7 @@ async fn refusal(target: &Target, command: &Command, cluster: u128) -> (String, 
 }
 
 #[tokio::test]
-async fn who_cannot_be_a_member_is_told_why_and_so_is_the_leaders_log() {
+async fn the_reason_for_a_refused_join_is_returned_and_logged_by_the_leader() {
     let grown = Grown::start(3, 0).await;
     let leader = grown.leader().await;
     let host = grown

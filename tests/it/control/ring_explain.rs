@@ -108,7 +108,7 @@ async fn a_key_is_explained_before_and_after_it_is_cached() {
 }
 
 #[tokio::test]
-async fn a_key_is_bytes_and_what_is_no_key_or_group_is_told() {
+async fn a_key_is_bytes_and_an_invalid_key_or_group_is_reported() {
     let grown = serving().await;
     grown.get(0, "/v1/scores/a%20b%2Fc%25").await;
     let told = explained(&grown, "a b/c%").await;
@@ -131,7 +131,7 @@ async fn a_key_is_bytes_and_what_is_no_key_or_group_is_told() {
 }
 
 #[tokio::test]
-async fn without_a_leader_it_is_told_by_the_newest_that_any_node_shows() {
+async fn without_a_leader_explain_uses_the_newest_state_of_any_node() {
     let mut grown = serving().await;
     grown.get(0, "/v1/scores/Tom").await.assert_value("630");
     let before = explained(&grown, "Tom").await;

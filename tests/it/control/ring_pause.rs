@@ -68,7 +68,7 @@ async fn is_without(grown: &Grown, name: &str, status: &str) {
 }
 
 #[tokio::test]
-async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_their_shares() {
+async fn a_paused_ring_gives_new_nodes_nothing_fails_over_dead_ones_and_rebalances_on_resume() {
     let mut grown = paused().await;
     let again = grown.operate(&["ring", "pause"]).await;
     assert_eq!(again.code, Some(0), "{}", again.stderr);
@@ -121,7 +121,7 @@ async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_th
 }
 
 #[tokio::test]
-async fn a_node_that_is_stopped_goes_without_handing_over_and_a_pause_outlives_all_nodes() {
+async fn a_stopped_node_exits_without_handover_and_a_pause_survives_a_full_restart() {
     let mut grown = paused().await;
     let load = Load::start(&[grown.http(0)]);
     let ended = grown.stop(1).await;

@@ -48,7 +48,7 @@ fn of_members(shown: &Value, field: &str) -> BTreeMap<String, u64> {
 }
 
 #[tokio::test]
-async fn what_is_planned_for_a_join_and_a_leave_is_what_they_move() {
+async fn the_plans_for_a_join_and_a_leave_match_the_actual_moves() {
     let mut grown = filled().await;
     let plan = planned(&grown, &["--join", "n4"]).await;
     let moved = &plan["moved"];
@@ -87,7 +87,7 @@ async fn what_is_planned_for_a_join_and_a_leave_is_what_they_move() {
 }
 
 #[tokio::test]
-async fn people_see_a_table_and_what_cannot_be_is_said() {
+async fn the_plan_is_shown_as_a_table_and_impossible_changes_are_reported() {
     let grown = Grown::start(3, 0).await;
     let shown = grown
         .operate(&["ring", "plan", "--join", "n4:b:128", "--weight", "n2=512"])

@@ -91,7 +91,7 @@ async fn groups_come_from_the_log_and_are_served() {
 }
 
 #[tokio::test]
-async fn the_leadership_goes_where_an_operator_wants_it() {
+async fn an_operator_transfers_the_leadership() {
     let grown = Grown::start(3, 0).await;
     let leader = grown.leader().await;
     let heir = format!("n{}", (leader + 1) % 3 + 1);
@@ -164,7 +164,7 @@ async fn a_group_that_is_reset_is_loaded_again() {
 }
 
 #[tokio::test]
-async fn without_a_shared_directory_one_node_is_told_to_found() {
+async fn without_a_shared_directory_one_node_bootstraps_explicitly() {
     let mut grown = Grown::new(3);
     for (node, data) in ["one", "two", "three"].into_iter().enumerate() {
         grown.run_in(data, node, &[]);
@@ -203,7 +203,7 @@ async fn a_frontend_is_not_ready_before_it_holds_a_topology() {
 }
 
 #[tokio::test]
-async fn a_lost_leader_stops_no_read_and_writes_go_on_under_another() {
+async fn a_lost_leader_stops_no_read_and_writes_continue_under_a_new_leader() {
     let mut grown = Grown::start(3, 1).await;
     grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
@@ -248,7 +248,7 @@ async fn a_leader_that_is_stopped_hands_over() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_is_written_and_everything_is_read() {
+async fn without_a_quorum_writes_fail_and_reads_succeed() {
     let mut grown = Grown::start(3, 1).await;
     grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
@@ -278,7 +278,7 @@ async fn without_a_quorum_nothing_is_written_and_everything_is_read() {
 }
 
 #[tokio::test]
-async fn an_operators_mistakes_are_told_and_change_nothing() {
+async fn invalid_operator_commands_are_reported_and_change_nothing() {
     let grown = Grown::start(1, 0).await;
     grown.write(
         "wrong.toml",

@@ -64,7 +64,7 @@ async fn is_refused(grown: &Grown, changes: &[&str], reasons: &[&str]) {
 }
 
 #[tokio::test]
-async fn times_are_set_both_ways_and_a_killed_node_is_waited_for_as_long_as_they_say() {
+async fn lease_timings_can_be_raised_and_lowered_and_determine_when_a_killed_node_is_down() {
     let mut grown = Grown::start(3, 1).await;
     assert_eq!(shown(&grown).await, (2_000, 3_000, None));
     is_refused(

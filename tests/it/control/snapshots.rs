@@ -17,7 +17,7 @@ async fn commits(controlled: &Controlled, absent: &mut Absent, count: usize) {
 }
 
 #[tokio::test]
-async fn the_log_stays_short_and_snapshots_take_its_place() {
+async fn the_log_is_compacted_into_snapshots() {
     let mut controlled = Controlled::start(3, &SHORT).await;
     let mut absent = Absent::default();
     commits(&controlled, &mut absent, 30).await;
@@ -74,7 +74,7 @@ async fn snapshots(controlled: &Controlled, nodes: &[usize]) -> f64 {
 }
 
 #[tokio::test]
-async fn a_fourth_node_that_comes_after_the_log_was_cut_gets_the_state() {
+async fn a_fourth_node_that_joins_after_compaction_gets_the_state() {
     let mut controlled = Controlled::new(4, &SHORT);
     for node in 0..3 {
         controlled.run(node);

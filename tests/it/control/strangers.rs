@@ -89,7 +89,7 @@ async fn refused(controlled: &Controlled, cluster: &[u8], command: &[u8]) -> Str
 }
 
 #[tokio::test]
-async fn whoever_asks_for_what_is_not_his_is_told_why_not() {
+async fn invalid_or_forbidden_commands_are_refused_with_a_reason() {
     let controlled = Controlled::start(3, &[]).await;
     let before = controlled.settled().await;
     let cluster = before[0].cluster.to_vec();
@@ -114,7 +114,7 @@ async fn whoever_asks_for_what_is_not_his_is_told_why_not() {
 }
 
 #[tokio::test]
-async fn every_method_of_control_looks_at_its_caller() {
+async fn every_control_method_checks_its_caller() {
     let controlled = Controlled::start(1, &[]).await;
     let channel = Channel::from_shared(format!("http://{}", controlled.grpc(0)));
     let channel = channel.expect("an address is a URL").connect().await;
@@ -142,7 +142,7 @@ async fn every_method_of_control_looks_at_its_caller() {
 }
 
 #[tokio::test]
-async fn whoever_speaks_raft_and_is_no_member_is_told_why_not() {
+async fn raft_messages_from_non_members_are_refused_with_a_reason() {
     let controlled = Controlled::start(3, &[]).await;
     let before = controlled.settled().await;
     let of_another = Envelope {

@@ -22,7 +22,7 @@ const MIXED: Duration = Duration::from_secs(60);
 const OLD: (&str, &str) = ("GCACHE_SIMULATED_VERSION", "1");
 
 #[tokio::test]
-async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
+async fn commands_that_need_a_newer_version_wait_until_all_nodes_have_it() {
     let mut grown = Grown::new(3);
     grown.env = vec![OLD];
     grown.run_all();
@@ -111,12 +111,12 @@ async fn start_as(grown: &mut Grown, node: usize, executable: &Path) {
 }
 
 #[tokio::test]
-async fn the_oldest_release_and_this_one_go_forth_and_back_under_load_until_it_is_finalized() {
+async fn the_oldest_release_and_this_one_roll_forward_and_back_under_load_until_finalized() {
     upgrade_from(OLDEST_RELEASE, 2).await;
 }
 
 #[tokio::test]
-async fn the_previous_release_and_this_one_go_forth_and_back_under_load_until_it_is_finalized() {
+async fn the_previous_release_and_this_one_roll_forward_and_back_under_load_until_finalized() {
     upgrade_from(PREVIOUS_RELEASE, 7).await;
 }
 

@@ -63,7 +63,7 @@ async fn says(process: &Process, words: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_directory_is_wiped_comes_back_as_another_and_costs_no_read() {
+async fn a_node_whose_directory_is_wiped_rejoins_as_a_new_member_and_fails_no_read() {
     let mut grown = serving(OWN).await;
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(500).await;
@@ -116,7 +116,7 @@ async fn goes_on(grown: &mut Grown, incarnation: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_harms_nobody() {
+async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_affects_no_other_node() {
     let mut grown = serving(OWN).await;
     grown.kill(&[VICTIM]);
     copy(
@@ -146,7 +146,7 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_harms_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
+async fn a_full_disk_fails_no_read_and_loses_no_acknowledged_change() {
     const SMALL: &str = "small";
     // Not in the cluster's folder, which is removed first when a test ends.
     let place = tempfile::tempdir().unwrap();
@@ -199,7 +199,7 @@ async fn a_full_disk_costs_no_read_and_nothing_that_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_member_of_a_newer_version_joins_and_the_others_go_on() {
+async fn a_member_of_a_newer_version_joins_and_the_others_continue() {
     let grown = serving(OWN).await;
     let command = Command::decode(&Absent::default().next()).unwrap();
     let Command::Join(joiner) = command else {
@@ -241,7 +241,7 @@ async fn a_member_of_a_newer_version_joins_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn swapped_directories_are_refused_with_the_reason_and_harm_nobody() {
+async fn swapped_directories_are_refused_with_the_reason_and_affect_no_other_node() {
     let mut grown = serving(["one", "one", "one"]).await;
     grown.complete(3).await;
     let nodes = grown.folder().join("one/nodes");

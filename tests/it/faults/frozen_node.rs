@@ -14,7 +14,7 @@ use crate::testkit::wait::until;
 const VICTIM: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_node_costs_no_request_and_is_used_again_when_it_thaws() {
+async fn a_frozen_node_fails_no_request_and_is_used_again_when_it_thaws() {
     let cluster = Cluster::start(Setup::default()).await;
     let load = Load::start(&cluster.all_http());
     load.go_on_for(2_000).await;
@@ -63,7 +63,7 @@ async fn a_frontend_that_was_frozen_does_not_blame_the_nodes() {
 }
 
 #[tokio::test]
-async fn a_node_that_stays_frozen_until_its_stream_is_given_up_is_used_again() {
+async fn a_node_that_stays_frozen_until_its_stream_is_closed_is_used_again() {
     let set = [
         "pipeline.ping_interval=10ms",
         "pipeline.ping_timeout=100ms",

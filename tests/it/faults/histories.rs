@@ -187,12 +187,12 @@ impl Stage {
 }
 
 #[tokio::test]
-async fn thousands_of_histories_keep_what_was_promised_whatever_happens() {
+async fn thousands_of_histories_satisfy_the_guarantees_under_all_faults() {
     keep_what_was_promised(1).await;
 }
 
 #[tokio::test]
-async fn thousands_of_histories_of_two_copies_keep_what_was_promised_too() {
+async fn thousands_of_histories_with_two_copies_satisfy_the_guarantees_too() {
     keep_what_was_promised(2).await;
 }
 

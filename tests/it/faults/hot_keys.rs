@@ -80,7 +80,7 @@ async fn a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value(
 }
 
 #[tokio::test]
-async fn hot_keys_are_answered_by_frontends_until_they_are_deleted() {
+async fn hot_keys_are_served_by_frontends_until_they_are_deleted() {
     let cluster = Cluster::start(Setup::with(&[HOT])).await;
     claims!(cluster;
         a_delete_takes_a_hot_key_from_every_core_of_every_frontend,
@@ -105,7 +105,7 @@ async fn are_hot(versions: &Versions) {
 }
 
 #[tokio::test]
-async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die() {
+async fn deleted_keys_stay_deleted_while_hot_keys_move_and_their_owners_die() {
     let (_folder, postgres) = server(&rows(), &[], None);
     let builder = Builder::new(3).frontends(2).origin(postgres.url());
     let mut grown = Grown::start_with(builder.set(&[HOT]).set_frontends(&[resp::ENABLE])).await;

@@ -21,7 +21,7 @@ async fn ask_for(cluster: &Cluster, row: usize) -> Answer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_node_costs_no_request_and_is_used_again_when_it_is_back() {
+async fn a_killed_node_fails_no_request_and_is_used_again_after_its_restart() {
     const VICTIM: usize = 1;
     let mut cluster = Cluster::start(Setup::default()).await;
     let load = Load::start(&cluster.all_http());
@@ -100,7 +100,7 @@ async fn none_of_the_many_requests_that_wait_for_a_killed_owner_fails() {
 }
 
 #[tokio::test]
-async fn an_owner_known_to_be_dead_costs_no_second_attempt() {
+async fn an_owner_known_to_be_dead_causes_no_second_attempt() {
     let set = [
         "frontend.retry_ratio=0.0",
         "frontend.retry_floor_per_second=0",
@@ -120,7 +120,7 @@ async fn an_owner_known_to_be_dead_costs_no_second_attempt() {
 }
 
 #[tokio::test]
-async fn the_standby_of_a_dead_owner_coalesces_and_keeps_what_it_loads_for_a_moment() {
+async fn the_standby_of_a_dead_owner_coalesces_loads_and_caches_them_briefly() {
     let mut cluster = Cluster::start(Setup::with(&["origin.memory_latency=300ms"])).await;
     let row = row_of(&cluster, 0);
     cluster.kill(&[0]);

@@ -80,7 +80,7 @@ async fn deletes_go_on(grown: &Grown) {
 }
 
 #[tokio::test]
-async fn a_founder_acts_at_once_and_its_answers_are_plain() {
+async fn a_bootstrap_node_serves_immediately_without_degraded_marks() {
     let grown = Grown::start(1, 1).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     // The command has returned, so the frontend knows the group.
@@ -91,7 +91,7 @@ async fn a_founder_acts_at_once_and_its_answers_are_plain() {
 }
 
 #[tokio::test]
-async fn what_a_dead_member_owned_is_others_and_its_own_again_when_it_is_back() {
+async fn a_dead_member_loses_its_partitions_and_regains_them_after_its_restart() {
     let mut grown = serving().await;
     let victim = (grown.leader().await + 1) % 3;
     grown.kill(&[victim]);
@@ -133,7 +133,7 @@ async fn a_dead_leader_is_replaced_and_failed_over() {
 }
 
 #[tokio::test]
-async fn a_frozen_member_is_replaced_and_comes_back_as_it_thaws() {
+async fn a_frozen_member_is_replaced_and_returns_when_it_thaws() {
     let grown = serving().await;
     let victim = (grown.leader().await + 1) % 3;
     let process = grown.process(victim);
@@ -147,7 +147,7 @@ async fn a_frozen_member_is_replaced_and_comes_back_as_it_thaws() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_the_rest_is_isolated_and_says_so() {
+async fn without_a_quorum_the_remaining_node_is_isolated_and_reports_it() {
     let grown = serving().await;
     for key in KEYS {
         grown.get(0, &path(key)).await;

@@ -12,7 +12,7 @@ use crate::testkit::wait::until;
 const TOM: &str = "/v1/scores/Tom";
 
 #[tokio::test]
-async fn without_owner_and_standby_the_last_node_answers_and_does_not_store() {
+async fn without_owner_and_standby_the_last_node_serves_without_caching() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let [owner, standby] = [
         cluster.layout.owner("scores", "Tom"),
@@ -36,7 +36,7 @@ async fn without_owner_and_standby_the_last_node_answers_and_does_not_store() {
 }
 
 #[tokio::test]
-async fn nobody_stands_in_for_a_dead_owner_when_a_key_is_to_be_deleted() {
+async fn a_delete_does_not_fall_back_to_the_standby_of_a_dead_owner() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let owner = cluster.layout.owner("scores", "Tom");
     get(cluster.http(0), TOM).await;
@@ -68,7 +68,7 @@ async fn nobody_stands_in_for_a_dead_owner_when_a_key_is_to_be_deleted() {
 }
 
 #[tokio::test]
-async fn without_any_node_the_answer_is_503_at_once_until_one_is_back() {
+async fn without_any_node_requests_get_503_immediately_until_one_returns() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let http = cluster.http(0);
     get(http, TOM).await;

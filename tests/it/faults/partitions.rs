@@ -109,27 +109,27 @@ async fn a_cut_breaks_no_promise(cut: Cut, is_leader: bool) {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_cut_off_breaks_no_promise() {
+async fn an_isolated_leader_violates_no_guarantee() {
     a_cut_breaks_no_promise(Cut::Both, true).await;
 }
 
 #[tokio::test]
-async fn a_leader_that_hears_nobody_breaks_no_promise() {
+async fn a_leader_that_cannot_receive_violates_no_guarantee() {
     a_cut_breaks_no_promise(Cut::Deaf, true).await;
 }
 
 #[tokio::test]
-async fn a_leader_that_nobody_hears_breaks_no_promise() {
+async fn a_leader_that_cannot_send_violates_no_guarantee() {
     a_cut_breaks_no_promise(Cut::Mute, true).await;
 }
 
 #[tokio::test]
-async fn a_member_that_hears_nobody_breaks_no_promise() {
+async fn a_member_that_cannot_receive_violates_no_guarantee() {
     a_cut_breaks_no_promise(Cut::Deaf, false).await;
 }
 
 #[tokio::test]
-async fn a_member_that_nobody_hears_breaks_no_promise() {
+async fn a_member_that_cannot_send_violates_no_guarantee() {
     a_cut_breaks_no_promise(Cut::Mute, false).await;
 }
 
@@ -141,7 +141,7 @@ async fn revisions(parted: &Parted, nodes: &[Ipv4Addr]) -> Result<Value, String>
 }
 
 #[tokio::test]
-async fn a_minority_with_a_frontend_is_read_and_not_written_and_joins_the_others_history() {
+async fn a_minority_with_a_frontend_serves_reads_refuses_writes_and_adopts_the_majority_history() {
     const APART: usize = 1;
     let parted = Parted::start(2, &rows()).await;
     let grown = &parted.grown;
@@ -207,7 +207,7 @@ async fn a_minority_with_a_frontend_is_read_and_not_written_and_joins_the_others
 }
 
 #[tokio::test]
-async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready() {
+async fn without_a_database_only_an_isolated_frontend_is_unready() {
     let mut parted = Parted::start(2, &rows()).await;
     let (grown, network) = (&parted.grown, parted.grown.network());
     let leader = grown.leader().await;
@@ -233,7 +233,7 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
 }
 
 #[tokio::test]
-async fn a_frontend_that_is_cut_off_with_two_of_six_nodes_fails_no_read() {
+async fn a_frontend_isolated_with_two_of_six_nodes_fails_no_read() {
     let grown = Grown::start_with(Builder::at(Place::apart(6, 1), 6, None).frontends(1)).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     grown.ready(0).await;

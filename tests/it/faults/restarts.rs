@@ -70,7 +70,7 @@ async fn serves(grown: &Grown, frontend: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_costs_no_read_and_no_group() {
+async fn a_rolling_restart_fails_no_read_and_loses_no_group() {
     let mut grown = serving(2).await;
     let kept = groups(&grown).await;
     let load = load(&grown);
@@ -99,7 +99,7 @@ async fn a_rolling_restart_costs_no_read_and_no_group() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_frozen_for_long_costs_no_read_and_leads_no_more() {
+async fn a_leader_frozen_for_long_fails_no_read_and_loses_the_leadership() {
     let freeze = std::env::var(FROZEN_BY).ok();
     let freeze = freeze.map_or(FROZEN, |seconds| {
         Duration::from_secs(seconds.parse().expect("a number of seconds"))
@@ -127,7 +127,7 @@ async fn a_leader_that_is_frozen_for_long_costs_no_read_and_leads_no_more() {
 }
 
 #[tokio::test]
-async fn nodes_that_are_all_killed_and_start_elsewhere_are_the_same_cluster() {
+async fn nodes_that_are_all_killed_and_restart_elsewhere_remain_the_same_cluster() {
     let mut grown = serving(0).await;
     let before = grown.json(&["cluster", "status"]).await;
     let kept = groups(&grown).await;
@@ -165,7 +165,7 @@ async fn nodes_that_are_all_killed_and_start_elsewhere_are_the_same_cluster() {
 }
 
 #[tokio::test]
-async fn founders_that_race_are_one_cluster_each_time() {
+async fn racing_bootstrap_nodes_always_form_one_cluster() {
     const ROUNDS: usize = 10;
     const AT_ONCE: usize = 5;
     for _ in 0..ROUNDS / AT_ONCE {
@@ -187,7 +187,7 @@ async fn founders_that_race_are_one_cluster_each_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_join_and_die_under_load_cost_no_read() {
+async fn members_that_join_and_die_under_load_fail_no_read() {
     let mut grown = serving(1).await;
     let load = load(&grown);
     load.go_on_for(500).await;

@@ -26,7 +26,7 @@ async fn read_all(grown: &Grown) {
 }
 
 #[tokio::test]
-async fn a_disk_that_hangs_costs_no_read_and_no_commit_and_its_node_comes_back() {
+async fn a_stalled_disk_fails_no_read_or_commit_and_its_node_recovers() {
     let mut grown = Grown::new(3);
     let at = grown.folder().join("sick");
     // Declared last, so that it thaws before the processes are killed. They could not exit otherwise.

@@ -39,7 +39,7 @@ async fn calls_have_begun(cluster: &Cluster, calls: usize) {
 }
 
 #[tokio::test]
-async fn a_unary_look_up_that_waits_for_its_load_is_answered() {
+async fn a_unary_lookup_that_waits_for_its_load_completes() {
     let mut cluster = slow_cluster(0).await;
     let owner = cluster.layout.owner("scores", "Tom");
     let mut client = CacheClient::new(connect(&cluster, owner).await);
@@ -64,7 +64,7 @@ async fn a_unary_look_up_that_waits_for_its_load_is_answered() {
 }
 
 #[tokio::test]
-async fn whoever_watches_its_health_learns_of_the_stop_and_does_not_hold_it_up() {
+async fn a_health_watcher_is_notified_of_the_shutdown_and_does_not_delay_it() {
     let mut cluster = slow_cluster(0).await;
     let mut health = HealthClient::new(connect(&cluster, 0).await);
     let request = HealthCheckRequest {
@@ -95,7 +95,7 @@ async fn whoever_watches_its_health_learns_of_the_stop_and_does_not_hold_it_up()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_freezes_while_it_stops_is_replaced_by_the_standbys() {
+async fn a_node_that_freezes_during_shutdown_is_replaced_by_the_standbys() {
     let cluster = slow_cluster(1).await;
     let http = cluster.http(0);
     let mut asking = JoinSet::new();

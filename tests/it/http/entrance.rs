@@ -43,7 +43,7 @@ async fn ask(grown: &Grown, method: &str, path: &str, headers: &[(&str, &str)]) 
 }
 
 #[tokio::test]
-async fn a_request_is_let_in_by_the_token_that_it_needs() {
+async fn a_request_is_authorized_by_the_token_that_it_needs() {
     let tokens = "frontend.tokens=name=app;env=APP;scopes=read;groups=scores name=ops;file=ops.txt";
     let both = group("scores", "ttl = '60s'") + &group("others", "ttl = '60s'");
     let mut grown = Grown::new(1);
@@ -153,7 +153,7 @@ async fn a_request_is_let_in_by_the_token_that_it_needs() {
 }
 
 #[tokio::test]
-async fn what_no_cache_may_keep_says_so_and_a_client_may_ask_for_more_or_less() {
+async fn uncacheable_responses_are_marked_and_clients_may_send_cache_directives() {
     let groups = group("scores", "ttl = '60s'") + &group("slow", "ttl = '60s'\nmax_age = '10s'");
     let grown = fronted(&groups, &[]).await;
     let cached = |answer: &Answer| answer.header("cache-control").map(str::to_owned);
@@ -212,7 +212,7 @@ async fn what_no_cache_may_keep_says_so_and_a_client_may_ask_for_more_or_less() 
 }
 
 #[tokio::test]
-async fn many_keys_are_deleted_at_once_each_with_its_answer() {
+async fn many_keys_are_deleted_at_once_each_with_its_result() {
     let grown = fronted(&group("scores", "ttl = '60s'"), &[]).await;
     let post = async |path: &str, body: &str| {
         ask_raw(grown.http(0), &request("POST", path, &[], body.as_bytes())).await
@@ -237,7 +237,7 @@ async fn many_keys_are_deleted_at_once_each_with_its_answer() {
 }
 
 #[tokio::test]
-async fn the_access_log_has_no_value_and_no_key_and_answers_go_back_with_an_id() {
+async fn the_access_log_omits_values_and_keys_and_responses_carry_a_request_id() {
     let set = ["frontend.access_log=all", "process.log_format=json"];
     let grown = fronted(&group("scores", "ttl = '60s'"), &set).await;
     let headers = [
@@ -273,7 +273,7 @@ async fn the_access_log_has_no_value_and_no_key_and_answers_go_back_with_an_id()
 }
 
 #[tokio::test]
-async fn a_frontend_that_is_stopped_serves_on_until_load_balancers_know() {
+async fn a_stopped_frontend_keeps_serving_until_load_balancers_notice() {
     let mut grown = fronted(
         &group("scores", "ttl = '60s'"),
         &["frontend.drain_delay=2s"],
@@ -310,7 +310,7 @@ async fn a_frontend_that_is_stopped_serves_on_until_load_balancers_know() {
 }
 
 #[tokio::test]
-async fn health_is_answered_while_all_connections_are_taken() {
+async fn health_checks_succeed_while_all_connections_are_taken() {
     let grown = fronted(
         &group("scores", "ttl = '60s'"),
         &["frontend.max_connections=4"],

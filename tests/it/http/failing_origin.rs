@@ -13,7 +13,7 @@ pub(super) fn groups() -> String {
 const TOM: &str = "/v1/scores/Tom";
 
 #[tokio::test]
-async fn an_origin_that_fails_is_503_and_is_remembered_for_a_moment() {
+async fn a_failing_origin_is_503_and_the_error_is_cached_briefly() {
     let cluster = Cluster::start(Setup {
         nodes: 1,
         ..Setup::with(&["origin.memory_failure_ratio=1.0"])

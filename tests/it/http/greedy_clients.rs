@@ -30,7 +30,7 @@ async fn no_client_is_left(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_on_and_on_and_reads_nothing_is_closed_and_takes_no_memory() {
+async fn a_client_that_pipelines_without_reading_is_closed_and_uses_no_memory() {
     let cluster = Cluster::start(Setup {
         rows: format!("{{\"k\":\"big\",\"v\":\"{}\"}}\n", "x".repeat(BIG_BYTES)),
         nodes: 1,

@@ -140,7 +140,7 @@ pub(super) async fn a_malformed_message_ends_its_own_pipeline_and_no_other(clust
 }
 
 #[tokio::test]
-async fn a_node_shows_that_it_digests_misses_before_they_are_loaded() {
+async fn a_node_sends_a_heartbeat_before_its_misses_are_loaded() {
     let cluster = Cluster::start(Setup {
         nodes: 1,
         frontends: 0,

@@ -110,7 +110,7 @@ async fn none_of_a_thousand_keys_fails_when_a_node_is_killed_while_they_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_whose_owner_is_lost_waits_for_no_slow_one() {
+async fn a_key_whose_owner_is_lost_does_not_wait_for_a_slow_key() {
     let mut cluster = Cluster::start(Setup {
         frontends: 1,
         ..Setup::with(&["origin.memory_latency=1m"])
@@ -150,7 +150,7 @@ async fn a_key_whose_owner_is_lost_waits_for_no_slow_one() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_full_waits_for_no_further_key() {
+async fn a_full_response_waits_for_no_further_key() {
     let big = |key| format!("{{\"k\":\"{key}\",\"v\":\"{}\"}}\n", "x".repeat(600));
     let cluster = Cluster::start(Setup {
         rows: big("first") + &big("second"),

@@ -123,7 +123,7 @@ async fn a_frontend_that_is_stopped_behind_a_load_balancer_fails_no_request() {
 }
 
 #[tokio::test]
-async fn a_cache_with_its_default_rules_serves_no_older_row_than_before_a_delete() {
+async fn a_cache_with_default_rules_serves_no_stale_row_after_a_delete() {
     let rows =
         "CREATE TABLE scores (k text PRIMARY KEY, v text); INSERT INTO scores VALUES ('Tom', '1');";
     let groups =

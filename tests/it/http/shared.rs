@@ -109,7 +109,7 @@ async fn bodies_many_keys_slow_clients_stampede_with_small_limits() {
 }
 
 #[tokio::test]
-async fn bodies_slow_clients_greedy_clients_with_small_messages_and_answers() {
+async fn bodies_slow_clients_greedy_clients_with_small_messages_and_responses() {
     let set = [
         "frontend.idle_timeout=500ms",
         "frontend.multi_get_max_bytes=1KiB",

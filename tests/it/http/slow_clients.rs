@@ -72,7 +72,7 @@ pub(super) async fn a_silent_connection_is_closed_after_the_idle_time_and_hurts_
 }
 
 #[tokio::test]
-async fn a_kept_connection_serves_again_after_a_pause_shorter_than_the_idle_time() {
+async fn a_keep_alive_connection_serves_again_after_a_pause_shorter_than_the_idle_timeout() {
     // The header timeout is far shorter than the idle timeout, so it must not start before the request does.
     let set = ["frontend.header_timeout=100ms", "frontend.idle_timeout=1h"];
     let cluster = Cluster::start(Setup {

@@ -48,7 +48,7 @@ async fn connect_all(cluster: &Cluster) -> Vec<Connection> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_clients_of_one_cold_key_are_one_load_and_no_error() {
+async fn ten_thousand_clients_of_one_cold_key_cause_one_load_and_no_error() {
     raise_open_files();
     // This overloads the machine: the owner is alive, but all its messages are late.
     let set = ["origin.memory_latency=3s"];

@@ -47,7 +47,7 @@ async fn start(hosts: usize) -> Grown {
 }
 
 #[tokio::test]
-async fn a_single_process_sets_each_kind_of_damage_aside() {
+async fn a_single_process_quarantines_each_kind_of_damage() {
     let damages: [fn(&Path); 6] = [
         empty_current,
         |data| remove_with_prefix(data, "CURRENT"),

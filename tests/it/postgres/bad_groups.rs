@@ -109,7 +109,7 @@ fn bad_queries() -> Vec<Bad> {
 }
 
 #[tokio::test]
-async fn a_group_that_cannot_be_loaded_says_why_and_harms_no_other() {
+async fn a_group_that_cannot_be_loaded_reports_why_and_affects_no_other() {
     let bad = [bad_tables(), bad_queries()].concat();
     let foreign = format!("SELECT id + 1, v {WHERE}");
     let groups = bad.iter().map(|(_, definition, _)| definition.clone());
@@ -151,7 +151,7 @@ async fn a_group_that_cannot_be_loaded_says_why_and_harms_no_other() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_one_row_is_told_of_its_key_alone() {
+async fn an_error_in_one_row_is_reported_only_for_its_key() {
     let sql = "create table rows (id int primary key, v int, twin int); \
         insert into rows select n, n - 37, n from generate_series(1, 100) n; \
         insert into rows values (101, 5, 50)";

@@ -158,7 +158,7 @@ async fn bad_keys_fail_alone_within_two_statements_per_key() {
 }
 
 #[tokio::test]
-async fn a_key_whose_turn_never_came_has_no_cached_error() {
+async fn a_key_that_was_never_attempted_has_no_cached_error() {
     // Each statement with a bad key takes a sixth of the timeout, so not all of them can be isolated.
     let select = "SELECT k, CASE WHEN k < 100 THEN k ELSE 1 / length(pg_sleep(0.5)::text) END FROM unnest($1) k";
     let group = query("slow", "bigint", select).replace("'100ms'", "'1s'");

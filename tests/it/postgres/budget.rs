@@ -66,7 +66,7 @@ async fn is_shared(grown: &Grown) {
 }
 
 #[tokio::test]
-async fn a_server_with_too_little_room_is_told_where_operators_look() {
+async fn a_server_with_too_few_connection_slots_is_reported_to_operators() {
     let (_folder, postgres) = server(&rows(), &["max_connections=40"], None);
     let grown = Grown::start_over(postgres.url(), 1, 0).await;
     let words = "allows 37 connections, but origin.connections is 80";
@@ -97,7 +97,7 @@ async fn a_server_with_too_little_room_is_told_where_operators_look() {
 }
 
 #[tokio::test]
-async fn a_cluster_never_has_more_connections_than_it_may() {
+async fn a_cluster_never_exceeds_its_connection_budget() {
     let nodes = std::env::var("GCACHE_BUDGET_NODES").ok();
     let nodes = nodes.and_then(|count| count.parse().ok()).unwrap_or(NODES);
     let budget = nodes * EACH;

@@ -111,7 +111,7 @@ async fn a_type_that_changes_is_noticed_on_every_connection() {
 }
 
 #[tokio::test]
-async fn a_node_tells_on_its_admin_port_which_groups_it_cannot_load_until_it_can() {
+async fn a_node_reports_unloadable_groups_on_its_admin_port_until_they_load() {
     let (folder, postgres) = server("create table good (id int primary key, v text)", &[], None);
     let groups = table("good", "good", "id", "v") + &table("late", "late", "id", "v");
     let block = Block::claim();

@@ -80,7 +80,7 @@ async fn open_connections_serve_a_burst_while_logins_fail() {
 }
 
 #[tokio::test]
-async fn a_statement_ends_when_its_role_or_the_url_says_so() {
+async fn a_statement_times_out_as_its_role_or_the_url_specifies() {
     let (folder, postgres) = server(SQL, &[], None);
     let role = postgres.url_of("brief", "brief", "postgres");
     let url = format!("{}?options=-c%20statement_timeout%3D300", postgres.url());
@@ -95,7 +95,7 @@ async fn a_statement_ends_when_its_role_or_the_url_says_so() {
 }
 
 #[tokio::test]
-async fn a_slow_statement_is_counted_and_told_once_without_its_keys() {
+async fn a_slow_statement_is_counted_and_logged_once_without_its_keys() {
     let set = ["origin.slow_statement=100ms"];
     let fronted = Fronted::start(SQL, &napping(0.2), &set).await;
     // Numeric keys would match every log line.
@@ -124,7 +124,7 @@ async fn backend(fronted: &Fronted, key: u32) -> String {
 }
 
 #[tokio::test]
-async fn a_connection_is_replaced_after_its_time_and_after_a_very_long_row() {
+async fn a_connection_is_replaced_after_its_lifetime_and_after_a_very_long_row() {
     let pid = query(
         "pid",
         "text",
@@ -157,7 +157,7 @@ async fn a_connection_is_replaced_after_its_time_and_after_a_very_long_row() {
 }
 
 #[tokio::test]
-async fn behind_a_host_that_never_answers_another_is_found() {
+async fn an_unresponsive_host_is_skipped_for_the_next_one() {
     let (folder, postgres) = server(SQL, &[], None);
     // The kernel accepts connections, but nothing responds.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -194,7 +194,7 @@ async fn rude() -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn a_server_that_lets_nobody_in_is_asked_twice_a_second_at_most() {
+async fn a_server_that_rejects_all_logins_is_retried_at_most_twice_a_second() {
     let folder = tempfile::tempdir().unwrap();
     let (address, count) = rude().await;
     let url = format!("postgres://postgres:gcache@{address}/postgres?sslmode=disable");

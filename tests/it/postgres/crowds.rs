@@ -79,7 +79,7 @@ async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alo
 }
 
 #[tokio::test]
-async fn a_crowd_of_values_that_are_longer_than_all_that_may_wait_is_served() {
+async fn concurrent_values_whose_total_exceeds_max_unsent_are_served() {
     let (_folder, postgres) = server("", &[], None);
     let builder = Builder::new(1)
         .frontends(1)

@@ -40,7 +40,7 @@ async fn served_again(fronted: &Fronted, from: usize) -> usize {
 }
 
 #[tokio::test]
-async fn a_server_that_is_away_at_the_start_is_found_when_it_comes() {
+async fn a_server_that_is_down_at_startup_is_used_once_it_is_up() {
     let (folder, mut postgres) = server(ROWS, &[], None);
     postgres.stop();
     let url = postgres.url().to_owned();
@@ -58,7 +58,7 @@ async fn a_server_that_is_away_at_the_start_is_found_when_it_comes() {
 }
 
 #[tokio::test]
-async fn hits_go_on_while_the_server_is_down_and_misses_after_it_is_back() {
+async fn hits_continue_while_the_server_is_down_and_misses_resume_when_it_is_back() {
     let mut fronted = Fronted::start(ROWS, &rows(), &[]).await;
     fronted.get("rows", "key-1").await.assert_value("value-1");
     let mut row = 1;
@@ -107,7 +107,7 @@ async fn a_frozen_server_is_504_after_the_timeout_and_used_again_when_it_thaws()
 }
 
 #[tokio::test]
-async fn a_slow_group_is_504_while_another_is_answered_quickly() {
+async fn a_slow_group_is_504_while_another_is_served_quickly() {
     let set = ["origin.timeout=1s", "origin.max_connections=4"];
     let groups = sleepy("slow", 600.0) + &rows();
     let fronted = Fronted::start(ROWS, &groups, &set).await;

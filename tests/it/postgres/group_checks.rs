@@ -147,7 +147,7 @@ fn usable() -> String {
 }
 
 #[tokio::test]
-async fn every_mistake_is_told_and_nothing_is_applied() {
+async fn every_error_is_reported_and_nothing_is_applied() {
     let (_folder, postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
     let grown = Grown::start_over(&url, 1, 0).await;
@@ -197,7 +197,7 @@ async fn every_mistake_is_told_and_nothing_is_applied() {
 }
 
 #[tokio::test]
-async fn who_insists_applies_and_what_was_seen_before_stops_nothing() {
+async fn an_unchecked_apply_succeeds_and_unchanged_statements_block_no_later_apply() {
     let (_folder, postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
     let grown = Grown::start_over(&url, 1, 0).await;
@@ -232,7 +232,7 @@ async fn who_insists_applies_and_what_was_seen_before_stops_nothing() {
 }
 
 #[tokio::test]
-async fn a_role_that_may_write_is_warned_of_unless_that_is_known() {
+async fn a_role_with_write_privileges_gets_a_warning_unless_acknowledged() {
     let (_folder, postgres) = server(SQL, &[], None);
     let writer = postgres.url_of("writer", "sesame", "postgres");
     let mut grown = Grown::start_over(&writer, 1, 0).await;
@@ -276,7 +276,7 @@ async fn a_role_that_may_write_is_warned_of_unless_that_is_known() {
 }
 
 #[tokio::test]
-async fn an_origin_that_is_away_stops_no_change() {
+async fn an_unavailable_origin_blocks_no_change() {
     let (_folder, mut postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
     let grown = Grown::start_over(&url, 1, 0).await;
@@ -316,7 +316,7 @@ async fn the_embedded_origin_knows_its_tables() {
 }
 
 #[tokio::test]
-async fn read_only_is_asked_of_the_server_when_a_connection_starts() {
+async fn read_only_mode_is_requested_at_connection_startup() {
     let settings = query(
         "settings",
         "text",

@@ -72,7 +72,7 @@ async fn served_again(fronted: &Fronted, from: usize) {
 }
 
 #[tokio::test]
-async fn a_statement_whose_connection_dies_is_sent_once_more_and_then_its_callers_are_told() {
+async fn a_statement_whose_connection_dies_is_retried_once_and_then_fails() {
     let set = [&ONE_SEAT[..], &["origin.timeout=9s"]].concat();
     let mut fronted = Fronted::start(ROWS, &groups(), &set).await;
     for (round, is_crash) in [false, true, false, true].into_iter().enumerate() {
@@ -108,7 +108,7 @@ async fn a_statement_whose_connection_dies_is_sent_once_more_and_then_its_caller
 }
 
 #[tokio::test]
-async fn statements_that_nobody_waits_for_give_their_seats_back() {
+async fn abandoned_statements_release_their_slots() {
     let set = [&ONE_SEAT[..], &["origin.timeout=400ms"]].concat();
     let fronted = Fronted::start(ROWS, &groups(), &set).await;
     for round in 0..3 {

@@ -51,7 +51,7 @@ async fn a_key_of_several_columns_has_a_part_for_each_and_its_row_is_json() {
 }
 
 #[tokio::test]
-async fn keys_may_be_days_and_numbers_of_any_width() {
+async fn keys_may_be_dates_and_numbers_of_any_width() {
     let small = table("small", "days", "n", "day");
     let groups = table("days", "days", "day", "n") + &small + "key_type = 'smallint'\n";
     let fronted = Fronted::start(SQL, &groups, &[]).await;
@@ -73,7 +73,7 @@ fn scans(fronted: &Fronted) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_partitioned_table_is_read_where_the_keys_are() {
+async fn only_the_partitions_that_hold_the_keys_are_scanned() {
     let groups = table("parts", "parts", "id", "v");
     let fronted = Fronted::start(SQL, &groups, &["origin.max_concurrent_loads=1"]).await;
     // PostgreSQL switches to a generic plan after a few statements.

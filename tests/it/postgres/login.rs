@@ -26,7 +26,7 @@ fn sessions(postgres: &Postgres) -> String {
 }
 
 #[tokio::test]
-async fn a_node_has_logged_in_before_it_joins_and_joins_without_a_server_that_is_silent() {
+async fn a_node_logs_in_before_it_joins_but_joins_despite_an_unresponsive_server() {
     let (_folder, mut postgres) = server(SQL, &[], None);
     // A bootstrap node is up before it logs in, when there is no group to serve. Only a joining node waits.
     let mut grown = Grown::start_over(postgres.url(), 1, 0).await;
@@ -88,7 +88,7 @@ async fn abandoned_initial_logins_do_not_open_the_circuit_breaker() {
 }
 
 #[tokio::test]
-async fn a_refused_log_in_is_503_and_nobody_is_told_who_tried_with_what() {
+async fn a_refused_login_is_503_and_discloses_neither_user_nor_password() {
     let (folder, postgres) = server(SQL, &[], None);
     for (user, password, database, told) in [
         (
@@ -176,7 +176,7 @@ async fn a_password_file_that_changes_is_used_for_the_next_connection() {
 }
 
 #[tokio::test]
-async fn a_password_file_that_vanishes_is_told_where_operators_look() {
+async fn a_missing_password_file_is_reported_to_operators() {
     let (folder, postgres) = server(SQL, &[], None);
     let file = folder.path().join("password");
     std::fs::write(&file, "sesame\n").unwrap();
@@ -209,7 +209,7 @@ async fn a_password_file_that_vanishes_is_told_where_operators_look() {
 }
 
 #[tokio::test]
-async fn a_secret_may_name_its_user_so_that_two_can_take_turns() {
+async fn a_secret_may_name_its_user_so_that_two_users_can_alternate() {
     let (folder, postgres) = server(SQL, &[], None);
     postgres.sql("create role owl login password 'oats'; grant select on rows to owl");
     let file = folder.path().join("secret.json");
@@ -336,7 +336,7 @@ fn certify(folder: &TempDir, name: &str) -> Result<(PathBuf, Tls), rcgen::Error>
 }
 
 #[tokio::test]
-async fn a_server_with_a_certificate_is_believed_by_who_knows_its_authority() {
+async fn a_server_certificate_is_trusted_only_with_its_ca() {
     let certificates = tempfile::tempdir().unwrap();
     let (root, tls) = certify(&certificates, "right").unwrap();
     let (other, _) = certify(&certificates, "wrong").unwrap();

@@ -77,7 +77,7 @@ fn assert_overloaded(answer: &Answer, why: &str) {
 }
 
 #[tokio::test]
-async fn a_group_that_hangs_does_not_take_the_places_of_others_in_a_pipeline() {
+async fn a_group_that_hangs_does_not_take_the_pipeline_slots_of_others() {
     let fronted = start(&["pipeline.max_in_flight=64", "node.miss_queue_timeout=1m"]).await;
     let flood = flood(&fronted, 0..500);
     let metric = "gcache_frontend_refused_calls_total";
@@ -88,7 +88,7 @@ async fn a_group_that_hangs_does_not_take_the_places_of_others_in_a_pipeline() {
 }
 
 #[tokio::test]
-async fn a_frontend_refuses_what_is_beyond_its_places_for_a_group() {
+async fn a_frontend_refuses_requests_beyond_its_slots_for_a_group() {
     let fronted = start(&["frontend.max_waiting_per_group=2"]).await;
     let requests = ["slow-0", "slow-1", "slow-2"].map(|key| ask(&fronted, "slow", key));
     let metric = "gcache_frontend_refused_calls_total";
@@ -102,7 +102,7 @@ async fn a_frontend_refuses_what_is_beyond_its_places_for_a_group() {
 }
 
 #[tokio::test]
-async fn calls_whose_callers_have_left_take_the_places_of_their_own_group_only() {
+async fn abandoned_calls_take_only_the_slots_of_their_own_group() {
     let set = [
         "pipeline.max_in_flight_per_group=6",
         "node.miss_queue_timeout=1m",
@@ -132,7 +132,7 @@ async fn calls_whose_callers_have_left_take_the_places_of_their_own_group_only()
 }
 
 #[tokio::test]
-async fn a_miss_that_queues_for_too_long_is_told_so_and_not_left_to_its_deadline() {
+async fn a_miss_that_queues_for_too_long_fails_before_its_deadline() {
     let set = [
         "origin.max_concurrent_loads=1",
         "node.miss_queue_timeout=200ms",
@@ -153,7 +153,7 @@ async fn a_miss_that_queues_for_too_long_is_told_so_and_not_left_to_its_deadline
 }
 
 #[tokio::test]
-async fn refreshes_that_hang_leave_misses_their_places_and_are_dropped_first() {
+async fn hanging_refreshes_leave_slots_for_misses_and_are_dropped_first() {
     let set = [
         "origin.max_concurrent_loads=1",
         "origin.max_concurrent_refreshes=1",

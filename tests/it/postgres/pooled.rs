@@ -34,7 +34,7 @@ async fn pooled(postgres: &Postgres, folder: &tempfile::TempDir) -> (Block, PgBo
 }
 
 #[tokio::test]
-async fn behind_a_pooler_gcache_and_its_neighbours_notice_nothing_of_each_other() {
+async fn behind_a_pooler_gcache_and_other_clients_do_not_affect_each_other() {
     let (folder, postgres) = server(SQL, &[], None);
     let (_block, pooler) = pooled(&postgres, &folder).await;
     let groups = [
@@ -97,7 +97,7 @@ async fn behind_a_pooler_gcache_and_its_neighbours_notice_nothing_of_each_other(
 }
 
 #[tokio::test]
-async fn a_pooler_that_is_not_named_is_refused_with_the_settings_name() {
+async fn an_undeclared_pooler_is_refused_with_the_name_of_the_setting() {
     let (folder, postgres) = server(SQL, &[], None);
     let (_block, pooler) = pooled(&postgres, &folder).await;
     let dev = dev(

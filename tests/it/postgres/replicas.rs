@@ -48,7 +48,7 @@ async fn is_read(fronted: &Fronted, replica: &Postgres, from: u32) {
 }
 
 #[tokio::test]
-async fn a_replica_is_read_and_never_for_what_was_deleted_after_it() {
+async fn a_replica_is_read_and_never_for_keys_deleted_after_its_position() {
     let (folder, postgres) = server(SQL, &[], None);
     let (_folder, replica) = replica(&postgres, "2s");
     // A role that may only read the table.
@@ -85,7 +85,7 @@ async fn a_replica_is_read_and_never_for_what_was_deleted_after_it() {
 }
 
 #[tokio::test]
-async fn with_one_connection_to_each_server_replicas_are_read_all_the_same() {
+async fn replicas_are_read_even_with_one_connection_to_each_server() {
     let (folder, postgres) = server(SQL, &[], None);
     let (_folder, replica) = replica(&postgres, "0");
     let url = postgres.url().to_owned();
@@ -128,7 +128,7 @@ async fn a_replica_that_freezes_fails_no_read_and_is_read_again() {
 }
 
 #[tokio::test]
-async fn what_is_no_replica_of_the_database_is_not_read_and_said() {
+async fn a_server_that_is_not_a_replica_of_the_database_is_excluded_and_reported() {
     let (folder, postgres) = server(SQL, &[], None);
     let (_other_folder, other) = server(SQL, &[], None);
     let (_other_replicas_folder, others) = replica(&other, "0");
@@ -163,7 +163,7 @@ const OPERATIONS: u64 = 20_000;
 /// Both replicas lag; nodes join, leave and die, and one replica becomes the primary. `GCACHE_OPERATIONS` sets the
 /// total of reads, changes and deletes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_and_servers() {
+async fn no_read_is_older_than_guaranteed_whatever_happens_to_nodes_and_servers() {
     let operations = std::env::var("GCACHE_OPERATIONS").ok();
     let operations = operations.and_then(|count| count.parse().ok());
     let operations: u64 = operations.unwrap_or(OPERATIONS);
@@ -223,7 +223,7 @@ async fn nobody_is_told_an_older_value_than_promised_whatever_happens_to_nodes_a
 }
 
 #[tokio::test]
-async fn after_a_promotion_the_new_primary_is_found_and_what_was_deleted_stays_so() {
+async fn after_a_promotion_the_new_primary_is_found_and_deleted_keys_stay_deleted() {
     let (folder, mut postgres) = server(SQL, &["synchronous_standby_names=*"], None);
     let (_folder, standby) = replica(&postgres, "0");
     let both = format!(

@@ -7,7 +7,7 @@ use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Ended, Start};
 
 #[tokio::test]
-async fn the_role_reads_what_is_there_and_what_comes_and_writes_nothing() {
+async fn the_role_reads_existing_and_future_tables_and_writes_nothing() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let postgres = Postgres::start(folder.path(), &[], None);
     postgres.sql("CREATE TABLE old (a int); INSERT INTO old VALUES (7)");

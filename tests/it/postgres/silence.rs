@@ -7,7 +7,7 @@ use crate::testkit::relay::Relay;
 use crate::testkit::wait::until;
 
 #[tokio::test]
-async fn a_connection_that_fell_silent_is_used_once_more_at_most() {
+async fn a_silent_connection_is_used_at_most_once_more() {
     let sql = "create table rows (k text primary key, v text); \
         insert into rows select n, n from generate_series(1, 999) n";
     let (folder, postgres) = server(sql, &[], None);

@@ -8,7 +8,7 @@ const MANY_ROWS: &str = "SELECT k, repeat('v', 1000) FROM unnest($1) k, \
     generate_series(1, CASE k WHEN 'many' THEN 200000 ELSE 1 END)";
 
 #[tokio::test]
-async fn a_value_above_the_groups_bound_is_413_and_stays_where_it_is() {
+async fn a_value_above_the_groups_limit_is_413_and_is_not_transferred() {
     let sql = "create table files (name text primary key, body text, raw bytea); \
         insert into files select name, repeat('x', bytes), convert_to(repeat('x', bytes), 'UTF8') \
         from (values ('fits', 1024), ('over', 1025), ('far over', 100000000)) as f (name, bytes)";
@@ -57,7 +57,7 @@ async fn long_and_short_rows_come_back_together_each_for_its_key() {
 }
 
 #[tokio::test]
-async fn a_key_with_far_too_many_rows_is_a_mistake_that_costs_no_memory_and_no_other_key() {
+async fn a_key_with_far_too_many_rows_fails_without_using_memory_or_failing_other_keys() {
     let groups = query("rows", "text", MANY_ROWS);
     let fronted = Fronted::start("", &groups, &["origin.timeout=1m"]).await;
     let resident = async || sum(fronted.dev.admin, "process_resident_memory_bytes", &[]).await;

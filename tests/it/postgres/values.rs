@@ -175,7 +175,7 @@ async fn a_key_is_found_by_its_exact_bytes() {
 }
 
 #[tokio::test]
-async fn a_query_and_a_name_are_taken_as_they_are_written() {
+async fn a_query_and_a_name_are_used_verbatim() {
     let sql = "create schema \"App\"; create table \"App\".\"User\" (\"Id\" int, \"select\" text); \
         insert into \"App\".\"User\" values (1, 'one'), (2, 'two'); \
         create view sums as select \"Id\" as id, \"Id\" * 10 as ten from \"App\".\"User\"";

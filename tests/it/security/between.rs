@@ -164,7 +164,7 @@ async fn roll(grown: &mut Grown, mode: &str) {
 }
 
 #[tokio::test]
-async fn a_cluster_goes_from_plain_text_to_tls_under_load() {
+async fn a_cluster_migrates_from_plaintext_to_tls_under_load() {
     let mut grown = bundled(3, &["tls.mode=off"]);
     grown.bundle = None;
     serve(&mut grown, 2).await;
@@ -196,7 +196,7 @@ async fn took_over(process: &Process, times: usize) {
 }
 
 #[tokio::test]
-async fn authorities_are_replaced_while_the_cluster_serves() {
+async fn cas_are_rotated_while_the_cluster_serves() {
     // Renewals are rare, but the files are checked often enough for a test.
     let mut grown = bundled(3, &["tls.lifetime=1m"]);
     serve(&mut grown, 2).await;
@@ -227,7 +227,7 @@ async fn authorities_are_replaced_while_the_cluster_serves() {
 }
 
 #[tokio::test]
-async fn processes_have_certificates_of_another_authority_and_read_them_again() {
+async fn processes_use_and_reload_certificates_from_an_external_ca() {
     let mut grown = bundled(1, &[]);
     let issue = async |grown: &Grown, role: &str, name: &str| {
         let bundle = format!("certs/{role}.pem");

@@ -9,7 +9,7 @@ use crate::testkit::wait::until;
 const TOKEN: &str = "ops-0123456789abcdef";
 
 #[tokio::test]
-async fn commands_speak_tls_and_have_a_token() {
+async fn commands_use_tls_and_send_a_token() {
     let mut grown = Grown::new(1);
     let made = rcgen::generate_simple_self_signed(vec![grown.http(0).ip().to_string()]);
     let made = made.unwrap();

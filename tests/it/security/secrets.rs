@@ -61,7 +61,7 @@ async fn left_behind(grown: &Grown) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn no_secret_no_key_and_no_value_is_left_behind() {
+async fn no_secret_key_or_value_is_leaked() {
     let (_folder, postgres) = server(ROWS, &[], None);
     let mut grown = Grown::new(1);
     let made = grown.operate(&["certs", "new", "certs"]).await;

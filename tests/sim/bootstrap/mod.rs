@@ -36,7 +36,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
 }
 
 #[test]
-fn no_bootstrap_breaks_a_promise() {
+fn no_bootstrap_violates_a_guarantee() {
     let first = crate::number("GCACHE_SIM_SEED", 0);
     let histories = crate::number("GCACHE_SIM_SEEDS", HISTORIES);
     let mut total = Counts::new();

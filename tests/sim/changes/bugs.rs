@@ -92,7 +92,7 @@ bugs! {
         /// A result from before a gap is served to a read with `Gcache-After`.
         RetainedResultForAfter: a_retained_result_for_a_strict_read_is_caught,
         /// The frontend accepts a result of any generation.
-        NoVouching: a_result_that_no_version_vouches_for_is_caught,
+        NoVouching: accepting_a_result_of_any_generation_is_caught,
         /// A version crosses a gap unchanged.
         CarriedWithoutGeneration: carrying_a_version_without_its_generation_is_caught,
         /// The digest omits the last of three versions.

@@ -96,13 +96,13 @@ fn assert_no_violation(run: Run, default_histories: u64, expected: &[&str]) {
 }
 
 #[test]
-fn no_history_of_changes_breaks_a_promise() {
+fn no_history_of_changes_violates_a_guarantee() {
     assert_no_violation(run, HISTORIES, &EXPECTED);
 }
 
 /// A full window takes longer than the reader's timeout for a batch, so resending on a timer would never catch up.
 #[test]
-fn a_slow_link_catches_up_and_breaks_no_promise() {
+fn a_slow_link_catches_up_without_a_violation() {
     for seed in 0..12 {
         let batch_time = [150, 400, 1500][seed as usize % 3] * MILLISECOND;
         let result = World::with_slow_link(seed, batch_time).run();

@@ -35,7 +35,7 @@ fn a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest() {
 }
 
 #[test]
-fn a_disk_that_failed_writes_no_more() {
+fn a_failed_disk_rejects_further_writes() {
     for trouble in [Trouble::SyncFails, Trouble::Full] {
         let disk = SimDisk::default();
         let mut handle = disk.open();
@@ -48,7 +48,7 @@ fn a_disk_that_failed_writes_no_more() {
 }
 
 #[test]
-fn a_fuse_ends_the_writes_after_so_many_steps() {
+fn writes_fail_when_the_crash_countdown_reaches_zero() {
     let disk = SimDisk::default();
     let mut handle = disk.open();
     disk.light(2);
@@ -88,7 +88,7 @@ impl gcache::raft::log::conformance::Machine for SimDisk {
 /// The log behaves on this disk as it does on RocksDB.
 #[cfg(feature = "simulation")]
 #[test]
-fn a_log_on_it_is_raft_s_own() {
+fn the_raft_log_passes_conformance_on_the_simulated_disk() {
     for seed in 0..100 {
         gcache::raft::log::conformance::check(&mut SimDisk::default(), seed, 60);
     }

@@ -184,7 +184,7 @@ fn run(seed: u64, slip: Option<Slip>, is_told: bool) -> Result<Seen, String> {
 }
 
 #[test]
-fn no_history_breaks_a_promise() {
+fn no_history_violates_a_guarantee() {
     let first = crate::number("GCACHE_SIM_SEED", 0);
     let count = crate::number("GCACHE_SIM_SEEDS", HISTORIES);
     let mut seen = Seen::default();
@@ -205,12 +205,12 @@ fn no_history_breaks_a_promise() {
 
 /// Without the echo of a delete, a partition that moved back brought a deleted value with it here.
 #[test]
-fn a_history_that_once_broke_a_promise_breaks_none() {
+fn a_partition_that_moves_back_restores_no_deleted_value() {
     assert_eq!(run(1_378, None, true).err(), None);
 }
 
 #[test]
-fn the_same_seed_is_the_same_history() {
+fn a_seed_determines_its_history() {
     for seed in 0..3 {
         let (one, other) = (run(seed, None, false), run(seed, None, false));
         assert_eq!(format!("{one:?}"), format!("{other:?}"));

@@ -4,7 +4,7 @@ use super::{Deed, ROLLOUTS, SEEDS_PER_ROLLOUT};
 use crate::run::{self, Kind};
 
 #[test]
-fn no_rollout_seed_breaks_a_promise() {
+fn no_rollout_seed_violates_a_guarantee() {
     let first = crate::number("GCACHE_SIM_SEED", 0);
     let seeds = crate::number("GCACHE_SIM_SEEDS", ROLLOUTS * SEEDS_PER_ROLLOUT);
     let count = seeds.div_ceil(SEEDS_PER_ROLLOUT);

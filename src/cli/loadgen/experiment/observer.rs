@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_one_node_are_found_among_those_of_others() {
+    fn one_nodes_metrics_are_selected_from_those_of_several() {
         let text = "gcache_process_info{node=\"n1\"} 1\ngcache_process_info{node=\"n2\"} 1\n\
             gcache_node_calls_total{node=\"n1\",group=\"a\",outcome=\"hit\"} 5\n\
             gcache_node_calls_total{node=\"n1\",group=\"a\",outcome=\"deleted\"} 9\n\

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_name_can_be_a_directory_and_nothing_else() {
+fn a_name_must_be_a_plain_directory_name() {
     for name in ["a", "node-1", "ip-10-0-0-1.ec2.internal", "eu-west-1a", "0"] {
         assert!(is_name(name), "{name}");
     }
@@ -88,7 +88,7 @@ fn an_origin_is_a_file_or_a_postgres_url() {
 }
 
 #[test]
-fn a_collector_is_a_place_without_tls() {
+fn a_collector_is_an_endpoint_without_tls() {
     let read = OPTIONAL_COLLECTOR.read;
     assert_eq!(read(""), Some(None));
     for url in ["http://127.0.0.1:4317", "http://collector:4317/"] {

@@ -96,7 +96,7 @@ fn accepted_values_agree_with_humantime_and_bytesize() {
 }
 
 #[test]
-fn durations_are_read_as_people_write_them() {
+fn common_duration_formats_are_parsed() {
     for (text, millis) in [
         ("0", 0),
         ("0.0", 0),
@@ -116,7 +116,7 @@ fn durations_are_read_as_people_write_them() {
 }
 
 #[test]
-fn sizes_are_read_as_people_write_them() {
+fn common_size_formats_are_parsed() {
     for (text, bytes) in [
         ("0", 0),
         ("1.5GiB", 3 << 29),

@@ -305,7 +305,7 @@ fn served(tag: u64, role: Role, key: &Bytes) -> TaggedResult {
 }
 
 #[tokio::test]
-async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own_place() {
+async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own_slot() {
     let cluster = Cluster::start(&[]).await;
     let mut lookups = Lookups::new(&cluster.router);
     let keys: Vec<Bytes> = (0..300)
@@ -438,7 +438,7 @@ async fn only_the_keys_of_a_lost_or_rejecting_owner_go_to_standbys_without_a_ret
 }
 
 #[tokio::test]
-async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
+async fn limits_reject_only_the_excess_and_dropping_frees_every_slot() {
     let cluster = Cluster::start(&[
         "frontend.max_waiting_per_group=3",
         "pipeline.max_in_flight_per_group=2",

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newcomer_is_followed_from_its_start_until_all_know() {
+    fn a_join_is_timed_from_node_start_until_all_nodes_apply_it() {
         let at = |second: u32, owned: &[usize], is_moving: bool, epochs: [u64; 2]| {
             let mut sample = sample(owned);
             sample.unix_ms = f64::from(second) * 1e3;

@@ -409,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_load_goes_on_where_the_one_before_has_ended() {
+    fn each_load_continues_where_the_previous_one_ended() {
         let series = |node: &str| Series {
             at: vec![0.0, 1.0],
             looked_at: vec![0.5],

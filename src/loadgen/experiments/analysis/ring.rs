@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_off_by_a_partition_and_none_moves_without_need() {
+    fn shares_are_within_one_partition_and_moves_are_minimal() {
         let keys = keys_by_partition();
         for size in [3, 12, 100] {
             let ring = ring(size, &keys);

@@ -187,7 +187,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_cluster_has_settled_when_the_living_have_their_shares() {
+    fn a_cluster_has_settled_when_live_nodes_have_their_shares() {
         assert!(sample(&[1365, 1365, 1366]).has_settled());
         assert!(!sample(&[1365, 1300, 1431]).has_settled());
         assert!(!ClusterSample::default().has_settled());
@@ -202,7 +202,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn how_far_one_is_off_counts_in_per_cent_of_its_share() {
+    fn imbalance_is_a_percentage_of_the_expected_share() {
         let off = sample(&[100, 110, 90]).off(|node| node.owned as f64);
         assert!((off.unwrap() - 10.0).abs() < 1e-9);
         assert_eq!(sample(&[0, 0]).off(|node| node.owned as f64), None);

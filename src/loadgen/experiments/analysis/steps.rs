@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_has_what_happened_from_its_beginning_to_its_end() {
+    fn a_step_covers_the_events_from_its_start_to_its_end() {
         let events = |start: f64, end: f64| PhaseEvents {
             start_ms: start * 1e3,
             end_ms: end * 1e3,

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_that_come_go_and_begin_anew_add_what_they_counted() {
+    fn totals_include_nodes_that_join_leave_and_restart() {
         let by_node = |nodes: &[(usize, f64)]| -> BTreeMap<usize, Counters> {
             let counters = |&(node, calls): &(usize, f64)| {
                 let counters = Counters {

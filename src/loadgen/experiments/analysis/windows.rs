@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_are_as_long_as_their_requests_need_and_begin_with_every_second() {
+    fn windows_start_every_second_and_extend_to_the_minimum_request_count() {
         let points: Vec<_> = [10, 10, 5, 30, 10]
             .iter()
             .enumerate()
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_seconds_are_between_two_times() {
+    fn a_time_range_contains_only_complete_seconds() {
         let points: Vec<_> = (0..5).map(|n| point(f64::from(n) - 2.5, 10, 9)).collect();
         let at = |from, to| -> Vec<f64> {
             between(&points, from, to)
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_have_ratios_of_sums_and_quantiles_over_all_answers() {
+    fn totals_use_ratios_of_sums_and_quantiles_over_all_responses() {
         let sums = Sums::of(&[point(0.0, 1000, 998), point(1.0, 1000, 1000)]);
         assert_eq!((sums.requests, sums.hit_ratio), (2000, 0.999));
         assert_eq!(sums.origin_calls_per_second, 2.0);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_origin_is_asked_in_the_second_in_which_its_counters_grew() {
+    fn origin_queries_count_in_the_second_in_which_the_counters_grew() {
         let second = |number: u64, answered: u64, succeeded: u64| Second {
             second: (number > 0).then_some(number),
             ended_unix_ms: 10_000 + 1_000 * number,

@@ -322,7 +322,7 @@ mod tests {
     use crate::loadgen::experiments::analysis::sample::tests::sample;
 
     #[test]
-    fn actions_are_for_those_who_lead_or_do_not() {
+    fn actions_select_their_targets_by_leadership() {
         let mut cluster = sample(&[1, 1, 1, 1]);
         for (node, zone) in cluster.nodes.iter_mut().zip(["a", "b", "c", "a"]) {
             node.zone = zone.into();
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ecs_cannot_do_is_left_out_and_said() {
+    async fn actions_unsupported_on_ecs_are_skipped_and_reported() {
         let driver = Driver::new(Kind::Ecs("gcache-test".into()));
         for action in [
             Action::CutZone,

@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_at_round_numbers_around_what_is_shown() {
+    fn grid_lines_are_round_numbers_that_enclose_the_data() {
         for (low, high, expected) in [
             (0.0, 37.0, [0.0, 40.0, 10.0]),
             (81.3, 94.1, [80.0, 95.0, 5.0]),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn words_cannot_break_the_picture() {
+    fn text_is_escaped_in_the_svg() {
         let mut svg = String::new();
         text(&mut svg, (1.0, 2.0), "end", "a < b & c");
         assert!(svg.contains(">a &lt; b &amp; c</text>"), "{svg}");

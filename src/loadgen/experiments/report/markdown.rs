@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_opens_no_markup() {
+    fn markup_in_text_is_escaped() {
         for (text, expected) in [
             ("<b>a|b</b>\n\u{202e}c", r"\<b>a\|b\</b>  c"),
             ("_a_ ~b~ &lt;", r"\_a\_ \~b\~ \&lt;"),

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_shown_until_it_is_over_and_then_what_came_of_it() {
+    fn a_fault_is_shown_while_active_and_its_result_afterwards() {
         let registry = Registry::new();
         let live = LiveMetrics::new(registry.clone(), &record());
         let effect = ActionEffect {

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_action_is_written_as_it_is_read() {
+    fn an_action_round_trips() {
         let numbered = [
             Action::Nodes(12),
             Action::Frontends(10),

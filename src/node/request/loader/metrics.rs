@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_failure_has_its_place_and_its_reason() {
+    fn every_failure_has_its_own_index_and_reason() {
         for kind in [
             LoadErrorKind::Unavailable,
             LoadErrorKind::Timeout,

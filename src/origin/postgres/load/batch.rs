@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_key_takes_the_strictest_need_of_its_flights() {
+    fn a_merged_key_takes_the_strictest_requirement_of_its_flights() {
         let at = |timeline, lsn| ServerRequirement::Replayed(Position { timeline, lsn });
         let keys = keys(&["7", "8", "7", "7"]);
         let mut on_row = |_: usize, _: Row| {};
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_stands_twice_is_asked_for_once_and_answered_twice() {
+    fn a_duplicate_key_is_queried_once_and_returned_twice() {
         let keys = keys(&["7", "x", "8", "7"]);
         let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
         let mut on_row = |index: usize, row| assert!(rows[index].replace(row).is_none());

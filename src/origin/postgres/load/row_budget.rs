@@ -117,7 +117,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn small_rows_never_wait_and_a_group_of_long_ones_leaves_room_for_others() {
+    fn small_rows_never_wait_and_a_group_with_large_rows_leaves_budget_for_others() {
         let row_budget = RowBudget::new(64 * MIB);
         let [long, other] = [GroupBudget::default(), GroupBudget::default()];
         let take = |share, bytes| row_budget.take(bytes, share).now_or_never();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_statement_has_room_for_what_most_rows_are() {
+    fn the_next_statement_reserves_the_typical_row_size() {
         let share = GroupBudget::default();
         let adapt = |read, too_long| {
             share.adapt(Lengths { read, too_long });

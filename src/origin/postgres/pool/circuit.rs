@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn after_three_failures_one_at_a_time_is_tried_and_ever_more_rarely() {
+    fn three_failures_open_the_circuit_and_single_probes_back_off() {
         let (mut circuit, mut now) = (Circuit::default(), Instant::now());
         for _ in 0..8 {
             assert!(circuit.admit(now).is_ok(), "the circuit starts closed");
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_or_two_hold_nobody_up() {
+    fn two_failures_do_not_open_the_circuit() {
         let (mut circuit, now) = (Circuit::default(), Instant::now());
         for _ in 0..2 {
             circuit.failed(now, login_error(), 1.0);

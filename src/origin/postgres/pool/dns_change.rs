@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_moved_if_it_leads_elsewhere_and_not_by_turns() {
+    fn an_address_change_is_detected_but_dns_rotation_is_not() {
         let (mut addresses, started_at) = (Addresses::default(), Instant::now());
         let mut update = |last: &[u8], second: u64| {
             let all = last.iter().map(|last| IpAddr::from([10, 0, 0, *last]));

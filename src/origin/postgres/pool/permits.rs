@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_free_again_when_its_connection_is_closed_and_fewer_may_be_allowed_meanwhile() {
+    fn a_permit_is_released_when_its_connection_closes_and_the_limit_can_shrink_meanwhile() {
         let permits = Permits::new(2);
         let mut held: Vec<Permit> = std::iter::from_fn(|| permits.take().now_or_never()).collect();
         assert_eq!((held.len(), permits.taken()), (2, 2));

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_of_our_own_has_all_from_its_start_and_what_the_operator_gives() {
+    fn a_direct_session_sets_all_options_at_startup_including_the_operators() {
         let options = session(Pooler::None).options("-c work_mem=1MB", 7);
         for option in [
             "-c work_mem=1MB -c default_transaction_read_only=on",
@@ -316,14 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_be_asked_whether_he_is_there_the_operator_may_say() {
+    fn the_operator_can_override_tcp_keepalives() {
         let options = session(Pooler::None).options("-c tcp_keepalives_idle=9", 7);
         let (before, after) = options.split_once("-c tcp_keepalives_idle=9").unwrap();
         assert!(before.contains("tcp_keepalives_idle=30") && !after.contains("keepalives"));
     }
 
     #[test]
-    fn behind_a_pooler_all_is_set_in_a_transaction() {
+    fn behind_a_pooler_all_options_are_set_in_a_transaction() {
         let shared = session(Pooler::Transaction);
         assert_eq!(shared.options("-c work_mem=1MB", 7), "-c work_mem=1MB");
         let begin = shared.transaction().unwrap();

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_lags_as_long_as_it_misses_something() {
+    fn lag_is_the_time_since_a_replica_fell_behind() {
         let (mut flushes, started_at) = (FlushHistory::default(), Instant::now());
         let at = |second| started_at + Duration::from_secs(second);
         for (second, lsn) in [(0, 100), (1, 200), (2, 200), (3, 200), (9, 300)] {

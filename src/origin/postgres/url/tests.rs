@@ -27,7 +27,7 @@ fn value(name: &'static str) -> impl Fn(&UrlError) -> bool {
 }
 
 #[test]
-fn every_part_of_a_url_arrives_decoded() {
+fn every_part_of_a_url_is_decoded() {
     let address = parse_ok(
         "postgresql://us%40er:p%2Fw%3A%25@db.example:6432,[::1],%2Fvar%2Frun:7/my%2Fdb\
          ?application_name=a%20b&options=-c%20work_mem%3D1MB&connect_timeout=3\
@@ -63,7 +63,7 @@ fn every_part_of_a_url_arrives_decoded() {
 }
 
 #[test]
-fn a_silent_url_gets_our_defaults() {
+fn a_url_without_parameters_gets_the_defaults() {
     let address = parse_ok("postgres://h");
     assert_eq!(hosts(&address), [("h".to_owned(), 5432)]);
     assert_eq!(
@@ -93,7 +93,7 @@ fn a_silent_url_gets_our_defaults() {
 }
 
 #[test]
-fn parameters_may_stand_for_any_part() {
+fn parameters_can_supply_any_part() {
     let parsed = parse_ok("postgres:///?host=a,%2Frun&port=1,&user=u&password=%FFp&dbname=d");
     let mut expected = parse_ok("postgres://u@a:1,%2Frun:5432/d");
     expected.config.password(b"\xFFp");
@@ -115,7 +115,7 @@ fn parameters_may_stand_for_any_part() {
 }
 
 #[test]
-fn each_sslmode_and_root_means_what_libpq_means() {
+fn sslmode_and_sslrootcert_match_libpq() {
     use config::SslMode as Driver;
     let file = || Some(Root::File("/ca.pem".into()));
     for (query, driver, mode, root) in [
@@ -166,7 +166,7 @@ fn each_sslmode_and_root_means_what_libpq_means() {
 }
 
 #[test]
-fn the_server_that_is_wanted_has_libpqs_names() {
+fn target_session_attrs_uses_libpqs_values() {
     for (name, target_role) in [
         ("read-write", TargetRole::Primary),
         ("primary", TargetRole::Primary),
@@ -181,7 +181,7 @@ fn the_server_that_is_wanted_has_libpqs_names() {
 }
 
 #[test]
-fn contradictions_about_tls_are_refused() {
+fn contradictory_tls_options_are_rejected() {
     for (query, error) in [
         ("sslmode=verify-ca", UrlError::RootMissing),
         ("sslcert=/a", UrlError::KeyMissing),
@@ -304,7 +304,7 @@ fn schemas_are_always_quoted() {
 }
 
 #[test]
-fn a_mistake_is_named() {
+fn an_invalid_url_is_explained() {
     let twice = |name| UrlError::Twice { name };
     for (url, error) in [
         ("mysql://h/d", UrlError::Scheme),

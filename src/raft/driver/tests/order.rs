@@ -30,7 +30,7 @@ fn a_leader_sends_entries_before_it_writes_them() {
 }
 
 #[test]
-fn an_acknowledgement_leaves_after_its_entries_are_synced() {
+fn an_acknowledgement_is_sent_after_its_entries_are_synced() {
     let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.journal(2);
@@ -44,7 +44,7 @@ fn an_acknowledgement_leaves_after_its_entries_are_synced() {
 }
 
 #[test]
-fn a_vote_leaves_after_it_is_synced() {
+fn a_vote_is_sent_after_it_is_synced() {
     let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     for node in [2, 3] {
@@ -66,7 +66,7 @@ fn a_vote_leaves_after_it_is_synced() {
 
 /// A sole voter becomes leader in the step in which it campaigns, and raft-rs releases its messages immediately.
 #[test]
-fn a_lone_voter_says_nothing_before_its_vote_is_synced() {
+fn a_single_voter_sends_nothing_before_its_vote_is_synced() {
     let mut cluster = Cluster::bootstrapped();
     let learner = cluster.join("n2");
     cluster.start(1);
@@ -107,7 +107,7 @@ fn a_commit_index_alone_is_not_synced() {
 }
 
 #[test]
-fn a_disk_that_fails_ends_the_driver_and_nothing_is_promised() {
+fn a_disk_failure_stops_the_driver_and_nothing_is_acknowledged() {
     let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.journal(2);
@@ -140,7 +140,7 @@ fn deliver_committed(cluster: &mut Cluster, command: Vec<u8>) -> Result<(), Fata
 }
 
 #[test]
-fn an_entry_that_cannot_be_read_ends_the_driver() {
+fn an_unreadable_entry_stops_the_driver() {
     let mut cluster = Cluster::with_three_voters();
     let result = deliver_committed(&mut cluster, vec![0x08, 0x01]);
     assert!(matches!(result, Err(Fatal::Entry { .. })), "{result:?}");
@@ -148,7 +148,7 @@ fn an_entry_that_cannot_be_read_ends_the_driver() {
 
 /// The leader can propose a command before it learns that a member does not support it. All members reject it.
 #[test]
-fn an_entry_that_a_member_does_not_know_changes_nothing() {
+fn an_entry_unknown_to_a_member_changes_nothing() {
     let mut cluster = Cluster::with_three_voters();
     let before = cluster.driver(2).state().clone();
     // A command of a future version.
@@ -164,7 +164,7 @@ fn an_entry_that_a_member_does_not_know_changes_nothing() {
 }
 
 #[test]
-fn a_node_whose_log_was_lost_ends_when_the_leader_counts_on_it() {
+fn a_node_that_lost_its_log_stops_when_the_leader_relies_on_it() {
     let mut cluster = Cluster::with_three_voters();
     cluster.tick(1);
     let heartbeat = cluster
@@ -214,7 +214,7 @@ fn raft_is_set_up_with_every_limit_and_no_lease_reads() {
 
 /// The leader is isolated for longer than the default election timeout.
 #[test]
-fn a_node_that_is_set_to_wait_longer_keeps_its_leader_for_longer() {
+fn a_node_with_a_longer_election_timeout_keeps_its_leader_longer() {
     let mut cluster = Cluster::with_three_voters();
     cluster.settings.election_ticks = 30;
     for node in [1, 2, 3] {

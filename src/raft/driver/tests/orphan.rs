@@ -15,7 +15,7 @@ fn read(cluster: &Cluster, node: u64) -> Orphan<MemoryDisk> {
 }
 
 #[test]
-fn every_log_says_in_the_end_what_its_node_knew() {
+fn replaying_a_log_yields_its_nodes_state() {
     let mut cluster = Cluster::with_three_voters();
     cluster.settings = Settings {
         snapshot_every: 4,
@@ -39,7 +39,7 @@ fn every_log_says_in_the_end_what_its_node_knew() {
 }
 
 #[test]
-fn what_nobody_knows_to_be_committed_counts() {
+fn uncommitted_entries_are_applied() {
     let mut cluster = Cluster::with_three_voters();
     let join = Command::Join(joiner("n4")).encode();
     cluster.request(1, |id| Event::Propose(id, join.clone()));
@@ -58,7 +58,7 @@ fn what_nobody_knows_to_be_committed_counts() {
 }
 
 #[test]
-fn who_looks_writes_nothing_and_counts_no_start() {
+fn inspection_writes_nothing_and_keeps_the_incarnation() {
     let cluster = Cluster::with_three_voters();
     let rows = |disk: &MemoryDisk| Column::ALL.map(|column| disk.rows(column).unwrap());
     let before = rows(cluster.disk(2));
@@ -68,7 +68,7 @@ fn who_looks_writes_nothing_and_counts_no_start() {
 }
 
 #[test]
-fn a_joiner_that_heard_nothing_knows_nobody_and_an_empty_disk_is_no_log() {
+fn a_joiner_without_a_snapshot_has_no_members_and_an_empty_disk_has_no_log() {
     let cluster = Cluster::bootstrapped();
     let mut disk = MemoryDisk::default();
     let empty = Orphan::read(disk.clone()).unwrap_err();

@@ -20,7 +20,7 @@ fn refusal(cluster: &Cluster, request: RequestId) -> &'static str {
 }
 
 #[test]
-fn one_change_is_under_way_at_a_time() {
+fn only_one_configuration_change_runs_at_a_time() {
     let mut cluster = Cluster::with_three_voters();
     let first = change(&mut cluster, 1, &[(3, Learner)]);
     let second = change(&mut cluster, 1, &[(2, Learner)]);
@@ -38,7 +38,7 @@ fn one_change_is_under_way_at_a_time() {
 }
 
 #[test]
-fn several_changes_pass_through_a_joint_configuration_that_is_left() {
+fn several_changes_enter_and_leave_a_joint_configuration() {
     let mut cluster = Cluster::with_three_voters();
     let fourth = cluster.join("n4");
     let swap = change(&mut cluster, 1, &[(fourth.0, Voter), (3, Removed)]);
@@ -129,7 +129,7 @@ fn a_voter_that_is_elected_to_commit_its_own_removal_steps_down() {
 }
 
 #[test]
-fn the_quorum_is_not_given_to_the_silent() {
+fn a_quorum_of_unresponsive_members_is_refused() {
     let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(3));
     for _ in 0..25 {
@@ -162,7 +162,7 @@ fn a_removed_member_is_refused_by_all() {
 }
 
 #[test]
-fn nobody_joins_the_quorum_who_is_no_member() {
+fn only_members_can_join_the_quorum() {
     let mut cluster = Cluster::with_three_voters();
     let request = change(&mut cluster, 1, &[(9, Learner)]);
     assert!(refusal(&cluster, request).contains("not a member"));

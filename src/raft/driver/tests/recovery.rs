@@ -30,7 +30,7 @@ fn assert_converged(cluster: &Cluster) {
 }
 
 #[test]
-fn a_cluster_begins_with_a_snapshot_and_a_joiner_gets_one_with_itself_in_it() {
+fn a_cluster_starts_from_a_snapshot_and_a_joiner_receives_one_that_includes_it() {
     let cluster = Cluster::with_three_voters();
     // The bootstrap node's log starts after a snapshot, so a joining node always needs one.
     assert_eq!(cluster.driver(1).first_index(), 2);
@@ -43,7 +43,7 @@ fn a_cluster_begins_with_a_snapshot_and_a_joiner_gets_one_with_itself_in_it() {
 }
 
 #[test]
-fn a_node_that_starts_again_has_the_state_that_it_had() {
+fn a_restarted_node_restores_its_state() {
     let mut cluster = Cluster::with_three_voters();
     for _ in 0..5 {
         cluster.propose(1);
@@ -121,7 +121,7 @@ fn the_log_is_compacted_and_keeps_a_tail() {
 }
 
 #[test]
-fn whoever_lags_behind_the_log_gets_a_snapshot_of_what_is_applied() {
+fn a_follower_behind_the_compacted_log_gets_a_snapshot_of_the_applied_state() {
     let mut cluster = Cluster::with_three_voters();
     for node in 1..=3 {
         cluster.settings = frequent_snapshots();
@@ -145,7 +145,7 @@ fn whoever_lags_behind_the_log_gets_a_snapshot_of_what_is_applied() {
 }
 
 #[test]
-fn a_peer_with_another_state_at_the_same_index_is_found_out() {
+fn a_peer_with_a_different_state_at_the_same_index_is_detected() {
     let mut cluster = Cluster::with_three_voters();
     for _ in 0..CHECKPOINT_EVERY {
         cluster.propose(1);
@@ -182,7 +182,7 @@ fn large_entries_are_compacted_early_and_not_kept() {
 }
 
 #[test]
-fn a_snapshot_can_be_asked_for() {
+fn a_snapshot_can_be_requested() {
     let mut cluster = Cluster::with_three_voters();
     for _ in 0..8 {
         cluster.propose(1);
@@ -197,7 +197,7 @@ fn a_snapshot_can_be_asked_for() {
 }
 
 #[test]
-fn a_snapshot_that_could_not_be_written_is_not_said_to_be_taken() {
+fn a_failed_snapshot_write_is_not_reported_as_success() {
     let mut cluster = Cluster::with_three_voters();
     cluster.propose(1);
     cluster.settle();
@@ -209,7 +209,7 @@ fn a_snapshot_that_could_not_be_written_is_not_said_to_be_taken() {
 }
 
 #[test]
-fn who_votes_alone_leads_at_its_first_tick_and_no_other_does() {
+fn only_a_single_voter_becomes_leader_at_its_first_tick() {
     let mut single_node = Cluster::bootstrapped();
     let term = single_node.driver(1).term();
     single_node.start(1);

@@ -21,7 +21,7 @@ fn a_proposal_is_done_when_its_entry_is_applied() {
 }
 
 #[test]
-fn only_a_leader_takes_a_proposal_or_a_read() {
+fn only_a_leader_accepts_a_proposal_or_a_read() {
     let mut cluster = Cluster::with_three_voters();
     let expected = Outcome::NotLeader(Some(NodeId(1)));
     let proposal = cluster.propose(2);
@@ -31,7 +31,7 @@ fn only_a_leader_takes_a_proposal_or_a_read() {
 }
 
 #[test]
-fn a_proposal_whose_index_another_leader_took_is_lost_for_certain() {
+fn a_proposal_whose_index_another_leader_committed_is_definitely_lost() {
     let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     let request = cluster.propose(1);
@@ -95,7 +95,7 @@ fn a_proposal_that_a_snapshot_skipped_is_unknown() {
 }
 
 #[test]
-fn a_read_is_answered_after_a_quorum_was_asked() {
+fn a_read_is_served_after_a_quorum_confirms_leadership() {
     let mut cluster = Cluster::with_three_voters();
     let request = cluster.request(1, Event::Read);
     assert!(!cluster.outcomes.contains_key(&request));
@@ -105,7 +105,7 @@ fn a_read_is_answered_after_a_quorum_was_asked() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_no_read() {
+fn a_partitioned_leader_serves_no_read() {
     let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     let request = cluster.request(1, Event::Read);
@@ -121,7 +121,7 @@ fn a_leader_that_is_cut_off_answers_no_read() {
 }
 
 #[test]
-fn the_answer_to_an_old_question_confirms_no_new_one() {
+fn a_response_to_an_old_read_does_not_confirm_a_new_one() {
     let mut cluster = Cluster::with_three_voters();
     let first = cluster.request(1, Event::Read);
     let late: Vec<_> = {
@@ -150,7 +150,7 @@ fn the_answer_to_an_old_question_confirms_no_new_one() {
 }
 
 #[test]
-fn a_leader_without_a_commit_of_its_own_answers_no_read() {
+fn a_leader_serves_no_read_before_committing_in_its_term() {
     let mut cluster = Cluster::with_three_voters();
     cluster.isolated.push(NodeId(1));
     let term = cluster.driver(2).term();
@@ -184,7 +184,7 @@ fn a_leader_without_a_commit_of_its_own_answers_no_read() {
 }
 
 #[test]
-fn a_learner_that_is_cut_off_forgets_who_leads() {
+fn a_partitioned_learner_forgets_the_leader() {
     let mut cluster = Cluster::with_three_voters();
     let learner = cluster.join("n4").0;
     assert_eq!(cluster.driver(learner).role().leader, Some(NodeId(1)));

@@ -29,7 +29,7 @@ async fn appends(node: &Node, envelopes: Vec<proto::Envelope>) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn garbage_on_the_port_harms_nobody() {
+async fn garbage_on_the_port_is_harmless() {
     let (node_1, mut node_2) = pair();
     node_1.send(Lane::Append, 2, "before");
     assert_eq!(node_2.next_text().await, "before");
@@ -54,7 +54,7 @@ async fn garbage_on_the_port_harms_nobody() {
 }
 
 #[tokio::test]
-async fn what_is_no_envelope_ends_its_stream() {
+async fn an_invalid_envelope_ends_its_stream() {
     let mut node_2 = Node::start(2);
     let valid = || encode(envelope(1, 2, "sound"), None);
     let no_cluster = proto::Envelope {
@@ -79,7 +79,7 @@ async fn what_is_no_envelope_ends_its_stream() {
 }
 
 #[tokio::test]
-async fn an_envelope_too_large_is_refused_and_counted() {
+async fn an_oversized_envelope_is_rejected_and_counted() {
     let (node_1, mut node_2) = pair();
     let huge = encode(envelope(1, 2, pattern(MAX_WIRE_BYTES)), None);
     assert_eq!(appends(&node_2, vec![huge]).await, Some(Code::OutOfRange));
@@ -89,7 +89,7 @@ async fn an_envelope_too_large_is_refused_and_counted() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_does_not_add_up_is_refused() {
+async fn an_inconsistent_snapshot_is_rejected() {
     let mut node_2 = Node::start(2);
     let snapshot = || chunks(envelope(1, 2, pattern(3 * SNAPSHOT_CHUNK_BYTES)));
     let mut oversized: Vec<_> = snapshot().collect();
@@ -126,7 +126,7 @@ impl<I: Iterator<Item = proto::SnapshotChunk> + Send + 'static> CycleData for I 
 }
 
 #[tokio::test]
-async fn only_so_many_snapshots_are_received_at_once() {
+async fn concurrent_incoming_snapshots_are_limited() {
     let node_2 = Node::start(2);
     let stalled = || stream::pending::<proto::SnapshotChunk>();
     let mut open = Vec::new();

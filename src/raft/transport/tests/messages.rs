@@ -132,7 +132,7 @@ async fn a_full_append_queue_does_not_delay_heartbeats() {
 }
 
 #[tokio::test]
-async fn a_message_too_large_is_lost_counted_and_reported() {
+async fn an_oversized_message_is_dropped_counted_and_reported() {
     let (mut node_1, mut node_2) = pair();
     node_1.send(Lane::Heartbeat, 2, pattern(MAX_HEARTBEAT_BYTES + 1));
     node_1.send(Lane::Append, 2, pattern(MAX_APPEND_BYTES + 1));
@@ -144,7 +144,7 @@ async fn a_message_too_large_is_lost_counted_and_reported() {
 }
 
 #[tokio::test]
-async fn a_full_inbox_loses_messages_and_not_the_stream() {
+async fn a_full_inbox_drops_messages_but_keeps_the_stream() {
     let (node_1, mut node_2) = pair();
     node_2.is_full.store(true, Ordering::SeqCst);
     node_1.send(Lane::Append, 2, "lost");
@@ -159,7 +159,7 @@ async fn a_full_inbox_loses_messages_and_not_the_stream() {
 }
 
 #[tokio::test]
-async fn a_refused_sender_learns_why_and_no_other_does() {
+async fn only_the_rejected_sender_receives_the_reason() {
     let (mut node_1, mut node_2) = pair();
     let mut same_id = Node::start(1);
     same_id.set_peers(&[(2, node_2.address)]);

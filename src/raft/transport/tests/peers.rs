@@ -18,7 +18,7 @@ async fn send_until_delivered(from: &Node, to: &mut Node) {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_down_is_reported_and_found_when_it_is_back() {
+async fn a_peer_that_is_down_is_reported_and_reconnected_when_it_returns() {
     let (mut node_1, address) = (Node::start(1), unused_address());
     node_1.set_peers(&[(2, address)]);
     node_1.send(Lane::Heartbeat, 2, "a");
@@ -46,7 +46,7 @@ async fn a_message_to_an_unknown_address_is_reported() {
 }
 
 #[tokio::test]
-async fn a_peer_that_moved_is_connected_to_anew() {
+async fn a_peer_is_reconnected_at_its_new_address() {
     let (node_1, mut node_2) = pair();
     node_1.send(Lane::Append, 2, "here");
     assert_eq!(node_2.next_text().await, "here");
@@ -76,7 +76,7 @@ async fn a_restarted_peer_announces_its_new_address_by_itself() {
 }
 
 #[tokio::test]
-async fn an_address_from_another_cluster_is_not_believed() {
+async fn an_address_from_another_cluster_is_ignored() {
     let (mut node_1, mut node_2) = pair();
     let mut foreign_node = Node::start(2);
     foreign_node.set_peers(&[(1, node_1.address)]);
@@ -93,7 +93,7 @@ async fn an_address_from_another_cluster_is_not_believed() {
 }
 
 #[tokio::test]
-async fn a_node_that_the_state_lacks_is_sent_nothing_more() {
+async fn sending_stops_to_a_node_missing_from_the_state() {
     let (mut node_1, mut node_2) = pair();
     send_until_delivered(&node_1, &mut node_2).await;
     node_1.set_peers(&[]);
@@ -108,7 +108,7 @@ async fn a_node_that_the_state_lacks_is_sent_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
+async fn a_peer_that_accepts_but_never_responds_is_unreachable() {
     // The kernel completes the TCP handshake, but no server responds.
     let silent = listen((LOOPBACK, 0).into(), "Raft", BACKLOG).unwrap();
     let mut node_1 = Node::start(1);
@@ -119,7 +119,7 @@ async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
 }
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_noticed_by_its_pings() {
+async fn pings_detect_an_unresponsive_peer() {
     let (mut node_1, mut node_2) = pair();
     let (proxy, _accepted_rx) = Proxy::to(node_2.address, usize::MAX).await;
     node_1.set_peers(&[(2, proxy.address)]);
@@ -133,7 +133,7 @@ async fn a_peer_that_falls_silent_is_noticed_by_its_pings() {
 }
 
 #[tokio::test]
-async fn losses_in_quick_succession_are_few_reports() {
+async fn reports_of_rapid_losses_are_coalesced() {
     let mut node_1 = Node::start(1);
     node_1.set_peers(&[(2, unused_address())]);
     let started_at = tokio::time::Instant::now();
@@ -158,7 +158,7 @@ async fn losses_in_quick_succession_are_few_reports() {
 }
 
 #[tokio::test]
-async fn connections_leave_from_the_nodes_own_address() {
+async fn connections_use_the_nodes_own_source_address() {
     let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
     let address = Address::from(listener.local_addr().unwrap());
     let source_ip = Ipv4Addr::new(127, 0, 0, 9);

@@ -12,7 +12,7 @@ fn sent(to: u64, is_delivered: bool) -> Report {
 }
 
 #[tokio::test]
-async fn a_large_snapshot_arrives_whole_and_is_reported() {
+async fn a_large_snapshot_arrives_intact_and_is_reported() {
     let (mut node_1, mut node_2) = pair();
     let snapshot = envelope(1, 2, pattern(5 * MIB + 17));
     node_1.transport.send(Lane::Snapshot, snapshot.clone());
@@ -58,7 +58,7 @@ async fn a_snapshot_that_cannot_be_sent_is_reported_as_failed() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_raft_does_not_take_is_reported_as_failed() {
+async fn a_snapshot_that_raft_does_not_accept_is_reported_as_failed() {
     let (mut node_1, node_2) = pair();
     node_2.is_full.store(true, Ordering::SeqCst);
     node_1.send(Lane::Snapshot, 2, pattern(MIB));

@@ -93,7 +93,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn answers_survive_any_division_into_frames(
+    fn responses_survive_any_division_into_frames(
         lengths in prop::collection::vec(prop_oneof![30 => 0..200usize, 2 => 4_080..4_130usize, 1 => 0..5 * CHUNK_BYTES], 0..99),
         frame_bytes in prop_oneof![7..99usize, 99..MAX_MESSAGE_BYTES],
     ) {

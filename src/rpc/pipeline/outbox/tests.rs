@@ -61,7 +61,7 @@ fn with_cancellation(items: usize) -> (Outbox<Message>, OutboxStream<Message>) {
 }
 
 #[tokio::test]
-async fn what_nobody_wants_any_more_is_not_sent_and_makes_no_empty_message() {
+async fn cancelled_items_are_not_sent_and_cause_no_empty_message() {
     let (outbox, mut sending) = with_cancellation(2);
     outbox.push_all([1, 3, 5, 6, 8, 7]);
     assert_eq!(sending.next().await, Some(Message(0, vec![6])));
@@ -74,7 +74,7 @@ async fn what_nobody_wants_any_more_is_not_sent_and_makes_no_empty_message() {
 }
 
 #[tokio::test]
-async fn however_many_lose_interest_the_queue_holds_twice_what_is_wanted() {
+async fn cancellations_grow_the_queue_to_at_most_twice_its_live_items() {
     let (outbox, _sending) = with_cancellation(2);
     outbox.push_all((0..3_000).map(|item| item * 2));
     for _ in 0..100_000 {
@@ -85,7 +85,7 @@ async fn however_many_lose_interest_the_queue_holds_twice_what_is_wanted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_newest_go_first_while_a_backlog_lasts() {
+async fn the_queue_is_lifo_during_a_backlog() {
     let (outbox, mut sending) = with_cancellation(2);
     outbox.push_all([2, 4, 6, 8, 10, 12, 14, 16]);
     assert_eq!(sending.next().await, Some(Message(0, vec![2, 4])));
@@ -99,7 +99,7 @@ async fn the_newest_go_first_while_a_backlog_lasts() {
 }
 
 #[tokio::test]
-async fn what_waits_goes_in_one_message_within_its_bounds() {
+async fn queued_items_are_batched_within_the_message_limits() {
     let (outbox, mut sending) = pair(3, 100);
     assert!(outbox.push_all([1, 2, 3, 4]));
     assert_eq!(sending.next().await, Some(Message(0, vec![1, 2, 3])));
@@ -132,7 +132,7 @@ async fn a_waiting_stream_is_woken_by_items_pings_and_the_end() {
 }
 
 #[tokio::test]
-async fn neither_a_ping_nor_the_news_of_a_stop_waits_behind_items() {
+async fn pings_and_shutdown_notices_bypass_queued_items() {
     let (outbox, mut sending) = pair(1, 100);
     outbox.push_all([1, 2, 3]);
     outbox.ping(7);
@@ -143,7 +143,7 @@ async fn neither_a_ping_nor_the_news_of_a_stop_waits_behind_items() {
 }
 
 #[tokio::test]
-async fn a_recall_goes_at_once_and_takes_the_place_of_one_that_waits() {
+async fn a_recall_is_sent_at_once_and_replaces_a_pending_one() {
     let (outbox, mut sending) = pair(1, 100);
     let numbers = [7, 8].map(|hash| outbox.recall(KeyHash(hash)));
     assert_eq!(numbers, [1, 2]);
@@ -154,7 +154,7 @@ async fn a_recall_goes_at_once_and_takes_the_place_of_one_that_waits() {
 }
 
 #[tokio::test]
-async fn long_items_go_one_after_the_other_in_parts_beside_whatever_is_short() {
+async fn large_items_are_sent_sequentially_in_parts_interleaved_with_small_ones() {
     let (outbox, mut sending) = with_budget((10, 100), MAX, true);
     outbox.push_all([525, 1, 220, 99, 2, 200]);
     outbox.ping(7);
@@ -191,7 +191,7 @@ async fn a_pusher_waits_until_enough_is_sent_or_the_reader_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_needs_room_waits_for_a_reader_that_reads_and_for_no_other() {
+async fn backpressure_waits_only_for_a_reader_that_makes_progress() {
     let (outbox, mut sending) = with_budget((1, HALF), 2 * HALF, false);
     outbox.push_all([HALF / 2; 4]);
     assert_eq!(outbox.push_in_turn(HALF).await, Err(HALF), "reader stalled");

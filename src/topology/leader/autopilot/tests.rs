@@ -339,7 +339,7 @@ fn state(members: &[MemberOptions], is_assigned: bool) -> State {
 }
 
 #[test]
-fn each_case_has_the_steps_in_its_file() {
+fn each_case_produces_the_steps_in_its_file() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/autopilot");
     let mut count = 0;
     for file in std::fs::read_dir(&directory).expect("the test data directory exists") {

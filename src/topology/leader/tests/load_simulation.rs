@@ -223,7 +223,7 @@ fn a_member_returns_once_its_peers_are_as_slow() {
 }
 
 #[test]
-fn a_drain_that_saturates_the_peers_is_repeated_ever_more_rarely() {
+fn a_drain_that_saturates_the_peers_is_repeated_with_backoff() {
     for seed in 0..SEEDS / 2 {
         let mut world = World::new(seed);
         let starved = world.roles()[1];

@@ -62,7 +62,7 @@ fn has_failover(effects: &[Effect]) -> bool {
 }
 
 #[test]
-fn a_member_that_a_removal_takes_down_gets_no_lease_meanwhile() {
+fn a_member_gets_no_lease_while_a_removal_fails_it_over() {
     let (mut harness, check) = removal_of_restarted_member();
     let step = harness.confirm(check);
     assert!(has_failover(&step), "{step:?}");
@@ -81,7 +81,7 @@ fn a_member_that_a_removal_takes_down_gets_no_lease_meanwhile() {
 }
 
 #[test]
-fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
+fn a_removal_does_not_fail_over_a_member_with_a_lease() {
     let (mut harness, check) = removal_of_restarted_member();
     let response = renew_restarted_member(&mut harness);
     assert!(
@@ -114,7 +114,7 @@ fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
 }
 
 #[test]
-fn a_new_leader_takes_nobody_down_whom_the_one_before_may_have_given_a_lease() {
+fn a_new_leader_fails_over_no_member_that_may_hold_a_lease_from_its_predecessor() {
     let (mut harness, _) = removal_of_restarted_member();
     harness.standing.leads = Some(6);
     harness.turn(Event::Changed);

@@ -144,7 +144,7 @@ fn an_empty_member_is_compared_by_the_work_test_of_all() {
 }
 
 #[test]
-fn a_member_that_is_slow_only_under_load_is_restored_ever_more_rarely() {
+fn a_member_that_is_slow_only_under_load_is_restored_with_backoff() {
     let mut harness = Harness::new(3);
     let mut drains = Vec::new();
     for half_second in 0..9 * HALF_SECONDS_PER_MINUTE {

@@ -38,7 +38,7 @@ fn set(harness: &mut Harness, lease_ms: u64, down_ms: u64) {
 }
 
 #[test]
-fn a_shorter_down_time_is_proposed_once_the_older_leases_are_over_and_only_then() {
+fn a_shorter_down_time_is_proposed_only_after_older_leases_expire() {
     let mut harness = harness();
     set(&mut harness, 4_000, 6_000);
     harness.renew(&[1, 2, 3]);
@@ -61,7 +61,7 @@ fn a_shorter_down_time_is_proposed_once_the_older_leases_are_over_and_only_then(
 }
 
 #[test]
-fn a_fail_over_comes_before_it() {
+fn a_failover_precedes_lowering_the_down_time() {
     let mut harness = harness();
     set(&mut harness, 4_000, 6_000);
     set(&mut harness, 1_000, 2_000);

@@ -30,7 +30,7 @@ fn granted(leases: &mut LeaseTable, now: u64, state: &State, members: &[u64]) ->
 }
 
 #[test]
-fn a_lease_is_as_long_as_its_grant_says() {
+fn a_lease_has_the_duration_of_its_grant() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
     // (send time, lease duration, expected expiry)
     let table = [
@@ -50,7 +50,7 @@ fn a_lease_is_as_long_as_its_grant_says() {
 }
 
 #[test]
-fn a_short_lease_is_renewed_more_often_and_waited_for_less_long() {
+fn a_short_lease_has_a_shorter_renewal_interval_and_wait() {
     // (lease duration, renewal interval, renewal timeout)
     let table = [
         (1_000, 250, 1_000),
@@ -74,7 +74,7 @@ fn a_short_lease_is_renewed_more_often_and_waited_for_less_long() {
 }
 
 #[test]
-fn of_grants_that_wait_for_one_epoch_the_latest_counts() {
+fn the_latest_pending_grant_for_an_epoch_wins() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
     for (sent_at, epoch) in [(100, 4), (600, 4), (200, 4), (700, 5)] {
         lease.granted(&grant(sent_at, epoch), Millis(800));
@@ -85,7 +85,7 @@ fn of_grants_that_wait_for_one_epoch_the_latest_counts() {
 }
 
 #[test]
-fn a_member_is_down_after_the_down_time_in_force() {
+fn a_member_is_down_after_the_effective_down_time() {
     let mut state = cluster(3);
     let mut leases = leases(&state, &[1, 2, 3]);
     round(&mut leases, 2_900, &state, &[1, 2]);
@@ -100,7 +100,7 @@ fn a_member_is_down_after_the_down_time_in_force() {
 }
 
 #[test]
-fn the_down_time_is_lowered_once_every_longer_lease_is_over() {
+fn the_down_time_is_lowered_once_every_longer_lease_has_expired() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
     let mut leases = LeaseTable::default();
@@ -147,7 +147,7 @@ fn a_new_leader_lowers_the_down_time_one_down_time_after_its_first_commit() {
 }
 
 #[test]
-fn times_that_are_set_again_are_waited_for_anew() {
+fn setting_the_timing_again_restarts_the_wait() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
     set(&mut state, 1_000, 2_000);
@@ -164,7 +164,7 @@ fn times_that_are_set_again_are_waited_for_anew() {
 
 /// The settled epoch never regresses: expired leases from previous leaders stay expired.
 #[test]
-fn a_longer_down_time_takes_nothing_back() {
+fn a_longer_down_time_does_not_unsettle_epochs() {
     let mut state = cluster(3);
     let mut leases = leases(&state, &[1, 2, 3]);
     round(&mut leases, 3_000, &state, &[1, 2, 3]);
@@ -181,6 +181,6 @@ fn a_longer_down_time_takes_nothing_back() {
 }
 
 #[test]
-fn times_that_nobody_has_set_are_the_default() {
+fn unset_timing_uses_the_defaults() {
     assert_eq!(cluster(1).timing(), Timing::default());
 }

@@ -72,7 +72,7 @@ fn all_standbys_of_a_lost_zone_lose_their_copies_in_one_step() {
 }
 
 #[test]
-fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
+fn an_unresponsive_standby_loses_only_its_copies_from_that_owner() {
     let mut state = cluster_with_copies();
     let total_copies = |state: &State| {
         let with_copies = state
@@ -109,7 +109,7 @@ fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
 }
 
 #[test]
-fn a_standby_that_is_unheard_again_gets_no_copies_for_longer() {
+fn a_repeatedly_unresponsive_standby_gets_no_copies_for_longer() {
     let mut state = cluster_with_copies();
     let mut scheduler = MoveTracker::default();
     let mut now = 0;

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn somebody_may_order_the_next_version() {
+    fn an_audited_command_can_finalize_the_next_version() {
         let mut first = named("n1");
         (first.version, first.cluster_name) = (COMMAND_VERSION + 1, Some("east".into()));
         let mut state = State::found(BootstrapParams {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_is_noted_with_who_and_what_is_refused_is_not() {
+    fn applied_commands_are_audited_with_their_actor_and_refused_ones_are_not() {
         let mut state = cluster(2);
         let before = state.audit().len();
         state

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_accepted_restore_resets_groups_and_voids_earlier_observations() {
+    fn an_accepted_restore_resets_groups_and_invalidates_earlier_observations() {
         let mut state = state();
         state.apply(&observe_command(1, 3, 0)).unwrap();
         state.apply(&ACCEPT_RESTORE).unwrap();

@@ -245,7 +245,7 @@ fn hex(bytes: &[u8]) -> String {
 /// Each line of `tests/data/commands_v1.txt` has a command's name and its bytes. Frozen, because logs contain
 /// them. Written by `GCACHE_BLESS=1 cargo test golden`.
 #[test]
-fn golden_commands_hold() {
+fn commands_match_the_golden_encodings() {
     let mut rendered = String::from(
         "# Encoded commands of version 1. Frozen: logs hold them.\n\
          # Bless: GCACHE_BLESS=1 cargo test golden\n",
@@ -261,7 +261,7 @@ fn golden_commands_hold() {
 /// `tests/data/state_v1.txt` has a state's hash and its encoding, 32 bytes per line. Frozen, because snapshots contain
 /// these bytes. Written by `GCACHE_BLESS=1 cargo test golden`.
 #[test]
-fn golden_states_hold() {
+fn states_match_the_golden_encodings() {
     let mut state = state();
     state
         .members
@@ -282,7 +282,7 @@ fn golden_states_hold() {
 }
 
 #[test]
-fn the_golden_state_has_something_in_every_field() {
+fn the_golden_state_sets_every_field() {
     let wire = state::to_wire(&state());
     let table = wire.table.unwrap();
     for column in [
@@ -306,7 +306,7 @@ fn the_golden_state_has_something_in_every_field() {
 }
 
 #[test]
-fn a_later_version_stops_and_names_itself() {
+fn a_later_version_stops_decoding_and_is_reported() {
     let later = pb::CommandEnvelope {
         version: COMMAND_VERSION + 1,
         command: None,
@@ -354,7 +354,7 @@ fn a_newer_field_of_a_group_needs_a_newer_version() {
 
 /// A state without copies is encoded as it was before copies existed.
 #[test]
-fn a_state_keeps_copies_and_since_when() {
+fn a_state_keeps_copies_and_their_start_epoch() {
     let mut state = state();
     let table = state::to_wire(&state).table.unwrap();
     assert_eq!((table.copies_since, table.copies_kept), (None, None));
@@ -417,7 +417,7 @@ fn unknown_fields_are_not_skipped() {
 }
 
 #[test]
-fn a_state_that_no_command_leads_to_is_malformed() {
+fn an_unreachable_state_is_malformed() {
     let is_malformed = |corrupt: &dyn Fn(&mut pb::State)| {
         let mut wire = state::to_wire(&state());
         corrupt(&mut wire);
@@ -472,7 +472,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_commands_are_refused_or_canonical(
+    fn corrupted_commands_are_rejected_or_canonical(
         command_index in any::<prop::sample::Index>(),
         offset in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -488,7 +488,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_states_are_refused_or_sound(offset in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn corrupted_states_are_rejected_or_valid(offset in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = state().encode().to_vec();
         let offset = offset.index(bytes.len());
         bytes[offset] = byte;

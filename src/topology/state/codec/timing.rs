@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_keeps_the_times_that_were_set() {
+    fn a_state_keeps_its_timing() {
         let state = state();
         assert_eq!(State::decode(&state.encode()), Ok(state.clone()));
         let lowered = State {
@@ -79,14 +79,14 @@ mod tests {
     }
 
     #[test]
-    fn a_state_without_them_is_encoded_as_before_they_existed() {
+    fn a_state_without_timing_keeps_its_earlier_encoding() {
         let state = cluster(1);
         assert_eq!(to_wire(&state.timing()), None);
         assert_eq!(State::decode(&state.encode()), Ok(state));
     }
 
     #[test]
-    fn times_that_no_command_leads_to_are_malformed() {
+    fn unreachable_timing_is_malformed() {
         type Corruption = (&'static str, fn(&mut State));
         let corrupt: [Corruption; 7] = [
             ("an old version", |state| state.version = 2),

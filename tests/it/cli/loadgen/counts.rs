@@ -10,7 +10,7 @@ use crate::harness::setup::{ROWS, Setup};
 use crate::testkit::process::Ended;
 
 #[tokio::test]
-async fn what_loadgen_counts_and_verifies_at_one_cluster() {
+async fn loadgen_counts_and_verifies_against_one_cluster() {
     claims!(Cluster::start(Setup::default()).await;
         an_open_loop_counts_what_the_frontends_count,
         a_closed_loop_counts_what_the_frontends_count,

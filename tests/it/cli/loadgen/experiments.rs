@@ -106,7 +106,7 @@ fn strings(value: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_experiment_kills_a_process_begins_it_again_and_tells_what_clients_saw() {
+async fn an_experiment_kills_and_restarts_a_process_and_reports_what_clients_saw() {
     let cluster = Cluster::start(Setup::default()).await;
     let scenario = KILLED.replacen('\n', GROUPS, 1);
     std::fs::write(cluster.folder().join("killed.toml"), scenario).unwrap();
@@ -159,7 +159,7 @@ async fn an_experiment_kills_a_process_begins_it_again_and_tells_what_clients_sa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_that_does_not_hold_is_refuted_and_ends_the_experiment_with_1() {
+async fn a_refuted_claim_makes_the_experiment_exit_1() {
     let dev = Dev::start(&[]).await;
     let scenario = CROWD.replacen('\n', GROUPS, 1);
     std::fs::write(dev.folder.path().join("crowd.toml"), scenario).unwrap();

@@ -6,7 +6,7 @@ use super::run;
 use crate::cli::bad_input::{assert_usage, run_in};
 
 #[tokio::test]
-async fn nobody_to_ask_is_told_at_once_with_1() {
+async fn an_unreachable_target_exits_1_immediately() {
     let folder = tempfile::tempdir().unwrap();
     let ended = run(
         folder.path(),
@@ -61,7 +61,7 @@ fn files() -> TempDir {
 }
 
 #[tokio::test]
-async fn wrong_flags_exit_2_and_say_what_would_be_right() {
+async fn invalid_flags_exit_2_and_suggest_a_remedy() {
     let files = files();
     let verify = "--verify-with memory:rows.csv";
     for (args, told) in [

@@ -83,7 +83,7 @@ async fn a_stall_shows_in_the_p99_of_an_open_loop_and_hides_in_a_closed_one() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_not_answered_is_counted_by_its_cause_and_the_run_goes_on() {
+async fn an_unanswered_request_is_counted_by_cause_and_the_run_continues() {
     let folder = tempfile::tempdir().unwrap();
     let (address, _) = server(10, Duration::from_hours(1)).await;
     let args = format!(
@@ -96,7 +96,7 @@ async fn a_request_that_is_not_answered_is_counted_by_its_cause_and_the_run_goes
 }
 
 #[tokio::test]
-async fn requests_that_found_no_connection_until_the_end_are_told() {
+async fn requests_that_never_got_a_connection_are_reported() {
     let folder = tempfile::tempdir().unwrap();
     let (address, _) = server(5, Duration::from_hours(1)).await;
     let args = format!(
@@ -111,7 +111,7 @@ async fn requests_that_found_no_connection_until_the_end_are_told() {
 }
 
 #[tokio::test]
-async fn a_server_that_closes_or_babbles_is_told_apart() {
+async fn a_closed_connection_and_a_malformed_response_are_distinguished() {
     let folder = tempfile::tempdir().unwrap();
     for (reply, cause) in [
         (&b""[..], "closed"),
@@ -151,7 +151,7 @@ async fn a_server_that_closes_or_babbles_is_told_apart() {
 }
 
 #[tokio::test]
-async fn an_interrupt_ends_the_run_soon_and_it_is_reported() {
+async fn an_interrupt_stops_the_run_promptly_and_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     for (signal, pacing) in [
         (Signal::SIGINT, "--rate 1000"),

@@ -157,7 +157,7 @@ async fn the_reader_displaces_idle_connections_to_stay_within_the_budget() {
 }
 
 #[tokio::test]
-async fn a_changes_url_with_several_hosts_passes_over_a_former_primary() {
+async fn a_changes_url_with_several_hosts_skips_a_former_primary() {
     let options = Options {
         sql: SQL,
         ..Options::default()

@@ -110,7 +110,7 @@ pub(super) fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
 }
 
 #[test]
-fn no_history_of_statements_breaks_a_promise() {
+fn no_history_of_statements_violates_a_guarantee() {
     super::assert_no_violation(run, HISTORIES, &EXPECTED);
 }
 

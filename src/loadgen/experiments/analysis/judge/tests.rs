@@ -148,7 +148,7 @@ fn a_debug_build_is_judged_on_everything_but_latency() {
 }
 
 #[test]
-fn steps_are_judged_by_what_was_done() {
+fn steps_are_judged_by_their_action() {
     let record = Record {
         steps: vec![
             step("", 9_999, None),
@@ -214,7 +214,7 @@ fn stages_are_judged_against_the_first_unless_nodes_were_idle() {
 }
 
 #[test]
-fn a_lost_node_and_a_minority_are_judged_by_what_others_saw() {
+fn a_lost_node_and_a_minority_are_judged_by_the_other_nodes_observations() {
     let lost = Wave {
         action: "kill-follower".into(),
         keys: 40,

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_server_refuses_is_tried_again_one_by_one() {
+    fn connections_that_the_server_refused_are_retried_one_at_a_time() {
         let (mut lane_limit, now) = (LaneLimit::new(8), Instant::now());
         assert!(!lane_limit.try_grow(now + INCREASE_INTERVAL));
         assert!(!lane_limit.shrink(0, now), "no connection is open");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn another_bound_counts_at_once_and_what_the_server_allows_still_counts() {
+    fn a_new_limit_applies_at_once_and_the_servers_limit_still_holds() {
         let (mut lane_limit, now) = (LaneLimit::new(8), Instant::now());
         for (limit, current) in [(3, 3), (6, 6), (0, 1), (8, 8)] {
             lane_limit.configure(limit, now);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_has_come_back_gets_twice_as_many_lanes_each_time_unless_it_is_slow() {
+    fn a_recovered_server_doubles_its_lanes_each_time_unless_it_is_slow() {
         let (mut lane_limit, mut now) = (LaneLimit::new(12), Instant::now());
         lane_limit.record_latency(Duration::from_millis(2));
         lane_limit.begin_slow_start(0, now);

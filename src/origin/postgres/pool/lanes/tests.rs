@@ -208,7 +208,7 @@ fn a_lane_carries_depth_statements_and_the_emptiest_is_taken_first() {
 }
 
 #[test]
-fn who_comes_first_is_served_first() {
+fn waiters_are_served_in_fifo_order() {
     let mut pool = TestPool::new(1, 1);
     let mut slot = pool.acquire(0);
     let mut calls: VecDeque<_> = (0..3).map(|_| pool.pending(0)).collect();
@@ -222,7 +222,7 @@ fn who_comes_first_is_served_first() {
 }
 
 #[test]
-fn nobody_is_woken_for_whom_there_is_no_place() {
+fn no_waiter_is_woken_without_a_free_slot() {
     let mut pool = TestPool::new(1, 2);
     let first = pool.acquire(0);
     let second = pool.acquire(0);
@@ -270,7 +270,7 @@ fn a_waiting_group_gets_a_lane_of_a_busy_one_which_never_pauses() {
 }
 
 #[test]
-fn busy_groups_end_up_with_equal_parts() {
+fn busy_groups_converge_to_equal_shares() {
     let mut pool = TestPool::new(8, 2);
     let mut slots: Vec<VecDeque<FakeSlot>> = vec![VecDeque::new(), VecDeque::new()];
     let mut calls: Vec<VecDeque<Call>> = vec![VecDeque::new(), VecDeque::new()];
@@ -296,7 +296,7 @@ fn busy_groups_end_up_with_equal_parts() {
 }
 
 #[test]
-fn lanes_go_round_among_more_groups_than_lanes() {
+fn lanes_rotate_among_more_groups_than_lanes() {
     let mut pool = TestPool::new(2, 2);
     let mut turns = [0; 5];
     let mut calls: Vec<Call> = Vec::new();
@@ -331,7 +331,7 @@ fn lanes_go_round_among_more_groups_than_lanes() {
 }
 
 #[test]
-fn a_lane_promised_to_a_starving_group_takes_nobody_more() {
+fn a_lane_reserved_for_a_starving_group_accepts_no_more_statements() {
     let mut pool = TestPool::new(1, 4);
     let slot = pool.acquire(0);
     let starving = pool.pending(1);
@@ -359,7 +359,7 @@ fn a_lane_that_is_opened_while_another_group_starves_serves_its_waiters_and_ends
 }
 
 #[test]
-fn a_backlog_does_not_go_before_a_group_that_comes_later() {
+fn a_backlog_does_not_take_priority_over_a_later_group() {
     let mut pool = TestPool::new(1, 1);
     let slot = pool.acquire(0);
     let backlog = [pool.pending(0), pool.pending(0)];
@@ -379,7 +379,7 @@ fn a_backlog_does_not_go_before_a_group_that_comes_later() {
 }
 
 #[test]
-fn one_starving_group_costs_one_lane_the_oldest() {
+fn one_starving_group_reclaims_only_the_oldest_lane() {
     let mut pool = TestPool::new(2, 2);
     let (older, newer) = (pool.acquire(0), pool.acquire(1));
     let starving = pool.pending(2);
@@ -393,7 +393,7 @@ fn one_starving_group_costs_one_lane_the_oldest() {
 }
 
 #[test]
-fn the_lane_that_is_free_first_is_the_one_to_go() {
+fn the_first_idle_lane_is_reclaimed() {
     let mut pool = TestPool::new(3, 3);
     let other = pool.acquire(9);
     let mut slots: Vec<_> = (0..4).map(|_| pool.acquire(0)).collect();
@@ -442,7 +442,7 @@ fn a_failed_open_fails_its_caller_and_lets_the_next_one_try() {
 }
 
 #[test]
-fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
+fn a_dropped_call_releases_its_slot_in_any_state() {
     let mut pool = TestPool::new(1, 2);
     // Cancel before the first poll, during `open`, and between the grant of a new lane and the next poll.
     drop(pool.call(0));
@@ -474,7 +474,7 @@ fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
 }
 
 #[test]
-fn a_condemned_lane_takes_nobody_and_goes_with_its_last_statement() {
+fn a_retired_lane_accepts_no_statements_and_closes_after_its_last() {
     let mut pool = TestPool::new(1, 4);
     let (first, second) = (pool.acquire(0), pool.acquire(0));
     assert_eq!(first.id, second.id);

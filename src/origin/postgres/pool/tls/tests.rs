@@ -189,7 +189,7 @@ async fn connect(tls: Option<Arc<ServerConfig>>, host: &str, query: &str) -> Res
 }
 
 #[tokio::test]
-async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
+async fn each_mode_accepts_and_rejects_the_expected_servers() {
     let (trusted_ca, untrusted_ca) = (TestCa::new("ours"), TestCa::new("theirs"));
     let root = trusted_ca.file();
     let root = format!("sslrootcert={}", root.path().display());
@@ -251,7 +251,7 @@ async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
 }
 
 #[tokio::test]
-async fn the_systems_authorities_do_not_vouch_for_ours() {
+async fn system_cas_do_not_verify_a_private_certificate() {
     let server = TestCa::new("ours").issue(&["db.test"], false);
     let query = "sslmode=verify-full";
     let tls = url::parse(&format!("postgres://h?{query}")).unwrap().tls;
@@ -265,7 +265,7 @@ async fn the_systems_authorities_do_not_vouch_for_ours() {
 }
 
 #[tokio::test]
-async fn only_prefer_goes_on_with_a_server_that_has_no_tls() {
+async fn only_prefer_falls_back_to_plaintext() {
     let root = TestCa::new("ours").file();
     let root = root.path().display();
     for query in ["sslmode=disable", "sslmode=prefer", NO_TLS_PARAMETERS] {
@@ -279,7 +279,7 @@ async fn only_prefer_goes_on_with_a_server_that_has_no_tls() {
 }
 
 #[tokio::test]
-async fn a_certificate_without_its_key_is_refused_even_where_any_certificate_will_do() {
+async fn a_certificate_without_its_key_is_rejected_even_without_verification() {
     let ca = TestCa::new("ours");
     let mut mismatched = ca.issue(&["db.test"], false);
     mismatched.key = ca.issue(&["db.test"], false).key;
@@ -298,7 +298,7 @@ async fn a_certificate_without_its_key_is_refused_even_where_any_certificate_wil
 }
 
 #[tokio::test]
-async fn any_authority_of_a_bundle_vouches() {
+async fn any_ca_in_a_bundle_is_trusted() {
     let cas: Vec<_> = (0..120)
         .map(|number| TestCa::new(&number.to_string()))
         .collect();
@@ -331,7 +331,7 @@ fn failure(path: &Path) -> TlsError {
 }
 
 #[test]
-fn a_root_that_is_no_root_is_named() {
+fn an_invalid_root_certificate_is_reported() {
     let good = TestCa::new("ours").certificate.pem();
     let dir = tempfile::tempdir().unwrap();
     for path in [dir.path(), &dir.path().join("absent.pem")] {
@@ -358,7 +358,7 @@ fn a_root_that_is_no_root_is_named() {
 }
 
 #[test]
-fn a_machine_without_authorities_is_an_error() {
+fn missing_system_cas_are_an_error() {
     let error = system_roots(CertificateResult::default()).unwrap_err();
     assert!(matches!(error, TlsError::NoSystemRoots { .. }), "{error}");
     let mut native_certs = CertificateResult::default();

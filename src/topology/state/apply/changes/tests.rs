@@ -433,7 +433,7 @@ fn invalid_options_are_refused() {
 }
 
 #[test]
-fn a_snapshot_that_no_commands_lead_to_is_refused() {
+fn a_snapshot_of_an_unreachable_state_is_rejected() {
     let corruptions: [fn(&mut State); 7] = [
         |state| state.version = FOLLOW_VERSION - 1,
         |state| state.changes.groups.clear(),
@@ -452,7 +452,7 @@ fn a_snapshot_that_no_commands_lead_to_is_refused() {
 
 /// Frozen, because logs and snapshots contain these bytes. Written by `GCACHE_BLESS=1 cargo test golden`.
 #[test]
-fn golden_follow_encodings_hold() {
+fn follow_encodings_match_the_golden_values() {
     let mut cluster = Cluster::started();
     let header = cluster.header(A);
     let set_reader = FollowCommand::SetReader {

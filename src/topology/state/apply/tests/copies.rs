@@ -135,7 +135,7 @@ fn only_a_standby_with_copies_inherits_and_only_its_copies() {
 }
 
 #[test]
-fn a_standby_that_comes_back_inherits_nothing_from_before() {
+fn a_returning_standby_inherits_no_earlier_copies() {
     let mut state = cluster_with_copies();
     let first = copies(&state).stamp().unwrap();
     assign(&mut state, 1, 3);
@@ -148,7 +148,7 @@ fn a_standby_that_comes_back_inherits_nothing_from_before() {
 }
 
 #[test]
-fn copies_are_taken_away_and_given_back_as_new_ones() {
+fn revoked_copies_are_restored_as_new_ones() {
     let mut state = cluster_with_copies();
     let since = copies(&state).since;
     let run = |since, are_kept| {

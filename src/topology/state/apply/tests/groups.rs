@@ -26,7 +26,7 @@ fn generation(state: &State, name: &str) -> (u32, u32) {
 }
 
 #[test]
-fn another_source_voids_entries_and_other_freshness_does_not() {
+fn a_source_change_invalidates_entries_and_a_freshness_change_does_not() {
     let mut state = cluster(1);
     let change = set(
         &mut state,
@@ -52,7 +52,7 @@ fn another_source_voids_entries_and_other_freshness_does_not() {
 }
 
 #[test]
-fn a_name_that_comes_back_is_another_group() {
+fn a_reused_name_is_a_new_group() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     set(&mut state, &[], &["a"]);
@@ -67,7 +67,7 @@ fn a_name_that_comes_back_is_another_group() {
 }
 
 #[test]
-fn a_reset_is_the_next_generation() {
+fn a_reset_increments_the_generation() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     let by_name = Command::ResetGroup(GroupRef::Name("a".into()));
@@ -91,7 +91,7 @@ fn a_reset_is_the_next_generation() {
 }
 
 #[test]
-fn the_latest_revisions_are_kept_whole() {
+fn the_latest_revisions_are_kept_in_full() {
     let mut state = cluster(1);
     let last = KEPT_REVISIONS as u64 + 4;
     for ttl in 1..=last {
@@ -125,7 +125,7 @@ fn a_change_for_another_revision_is_refused() {
 }
 
 #[test]
-fn a_group_that_is_named_wrongly_is_refused() {
+fn an_invalid_group_name_is_rejected() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
     let valid = || table_spec("t", 60);
@@ -241,7 +241,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
 }
 
 #[test]
-fn groups_are_bounded_in_number_and_in_text() {
+fn groups_are_limited_in_number_and_text_size() {
     let mut state = cluster(1);
     let names: Vec<String> = (0..=MAX_GROUPS).map(|n| format!("g{n}")).collect();
     let command_with_groups = |definition: &GroupDefinition, count: usize| {
@@ -275,7 +275,7 @@ fn groups_are_bounded_in_number_and_in_text() {
 }
 
 #[test]
-fn revisions_with_much_text_are_forgotten_earlier_and_the_same_everywhere() {
+fn large_revisions_are_pruned_earlier_and_deterministically() {
     let mut state = cluster(1);
     let mut other = state.clone();
     let definition =

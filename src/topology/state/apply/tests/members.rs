@@ -22,7 +22,7 @@ fn resume(id: u64, incarnation: u64) -> Resume {
 }
 
 #[test]
-fn a_founder_owns_and_votes_alone() {
+fn a_bootstrap_node_is_the_only_owner_and_voter() {
     let state = cluster(1);
     assert_eq!((state.epoch(), state.revision()), (Epoch(1), 0));
     assert_eq!(state.next_node(), NodeId(2));
@@ -35,7 +35,7 @@ fn a_founder_owns_and_votes_alone() {
 }
 
 #[test]
-fn an_id_is_never_given_twice() {
+fn an_id_is_never_reused() {
     let mut state = cluster(1);
     let before = state.clone();
     assert_eq!(
@@ -64,7 +64,7 @@ fn an_id_is_never_given_twice() {
 }
 
 #[test]
-fn tombstones_are_bounded_and_the_dead_stay_dead() {
+fn tombstones_are_limited_and_removed_members_stay_removed() {
     let mut state = cluster(1);
     let last = KEPT_TOMBSTONES as u64 + 5;
     for id in 2..=last {
@@ -88,7 +88,7 @@ fn tombstones_are_bounded_and_the_dead_stay_dead() {
 }
 
 #[test]
-fn a_join_that_is_sent_twice_is_one_join() {
+fn a_repeated_join_is_idempotent() {
     let mut state = cluster(2);
     let before = state.encode();
     assert_eq!(state.apply(&join(joiner(2))), Ok(Change::Joined(NodeId(2))));
@@ -117,7 +117,7 @@ fn a_join_that_is_sent_twice_is_one_join() {
 }
 
 #[test]
-fn a_join_that_is_sent_again_from_elsewhere_is_the_same_join() {
+fn a_join_repeated_from_another_address_is_idempotent() {
     let mut state = cluster(1);
     apply_change(&mut state, &join(joiner(2)));
     let moved = Joiner {
@@ -315,7 +315,7 @@ fn members_are_bounded() {
 }
 
 #[test]
-fn a_member_resumes_with_a_later_start_only() {
+fn a_member_resumes_only_with_a_later_incarnation() {
     let mut state = cluster(2);
     let moved = |incarnation| {
         let mut moved = resume(2, incarnation);
@@ -367,7 +367,7 @@ fn no_command_sets_a_member_joining() {
 }
 
 #[test]
-fn a_member_is_removed_only_when_nothing_names_it() {
+fn a_member_is_removed_only_when_nothing_refers_to_it() {
     let mut state = cluster(3);
     let remove = Command::RemoveMember(NodeId(3));
     let message = apply_refused(&mut state, &remove).to_string();

@@ -95,7 +95,7 @@ fn a_new_owner_begins_a_tenure_and_a_new_standby_does_not() {
 }
 
 #[test]
-fn a_wrong_plan_is_refused_as_a_whole() {
+fn an_invalid_plan_is_rejected_atomically() {
     let mut state = three_members();
     state.apply(&Command::Join(joiner(4))).unwrap();
     let id = NodeId;
@@ -262,7 +262,7 @@ fn a_move_goes_from_an_owner_to_another_member_that_is_up() {
 }
 
 #[test]
-fn a_failed_member_loses_all_in_one_epoch() {
+fn a_failed_member_loses_all_partitions_in_one_epoch() {
     let mut state = three_members();
     let command = prepare(&state, 3);
     apply_change(&mut state, &command);
@@ -299,7 +299,7 @@ fn a_failed_member_loses_all_in_one_epoch() {
 }
 
 #[test]
-fn a_move_to_a_failed_member_is_given_up() {
+fn a_move_to_a_failed_member_is_aborted() {
     let mut state = three_members();
     let previous = state.table()[P];
     let command = prepare(&state, 3);
@@ -310,7 +310,7 @@ fn a_move_to_a_failed_member_is_given_up() {
 }
 
 #[test]
-fn a_failed_member_is_given_nothing() {
+fn a_failed_member_is_assigned_nothing() {
     let mut state = three_members();
     let fail = |state: &State, incarnation, runs: &[Run]| {
         Command::FailOver(FailOver {
@@ -339,7 +339,7 @@ fn a_failed_member_is_given_nothing() {
 }
 
 #[test]
-fn a_plan_is_made_until_shares_are_even_and_leaves_moves_alone() {
+fn planning_continues_until_shares_are_even_and_leaves_moves_unchanged() {
     let mut state = three_members();
     let command = prepare(&state, 3);
     apply_change(&mut state, &command);

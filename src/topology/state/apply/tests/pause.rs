@@ -34,7 +34,7 @@ fn a_plan_that_was_made_before_the_pause_is_refused() {
 }
 
 #[test]
-fn moves_that_were_prepared_before_it_can_end() {
+fn moves_prepared_before_the_pause_can_complete() {
     let mut state = cluster(3);
     apply_change(&mut state, &Command::Join(joiner(4)));
     apply_change(&mut state, &status(4, MemberStatus::Up));
@@ -51,7 +51,7 @@ fn moves_that_were_prepared_before_it_can_end() {
 }
 
 #[test]
-fn only_partitions_that_no_member_answers_for_are_given_to_others() {
+fn only_partitions_without_a_serving_owner_are_reassigned() {
     let mut state = cluster(3);
     apply_change(&mut state, &Command::Join(joiner(4)));
     apply_change(&mut state, &status(4, MemberStatus::Up));

@@ -50,7 +50,7 @@ fn a_lease_changes_at_once_and_a_down_time_is_lowered_by_a_second_command() {
 }
 
 #[test]
-fn times_that_were_set_meanwhile_are_not_overwritten() {
+fn timing_set_in_the_meantime_is_not_overwritten() {
     let mut state = finalized_cluster();
     apply_change(&mut state, &set(0, 10_000, 12_000));
     let found = state.epoch();
@@ -71,7 +71,7 @@ fn times_that_were_set_meanwhile_are_not_overwritten() {
 }
 
 #[test]
-fn the_same_times_change_nothing() {
+fn identical_timing_changes_nothing() {
     let mut state = finalized_cluster();
     apply_noop(&mut state, &set(0, 2_000, 3_000));
     apply_change(&mut state, &set(0, 1_000, 2_000));
@@ -82,7 +82,7 @@ fn the_same_times_change_nothing() {
 }
 
 #[test]
-fn times_that_cannot_hold_are_refused_with_the_rule() {
+fn invalid_timing_is_rejected_with_the_rule() {
     let mut state = finalized_cluster();
     let refusal = apply_refused(&mut state, &set(0, 70_000, 1_000)).to_string();
     for part in [
@@ -95,7 +95,7 @@ fn times_that_cannot_hold_are_refused_with_the_rule() {
 }
 
 #[test]
-fn before_the_cluster_is_finalized_they_are_what_they_were() {
+fn timing_cannot_change_before_the_cluster_is_finalized() {
     let mut state = finalized_cluster();
     state.version = 2;
     let (needs, in_use) = (3, 2);
@@ -105,7 +105,7 @@ fn before_the_cluster_is_finalized_they_are_what_they_were() {
 }
 
 #[test]
-fn a_recovered_cluster_keeps_them() {
+fn a_recovered_cluster_keeps_its_timing() {
     let mut state = finalized_cluster();
     apply_change(&mut state, &set(0, 5_000, 6_000));
     let bootstrap_node = crate::topology::commands::Joiner {

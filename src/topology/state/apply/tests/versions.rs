@@ -31,7 +31,7 @@ fn resume(state: &mut State, id: u64, version: u32) {
 }
 
 #[test]
-fn a_version_comes_into_use_once_every_member_knows_it_and_only_once() {
+fn a_version_is_finalized_only_once_and_after_every_member_supports_it() {
     let mut state = upgraded();
     let known = state.known_version();
     let result = state.apply(&finalize(3, "gcache"));
@@ -333,7 +333,7 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
 }
 
 #[test]
-fn a_new_cluster_has_the_name_of_its_founder_and_an_old_one_none() {
+fn a_new_cluster_takes_its_bootstrap_nodes_cluster_name_and_an_old_one_has_none() {
     for (version, name) in [(3, Some("east")), (2, None)] {
         let founding = BootstrapParams {
             first: Joiner {
@@ -353,7 +353,7 @@ fn a_new_cluster_has_the_name_of_its_founder_and_an_old_one_none() {
 }
 
 #[test]
-fn a_member_votes_last_from_now_on_or_no_more() {
+fn votes_last_can_be_set_and_cleared() {
     let mut state = upgraded();
     resume(&mut state, 3, 3);
     state.apply(&finalize(3, "east")).unwrap();
@@ -375,7 +375,7 @@ fn a_member_votes_last_from_now_on_or_no_more() {
 }
 
 #[test]
-fn a_command_that_a_member_does_not_know_is_refused_when_it_is_applied() {
+fn a_command_that_a_member_does_not_support_is_refused_when_applied() {
     let mut state = cluster(2);
     let old = Joiner {
         version: 1,

@@ -112,7 +112,7 @@ fn an_old_value_is_a_violation_only_if_the_read_started_after_the_acknowledgment
 }
 
 #[test]
-fn only_degraded_marks_excuse_a_deleted_value_and_not_for_ever() {
+fn only_degraded_marks_excuse_a_deleted_value_and_only_temporarily() {
     let mut oracle = invalidated(Delete);
     for detail in ["", "hot", "peek", "stale-if-error"] {
         assert_eq!(

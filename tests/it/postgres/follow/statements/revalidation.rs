@@ -150,7 +150,7 @@ async fn a_change_whose_rows_are_unknown_leads_to_a_load() {
 }
 
 #[tokio::test]
-async fn a_new_reader_vouches_for_no_earlier_result() {
+async fn a_new_reader_revalidates_no_earlier_result() {
     let mut f = start_with(3, &[("like", "articles WHERE strpos(body, $1) > 0")]).await;
     let keys = [
         "like/red", "like/ed", "like/d", "like/app", "like/ppl", "like/le",

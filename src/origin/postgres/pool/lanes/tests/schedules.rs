@@ -67,7 +67,7 @@ fn drain(pool: &mut TestPool, mut calls: Vec<Call>, mut slots: Vec<FakeSlot>) {
 }
 
 #[test]
-fn no_schedule_breaks_a_limit_or_leaves_anything_behind() {
+fn no_schedule_exceeds_a_limit_or_leaks() {
     for seed in 0..2000 {
         let outcome = std::panic::catch_unwind(|| run_schedule(seed));
         assert!(outcome.is_ok(), "seed {seed}");
@@ -75,7 +75,7 @@ fn no_schedule_breaks_a_limit_or_leaves_anything_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn threads_that_come_and_leave_at_will_leave_nothing_behind() {
+async fn threads_that_acquire_and_cancel_at_random_leak_nothing() {
     const CONNECTIONS: usize = 4;
     struct Live(Arc<AtomicUsize>);
     impl Drop for Live {
