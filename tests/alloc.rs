@@ -1,4 +1,4 @@
-//! The cache's real allocations: it leaks nothing, and the bytes that it charges cover what it allocates.
+//! Real allocations: the cache leaks nothing and charges what it allocates, and a frontend reserves nothing on request.
 //!
 //! One test, because the allocator counts for the whole process.
 
@@ -6,6 +6,10 @@
     clippy::print_stdout,
     reason = "what was measured, shown when the test fails or on request"
 )]
+
+#[cfg(feature = "simulation")]
+#[path = "alloc/resp.rs"]
+mod resp;
 
 use cap::Cap;
 use gcache::cache::{Cache, Fill, Found, Freshness, Limits, Loaded, Request, Role, Stamps};
@@ -221,4 +225,6 @@ fn memory_is_accounted_for_and_freed() {
     an_emptied_cache_gives_back_all_entries_however_often_it_was_filled();
     charges_cover_what_is_allocated();
     the_budget_holds_for_what_is_allocated_while_entries_come_and_go();
+    #[cfg(feature = "simulation")]
+    resp::announced_sizes_reserve_no_memory();
 }

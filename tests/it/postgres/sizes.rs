@@ -1,4 +1,6 @@
-//! Rows of any length, and any number of them: what does not fit is said, and the rest is served.
+//! Rows of any length and number. A key that exceeds a limit fails, and the others are served.
+
+use std::pin::pin;
 
 use crate::harness::fronted::{Fronted, query, table};
 use crate::harness::metrics::sum;
@@ -60,13 +62,21 @@ async fn long_and_short_rows_come_back_together_each_for_its_key() {
 async fn a_key_with_far_too_many_rows_fails_without_using_memory_or_failing_other_keys() {
     let groups = query("rows", "text", MANY_ROWS);
     let fronted = Fronted::start("", &groups, &["origin.timeout=1m"]).await;
-    let resident = async || sum(fronted.dev.admin, "process_resident_memory_bytes", &[]).await;
-    let before = resident().await;
-    let answers = fronted.get_many("rows", &["a", "many", "z"]).await;
+    let used = [r#"kind="used""#];
+    let allocated = async || sum(fronted.dev.admin, "gcache_process_heap_bytes", &used).await;
+    let before = allocated().await;
+    let (mut peak, mut request) = (before, pin!(fronted.get_many("rows", &["a", "many", "z"])));
+    // The rows would be freed again by the time of the response.
+    let answers = loop {
+        tokio::select! {
+            answers = &mut request => break answers,
+            bytes = allocated() => peak = peak.max(bytes),
+        }
+    };
     let statuses: Vec<_> = answers.iter().map(|one| one["status"].clone()).collect();
     assert_eq!(statuses, [200, 502, 200], "{answers:?}");
     let told = answers[1].to_string();
     assert!(told.contains("more than one row for this key"), "{told}");
-    let taken = resident().await - before;
+    let taken = peak - before;
     assert!(before > 0.0 && taken < 50e6, "{taken} bytes more");
 }

@@ -2,7 +2,6 @@
 
 use super::fixture::{Fixture, assert_usable};
 use crate::testkit::http::request;
-use crate::testkit::proc;
 use crate::testkit::resp::{Reply, encode_all, shown};
 
 pub(super) async fn inline_and_empty_commands_are_accepted(f: &Fixture) {
@@ -30,8 +29,6 @@ pub(super) async fn commands_may_be_split_at_any_byte(f: &Fixture) {
 
 pub(super) async fn malformed_input_gets_an_error_and_a_close(f: &Fixture) {
     const PROTOCOL: &str = "ERR Protocol error:";
-    let peak = || proc::peak_bytes(f.frontend().id()).expect("the frontend runs");
-    let before = peak();
     let nested = b"*1\r\n".repeat(10_000);
     let endless_length = [&b"*"[..], &[b'1'; 100_000]].concat();
     let endless_line = vec![b'a'; (1 << 20) + 16];
@@ -59,7 +56,6 @@ pub(super) async fn malformed_input_gets_an_error_and_a_close(f: &Fixture) {
         assert!(reply.is_error(prefix), "{}: {reply:?}", shown(input));
         client.assert_closed().await;
     }
-    assert!(peak() < before + (32 << 20), "{before} to {}", peak());
     assert_usable(&mut f.connect().await).await;
 }
 
