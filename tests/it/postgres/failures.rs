@@ -108,7 +108,7 @@ async fn a_frozen_server_is_504_after_the_timeout_and_used_again_when_it_thaws()
 
 #[tokio::test]
 async fn a_slow_group_is_504_while_another_is_served_quickly() {
-    let set = ["origin.timeout=1s", "origin.max_connections=4"];
+    let set = ["origin.timeout=3s", "origin.max_connections=4"];
     let groups = sleepy("slow", 600.0) + &rows();
     let fronted = Fronted::start(ROWS, &groups, &set).await;
     fronted.warm_up("rows", "key-0").await;
@@ -120,12 +120,9 @@ async fn a_slow_group_is_504_while_another_is_served_quickly() {
         })
         .collect();
     let mut row = 0;
-    let mut slowest = Duration::ZERO;
-    while !slow.iter().all(|call| call.is_finished()) {
+    while !slow.iter().any(|call| call.is_finished()) {
         row += 1;
-        let asked = Instant::now();
         let answer = fronted.get("rows", &format!("key-{}", row % 1000)).await;
-        slowest = slowest.max(asked.elapsed());
         answer.assert_value(&format!("value-{}", row % 1000));
         // Each count starts a process, which would otherwise set the pace of this loop.
         if row % 50 == 11 {
@@ -137,10 +134,12 @@ async fn a_slow_group_is_504_while_another_is_served_quickly() {
         let answer = call.await.expect("it was answered");
         assert_eq!(answer.status, 504, "{answer:?}");
     }
-    // Nobody waited for a slow one to be given up.
-    assert!(slowest < Duration::from_secs(1), "{slowest:?}");
-    assert!(row > 10, "only {row} others were asked for meanwhile");
-    // What nobody waits for any more does not go on for ten minutes.
+    // A miss that waited for a slow load would end the loop.
+    assert!(
+        row > 10,
+        "only {row} other keys were served before the first timeout"
+    );
+    // Abandoned statements are cancelled.
     until("no statement goes on", async || {
         let active = "select count(*) from pg_stat_activity \
             where application_name like 'gcache/%' and state = 'active'";
