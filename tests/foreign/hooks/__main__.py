@@ -66,6 +66,10 @@ def tests(site, options):
                         yield topology, name, partial(it.run, site, language, stack)
     for language in LANGUAGES:
         stack = "released" if options.released else "newest"
+        for it in SCENARIOS:
+            if it.is_basic:
+                check = partial(it.run, site, language, stack, timeout=None)
+                yield "defaults", f"defaults/{stack}/{language}/{it.check.__name__}", check
         check = partial(transfers.check, site, language, stack, options.operations, options.seed)
         yield "defaults", f"defaults/{stack}/{language}/transfers", check
         yield "defaults", f"defaults/{stack}/{language}/deployment", partial(deployment.check, site, language, stack)

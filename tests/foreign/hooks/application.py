@@ -19,7 +19,10 @@ TIMEOUT_SECONDS = 120
 
 
 class Application(contextlib.ExitStack):
-    """`startup` names what the application does before it installs the hook, and `options` are the hook's."""
+    """`startup` names what the application does before it installs the hook, and `options` are the hook's.
+
+    An option that is None keeps the hook's default.
+    """
 
     def __init__(self, site, language, stack, startup="", **options):
         super().__init__()
@@ -31,7 +34,8 @@ class Application(contextlib.ExitStack):
         env = {"PYTHONPATH": f"{stack}/python", "SSL_CERT_FILE": "ca.pem", "NODE_EXTRA_CA_CERTS": "ca.pem"}
         env |= {"STARTUP": startup, "PSYCOPG_IMPL": "python" if stack == "pure-python" else "binary"}
         runtime, script = LANGUAGES[language]
-        arguments = map(json.dumps, [defaults | options, self.parameters()])
+        options = {name: value for name, value in (defaults | options).items() if value is not None}
+        arguments = map(json.dumps, [options, self.parameters()])
         self.process = subprocess.Popen(
             [prefix(stack) / "bin" / runtime, f"{stack}/{script}", *arguments],
             cwd=site.directory,

@@ -44,14 +44,14 @@ RENAMED_AT = {}
 class Scenario:
     check: Callable
     languages: list
-    # Whether it runs with every stack and topology, including the released hooks.
+    # Whether it runs with every stack and topology, including the released hooks and the default timeouts.
     is_basic: bool
     # Whether it begins after a hit.
     is_warm: bool
     options: dict
 
-    def run(self, site, language, stack):
-        with Application(site, language, stack, **self.options) as app:
+    def run(self, site, language, stack, **options):
+        with Application(site, language, stack, **self.options, **options) as app:
             if self.is_warm:
                 served(app)
             self.check(app)
