@@ -500,8 +500,19 @@ ecs-python *ARGS:
 
 # The rest are the stages of .ci/run.
 
+# The repository checks of `test`, without Cargo, which would first build every dependency.
 [private]
-ci-build:
+repository-check:
+    @mkdir -p "{{ target_directory }}/tmp"
+    CARGO_MANIFEST_DIR="$PWD" rustc --edition 2024 -O --test tests/house/main.rs -o "{{ target_directory }}/tmp/house"
+    @"{{ target_directory }}/tmp/house" --quiet
+
+# These need no long build, so they fail within minutes.
+[private, parallel]
+ci-early: (ci-step "fmt-check") (ci-step "repository-check") (ci-step "lint-scripts") (ci-step "deny")
+
+[private]
+ci-build: ci-early
     @# In a first build, both profiles would compile RocksDB before ccache has it.
     @[ -x "{{ tested_executable }}" ] || .ci/timed first-build just tested
 
@@ -542,9 +553,9 @@ ci-deployment: (ci-step "infra-check")
     @.ci/timed infra-deployment just infra-scenario deployment
     @.ci/timed manual just --no-deps manual --only-concurrent
 
-# The first ones leave Cargo's lock to `test-rest`, which needs it only to start.
+# The simulations leave the debug profile's lock to `test-rest`, which needs it only to start.
 [private]
-ci-static-checks: (ci-idle "fmt-check") (ci-idle "lint-scripts") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check") (ci-idle "deny") (ci-idle "simulations")
+ci-static-checks: (ci-idle "simulations") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check")
 
 # Without dependencies, which are steps of their own.
 [private]

@@ -4,11 +4,11 @@
 //! each have one family of rules; each rule is a function from files to violations. `pages` has the rules for
 //! the pages in Markdown. Each rule has a test that it catches a violation: a check that cannot fail is a
 //! defect.
+//!
+//! These files use only the standard library, so that CI can run them before it builds any dependency.
 
 mod experiments;
 mod frontend;
-mod image;
-mod install;
 mod layers;
 mod names;
 mod pages;

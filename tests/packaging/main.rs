@@ -1,0 +1,4 @@
+//! Checks of the container image's files and of building from source.
+
+mod image;
+mod install;
