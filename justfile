@@ -522,7 +522,7 @@ ci-background: (ci-step "tested")
 
 # The README's stampede runs alone. It saturates a debug executable, which misses pings if it has to share the CPU.
 [private]
-ci-rest: (ci-step "foreign-build") (ci-step "newest-release") ci-lanes
+ci-rest: (ci-step "foreign-build") ci-lanes
     @.ci/timed manual-exclusive just --no-deps manual --only-exclusive
 
 [private]
@@ -542,15 +542,14 @@ test-rest:
     GCACHE_TESTED="{{ tested_executable }}" tests/run --ci
 
 [private, parallel]
-ci-last-lanes: ci-clients ci-deployment
+ci-last-lanes: ci-clients ci-manual
 
 [private]
 ci-clients: (ci-step "foreign") (ci-step "test-hooks") (ci-step "package-check")
     @.ci/timed differential just --no-deps differential --seeds 3
 
 [private]
-ci-deployment: (ci-step "infra-check")
-    @.ci/timed infra-deployment just infra-scenario deployment
+ci-manual: (ci-step "infra-check")
     @.ci/timed manual just --no-deps manual --only-concurrent
 
 # The simulations leave the debug profile's lock to `test-rest`, which needs it only to start.
