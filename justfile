@@ -359,11 +359,11 @@ sbom:
 package-check: tested
     GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
 
-# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs
+# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs job-tests job-extended job-hooks job-linters
 [group("packaging")]
 release-check *STEPS:
     @# These steps need no packages.
-    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs'; then just dist; fi
+    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs|job-.*'; then just dist; fi
     @tests/release/run "{{ target_directory }}/packages" "$@"
 
 # Record this checkout as the release NAME, for the compatibility checks

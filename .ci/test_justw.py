@@ -81,6 +81,12 @@ class Justw(unittest.TestCase):
             packages = set(self.justw(line)[1].partition("--no-install-recommends")[2].split())
             self.assertEqual(packages & SERVERS, servers, line)
 
+    def test_the_recipes_whose_tests_start_postgresql_install_it(self):
+        stubs = {"id": "echo 1000", "rustc": "echo rustc 9.0.0", "dpkg_query": "exit 1"}
+        self.system("Linux", "sed", "cut", "sort", "head", **stubs, just="", cargo="", apt_get="exit 1")
+        for line in ("lint", "infra-check"):
+            self.assertIn("postgresql", self.justw(line)[1].partition("--no-install-recommends")[2].split(), line)
+
     def test_just_is_not_compiled_where_apt_can_provide_pip(self):
         self.system("Linux", id="echo 1000", dpkg_query="exit 1", apt_get="exit 1", sudo="exit 1")
         self.assertIn("with sudo apt-get: python3-venv", self.justw("dev")[1])

@@ -14,8 +14,12 @@ class Workflows(unittest.TestCase):
         triggers = re.findall(r"^  (\w+):", re.search(r"^on:\n((?: .*\n)+)", text, re.M)[1], re.M)
         self.assertLessEqual({"push", "pull_request", "workflow_call"}, set(triggers))
         recipes = set(" ".join(re.findall(r"recipes: ([a-z0-9 -]+)$", text, re.M)).split())
-        self.assertIn("test", recipes)
+        self.assertLessEqual({"test", "test-hooks", "differential"}, recipes)
         self.assertLessEqual(recipes, set(re.findall(r"^([\w-]+)[ :]", (ROOT / "justfile").read_text(), re.M)))
+
+    def test_each_job_has_a_name_for_the_release_check(self):
+        text = (WORKFLOWS / "test.yml").read_text()
+        self.assertEqual(len(re.findall(r"- job: [a-z]+$", text, re.M)), text.count(" recipes: "))
 
     def test_every_job_that_can_write_needs_the_tests(self):
         head, _, body = (WORKFLOWS / "release.yml").read_text().partition("\njobs:\n")

@@ -21,10 +21,14 @@ jobs:
     name: Test
     uses: ./.github/workflows/test.yml
 
+  advisories:
+    name: Advisories
+    uses: ./.github/workflows/advisories.yml
+
   check:
-    name: Version and advisories
+    name: Version
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 5
     steps:
       - uses: actions/checkout@v6
         with:
@@ -37,8 +41,6 @@ jobs:
             echo "::error::tag $GITHUB_REF_NAME does not match version $version in Cargo.toml"
             exit 1
           fi
-      - run: ./justw deny
-      - run: ./justw advisories
 
   build:
     name: Build (${{ matrix.arch }})
@@ -113,7 +115,7 @@ jobs:
   publish:
     name: Publish
     if: github.event_name == 'push'
-    needs: [test, check, install]
+    needs: [test, advisories, check, install]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

@@ -1,4 +1,4 @@
-# NOT YET RUN: this workflow has been checked only with actionlint.
+# NOT YET RUN on GitHub. `./justw release-check` checks it with actionlint, and runs each job's recipes in a clean root.
 #
 # Runs the tests and the static checks. The release workflow calls it for a tag. `./justw ci` runs more, such as the
 # local ECS, the manual and the instruction counts, which depend on the machine.
@@ -29,11 +29,17 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - name: Tests
+          - job: tests
+            name: Tests
             recipes: test test-all
-          - name: Privileged tests, mixed versions and simulations
+          - job: extended
+            name: Privileged tests, mixed versions and simulations
             recipes: test-extended
-          - name: Linters, deployment tool and dashboards
+          - job: hooks
+            name: Driver hooks and the differential test
+            recipes: test-hooks differential
+          - job: linters
+            name: Linters, deployment tool and dashboards
             recipes: fmt-check lint api-check infra-check dashboards-check
     runs-on: ubuntu-24.04
     timeout-minutes: 180
@@ -56,11 +62,19 @@ jobs:
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - name: Install micromamba, which fetches several versions of Python and Node.js
+        if: matrix.job == 'hooks'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - name: Keep the compiled RocksDB
         uses: actions/cache@v5
         with:
           path: /var/cache/ccache
-          key: ccache-${{ matrix.recipes }}-${{ hashFiles('Cargo.lock', '.cargo/c++') }}
+          key: ccache-${{ matrix.job }}-${{ hashFiles('Cargo.lock', '.cargo/c++') }}
           restore-keys: ccache-
       - name: Run the recipes
         run: for recipe in $RECIPES; do ./justw "$recipe"; done
