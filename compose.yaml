@@ -175,7 +175,7 @@ services:
     ports: ["127.0.0.1:9090:9090"]
     depends_on: { monitoring: { condition: service_completed_successfully } }
   grafana:
-    image: grafana/grafana:12.1.0
+    image: grafana/grafana:13.4.1
     environment:
       GF_PATHS_PROVISIONING: /monitoring/provisioning
       GF_AUTH_ANONYMOUS_ENABLED: "true"

@@ -14,7 +14,7 @@ from .aws import Failed, Lacking, say
 # What stands beside gcache, by the parameter that takes it.
 OTHERS = {
     "PrometheusImage": "prom/prometheus:v3.5.0",
-    "GrafanaImage": "grafana/grafana:12.1.0",
+    "GrafanaImage": "grafana/grafana:13.4.1",
     "ExporterImage": "prometheuscommunity/yet-another-cloudwatch-exporter:v0.62.1",
     "AlertmanagerImage": "prom/alertmanager:v0.28.1",
     "AwsCliImage": "amazon/aws-cli:2.28.0",
