@@ -9,11 +9,13 @@ WORKDIR /gcache
 COPY . .
 # The build context has no .git. Pass `--build-arg GCACHE_COMMIT=$(git rev-parse HEAD)`, or the commit is "unknown".
 ARG GCACHE_COMMIT
+# `release` omits link-time optimization.
+ARG GCACHE_BUILD_PROFILE=dist
 # The cache mounts, which require BuildKit, keep compiled dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/gcache/target,sharing=locked \
-    cargo build --locked --profile dist --jobs "$(ecs/image/jobs)" \
-    && ecs/image/files target/dist/gcache /image /volumes
+    cargo build --locked --profile "$GCACHE_BUILD_PROFILE" --jobs "$(ecs/image/jobs)" \
+    && ecs/image/files "target/$GCACHE_BUILD_PROFILE/gcache" /image /volumes
 
 FROM scratch
 COPY --from=build /image/ /

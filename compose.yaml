@@ -54,7 +54,7 @@ services:
   node-1:
     <<: *node
     # The commit is taken from your shell, if it is set there.
-    build: { context: ., args: [GCACHE_COMMIT] }
+    build: { context: ., args: [GCACHE_COMMIT, GCACHE_BUILD_PROFILE=release] }
     command: [node, --id, node-1, --zone, a]
     environment: { <<: *node-environment, GCACHE__PROCESS__HOST: 172.30.9.11 }
     networks: { gcache: { ipv4_address: 172.30.9.11, aliases: [nodes] } }
