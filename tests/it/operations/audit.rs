@@ -70,7 +70,8 @@ impl Deployment {
     }
 
     async fn connect(&self) -> Application {
-        let token = std::fs::read_to_string(self.cluster.folder().join("app.token")).unwrap();
+        let token = std::fs::read_to_string(self.cluster.folder().join("app.token"));
+        let token = token.expect("the setup has written it");
         Application::connect((self.cluster.hosts[0], RESP).into(), token.trim()).await
     }
 
