@@ -202,8 +202,8 @@ async fn with_the_guard_no_read_misses_a_write_after_a_migration() {
     for (index, migration) in [
         DROP_KEY,
         "alter publication gcache drop table tags",
-        "drop table tags; create table tags as select 1 as id, 'new' as name; grant all on tags to web, gcache",
-        "create table next (like tags including all); insert into next table tags; grant all on next to web, gcache; \
+        "drop table tags; create table tags as select 1 as id, 'new' as name; grant all on tags to web",
+        "create table next (like tags including all); insert into next table tags; grant all on next to web; \
          alter table tags rename to former; alter table next rename to tags",
     ]
     .into_iter()
