@@ -141,8 +141,8 @@ bugs! {
 }
 
 fn assert_caught(bug: Bug, run: Run, word: &str) {
-    // This bug needs a rare interleaving, so any change of the reader's timing moves its first seed far.
-    let is_rare = bug == Bug::AnnouncementBeforeReset;
+    // These bugs need a rare interleaving, so any change of timing moves their first seed far.
+    let is_rare = [Bug::AnnouncementBeforeReset, Bug::WithdrawalWithoutEpoch].contains(&bug);
     let histories = if is_rare { 10 * HISTORIES } else { HISTORIES };
     let mut violations = (0..histories).filter_map(|seed| run(seed, Some(bug)).err());
     let is_caught = violations.any(|violation| violation.contains(word));
