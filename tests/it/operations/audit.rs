@@ -139,6 +139,9 @@ async fn a_migration_that_breaks_an_unused_table_is_reported_until_its_repair() 
         );
     }
     logs(d.cluster.process(0), "unwritable tables have been repaired").await;
+    // The repair has unpublished the table, so its statements are refused until the next setup.
+    d.until_warned(&["tags", "gcache setup"]).await;
+    d.set_up(&[]).await;
     healthy(&d.cluster).await;
 }
 
