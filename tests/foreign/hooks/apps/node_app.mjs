@@ -16,6 +16,7 @@ const require = createRequire(import.meta.url);
 const [given, parameters] = process.argv.slice(2).map((text) => JSON.parse(text));
 const { timeout, record_literals, share_tokens, ...options } = given;
 if (share_tokens !== undefined) options.shareTokens = share_tokens;
+if (timeout !== undefined) options.timeoutMs = timeout * 1000;
 const configure = ({ dbname, ...rest }) => ({ ...rest, database: dbname });
 const { middleware, scope, stats } = gcache;
 const { pg, clients, spans, install = gcache.install } = await start(configure(parameters));
@@ -24,7 +25,7 @@ assert.equal(require("gcache-pg").install, gcache.install);
 for (const bad of [{ mode: "on" }, { mode: "serve", roles: "app" }, { url: "localhost" }, { typo: 1 }]) {
   assert.throws(() => install(pg, { ...options, ...bad }), /gcache: /);
 }
-install(pg, { ...options, timeoutMs: timeout * 1000, recordLiterals: record_literals });
+install(pg, { ...options, recordLiterals: record_literals });
 
 const pool = new pg.Pool({ ...configure(parameters), max: 1 });
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
