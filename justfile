@@ -6,8 +6,8 @@ set positional-arguments
 # makes Cargo take dev-dependencies into account. It builds none, because the only one needs the `fuzz` feature.
 shared := "--features simulation --examples"
 
-# One optimized library for process tests, simulations and instruction counts. Line tables would only slow its build.
-optimized := "--locked --features counts --config profile.release.package.gcache.debug=false"
+# One optimized library for process tests, simulations and instruction counts.
+optimized := "--locked --features counts --config .cargo/tested.toml"
 
 target_directory := absolute_path(env("CARGO_TARGET_DIR", "target"))
 
@@ -58,7 +58,10 @@ fmt:
 
 # Run clippy and the script linters
 [group("everyday")]
-lint: lint-scripts
+lint: lint-scripts lint-rust
+
+[private]
+lint-rust:
     @# A pattern, because --benches omits the targets with `bench = false`.
     cargo clippy --locked --lib --bins --tests --examples --bench '*' --features counts,fuzz -- -D warnings
     @# The only check of the library with exactly the features of a release.
@@ -359,11 +362,11 @@ sbom:
 package-check: tested
     GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
 
-# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs job-tests job-extended job-hooks job-linters
+# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs hooks manual job-tests job-extended job-hooks job-linters
 [group("packaging")]
 release-check *STEPS:
     @# These steps need no packages.
-    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs|job-.*'; then just dist; fi
+    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs|hooks|manual|job-.*'; then just dist; fi
     @tests/release/run "{{ target_directory }}/packages" "$@"
 
 # Record this checkout as the release NAME, for the compatibility checks
@@ -514,47 +517,39 @@ ci-early: (ci-step "fmt-check") (ci-step "repository-check") (ci-step "lint-scri
 [private]
 ci-build: ci-early
     @# In a first build, both profiles would compile RocksDB before ccache has it.
-    @[ -x "{{ tested_executable }}" ] || .ci/timed first-build just tested
+    @[ -x "{{ tested_executable }}" ] || .ci/timed first-build just dev-binary
 
 # Runs beside `test`. It uses only the release profile, because Cargo locks a profile's directory while it builds.
 [private]
 ci-background: (ci-step "tested")
 
-# The README's stampede runs alone. It saturates a debug executable, which misses pings if it has to share the CPU.
-[private]
-ci-rest: (ci-step "foreign-build") ci-lanes
-    @.ci/timed manual-exclusive just --no-deps manual --only-exclusive
-
 [private]
 newest-release:
     @tests/oldest-release "$(tail -n 1 tests/data/previous-release)"
 
-# Tests of processes often wait for timeouts, so CPU-bound checks run beside them at the lowest priority.
+# Builds and tests of processes leave a core idle at times, so CPU-bound checks run beside them at the lowest priority.
 [private, parallel]
-ci-lanes: ci-processes ci-static-checks
+ci-rest: ci-processes ci-static-checks
 
-# Only the lowest priority may run beside `counts`: starved of CPU, it would count timeouts and split batches.
+# `tested` waits for the background build. Only the lowest priority may run beside `counts`: starved of CPU, it would
+# count timeouts and split batches.
 [private]
-ci-processes: (ci-step "test-rest") (ci-step "reader-sql-18") ci-last-lanes (ci-step "counts")
+ci-processes: (ci-step "foreign-build") tested ci-suites (ci-step "counts")
+
+[private, parallel]
+ci-suites: (ci-step "test-rest") ci-clients
 
 [private]
 test-rest:
     GCACHE_TESTED="{{ tested_executable }}" tests/run --ci
 
-[private, parallel]
-ci-last-lanes: ci-clients ci-manual
-
 [private]
-ci-clients: (ci-step "foreign") (ci-step "test-hooks") (ci-step "package-check")
+ci-clients: (ci-step "foreign")
+    @.ci/timed test-hooks just --no-deps test-hooks --quick
     @.ci/timed differential just --no-deps differential --seeds 3
 
 [private]
-ci-manual: (ci-step "infra-check")
-    @.ci/timed manual just --no-deps manual --only-concurrent
-
-# The simulations leave the debug profile's lock to `test-rest`, which needs it only to start.
-[private]
-ci-static-checks: (ci-idle "simulations") (ci-idle "lint") (ci-idle "dashboards-check") (ci-idle "api-check")
+ci-static-checks: (ci-idle "lint-rust") (ci-idle "api-check") (ci-idle "simulations") (ci-idle "dashboards-check") (ci-idle "infra-check")
 
 # Without dependencies, which are steps of their own.
 [private]

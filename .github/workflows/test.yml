@@ -1,7 +1,7 @@
 # NOT YET RUN on GitHub. `./justw release-check` checks it with actionlint, and runs each job's recipes in a clean root.
 #
 # Runs the tests and the static checks. The release workflow calls it for a tag. `./justw ci` runs more, such as the
-# local ECS, the manual and the instruction counts, which depend on the machine.
+# instruction counts, which depend on the machine.
 name: Test
 
 on:

@@ -29,6 +29,8 @@ from .site import RELEASE, RELEASED, Site
 
 # For each topology, the stack that runs every scenario, and those that run the basic ones.
 MATRIX = {"serve": ["newest", "oldest", "pure-python", *RELEASED], "cluster": ["oldest", "newest", *RELEASED]}
+# With --quick, only `serve` runs every scenario, and these stacks the basic ones.
+QUICK_MATRIX = {"serve": ["newest", "released"], "cluster": ["oldest"]}
 # What else the latest release's hooks run. Earlier hooks send no reports.
 RELEASE_SCENARIOS = ["the_report_has_each_read_of_a_listed_statement_once"]
 
@@ -40,6 +42,7 @@ def parse_arguments():
     add("names", nargs="*", help="run only the tests whose names match all of these regular expressions")
     add("--operations", type=int, default=1000, help="requests per hook in `transfers` (%(default)s)")
     add("--seed", type=int, default=1, help="seed of `transfers` (%(default)s)")
+    add("--quick", action="store_true", help="run fewer combinations of drivers and topologies, as CI does")
     add("--released", action="store_true", help=f"run everything with the hooks of {RELEASE}, to see tests fail")
     return parser.parse_intermixed_args()
 
@@ -56,12 +59,14 @@ def record(site):
 
 def tests(site, options):
     """Yields each test's topology, name and function."""
-    for topology, stacks in ({"serve": ["released"]} if options.released else MATRIX).items():
+    matrix = {"serve": ["released"]} if options.released else QUICK_MATRIX if options.quick else MATRIX
+    for topology, stacks in matrix.items():
         for stack in stacks:
+            runs_all = stack == stacks[0] and (topology == "serve" or not options.quick)
             for language in ["django"] if stack == "pure-python" else LANGUAGES:
                 for it in SCENARIOS:
                     is_basic = it.is_basic or (stack == "released" and it.check.__name__ in RELEASE_SCENARIOS)
-                    if language in it.languages and (stack == stacks[0] or is_basic):
+                    if language in it.languages and (runs_all or is_basic):
                         name = f"{topology}/{stack}/{language}/{it.check.__name__}"
                         yield topology, name, partial(it.run, site, language, stack)
     for language in LANGUAGES:
