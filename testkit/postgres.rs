@@ -4,6 +4,7 @@
 
 use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -307,6 +308,13 @@ fn in_time<T: Send + 'static>(claim: &str, work: impl FnOnce() -> T + Send + 'st
     std::thread::spawn(move || tx.send(work()));
     rx.recv_timeout(PATIENCE)
         .unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {claim}"))
+}
+
+impl From<&Postgres> for SocketAddr {
+    fn from(server: &Postgres) -> Self {
+        let port: u16 = server.port().parse().expect("a port is a number");
+        (Ipv4Addr::LOCALHOST, port).into()
+    }
 }
 
 impl Drop for Postgres {

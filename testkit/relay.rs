@@ -1,6 +1,7 @@
-//! A TCP relay that can switch servers, lose changes, hold requests, silence connections and count round trips.
+//! A TCP relay that can switch servers, lose changes, hold requests, silence or cut connections and count round trips.
 //!
-//! It runs on threads, so that it keeps working while a test blocks.
+//! It runs on threads, so that it keeps working while a test blocks. It imports nothing from the test kit, so that other
+//! targets can compile this file alone (`#[path]`).
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -11,10 +12,21 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::postgres::Postgres;
-
 /// The offset of the `pgoutput` message in a `CopyData` message's body.
 const PGOUTPUT_OFFSET: usize = 25;
+
+/// How a relay forwards each connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// Any protocol, unchanged.
+    Plain,
+    /// Parses the responses, so clients must not use TLS. Only this mode holds, counts and loses messages.
+    Postgres,
+    /// Closes connections from the target's own IP address, like a NAT gateway without hairpinning.
+    Gateway,
+    /// Closes the connection after this many bytes from the client.
+    CutAfter(u64),
+}
 
 /// A running relay. It stops accepting connections when dropped.
 pub(crate) struct Relay {
@@ -35,21 +47,22 @@ struct State {
     is_holding: bool,
     /// Only connections that were opened in this generation carry data.
     generation: usize,
+    silences_new: bool,
+    accepted: usize,
 }
 
 impl Relay {
-    /// Relays `address`, whose port may be 0, to `server`. It parses the responses, so clients must not use TLS.
-    pub(crate) fn start(address: impl Into<SocketAddr>, server: &Postgres) -> Self {
-        Self::listen(address.into(), address_of(server), false)
+    /// Relays `address`, whose port may be 0, to `server` in [`Mode::Postgres`].
+    pub(crate) fn start(address: impl Into<SocketAddr>, server: impl Into<SocketAddr>) -> Self {
+        Self::listen(address.into(), server.into(), Mode::Postgres)
     }
 
-    /// Relays any protocol from a free port of `host` to `target`. Like a NAT gateway without hairpinning, it closes
-    /// connections from the target's own IP address.
-    pub(crate) fn gateway(host: Ipv4Addr, target: SocketAddr) -> Self {
-        Self::listen((host, 0).into(), target, true)
+    /// Relays a free port of `host` to `target`.
+    pub(crate) fn with_mode(host: Ipv4Addr, target: impl Into<SocketAddr>, mode: Mode) -> Self {
+        Self::listen((host, 0).into(), target.into(), mode)
     }
 
-    fn listen(address: SocketAddr, target: SocketAddr, is_gateway: bool) -> Self {
+    fn listen(address: SocketAddr, target: SocketAddr, mode: Mode) -> Self {
         let listener = TcpListener::bind(address).expect("the address is free");
         let address = listener.local_addr().expect("it is bound");
         let state = Arc::new(Mutex::new(State {
@@ -59,11 +72,15 @@ impl Relay {
         let shared = Arc::clone(&state);
         spawn(move || {
             for client in listener.incoming().flatten() {
-                let Some(target) = shared.lock().target else {
+                let mut state = shared.lock();
+                let Some(target) = state.target else {
                     return;
                 };
+                state.accepted += 1;
+                let generation = (!state.silences_new).then_some(state.generation);
+                drop(state);
                 let shared = Arc::clone(&shared);
-                spawn(move || relay(&client, target, is_gateway, &shared));
+                spawn(move || relay(&client, target, mode, generation, &shared));
             }
         });
         Self { address, state }
@@ -74,13 +91,23 @@ impl Relay {
     }
 
     /// Sends new connections to `server`. Open ones stay where they are.
-    pub(crate) fn redirect(&self, server: &Postgres) {
-        self.state.lock().target = Some(address_of(server));
+    pub(crate) fn redirect(&self, server: impl Into<SocketAddr>) {
+        self.state.lock().target = Some(server.into());
     }
 
     /// Stops all traffic on the open connections without closing them. New connections work.
     pub(crate) fn silence(&self) {
         self.state.lock().generation += 1;
+    }
+
+    /// Sets whether connections that are accepted from now on are silent. Those that are stay so.
+    pub(crate) fn silence_new(&self, is_silent: bool) {
+        self.state.lock().silences_new = is_silent;
+    }
+
+    /// The number of connections accepted so far.
+    pub(crate) fn accepted(&self) -> usize {
+        self.state.lock().accepted
     }
 
     /// Starts to count the round trips that send `text`, and returns the previous count.
@@ -119,55 +146,60 @@ impl Drop for Relay {
 /// Reads one end of a connection. Once that is silenced, a read never returns, so not even EOF is forwarded.
 struct Reader<'a> {
     stream: &'a TcpStream,
-    generation: usize,
+    /// `None` if the connection was silent from the start.
+    generation: Option<usize>,
     state: &'a Mutex<State>,
 }
 
 impl Read for Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let result = self.stream.read(buffer);
-        while self.state.lock().generation != self.generation {
+        while Some(self.state.lock().generation) != self.generation {
             park();
         }
         result
     }
 }
 
-fn address_of(server: &Postgres) -> SocketAddr {
-    let port: u16 = server.port().parse().expect("a port is a number");
-    (Ipv4Addr::LOCALHOST, port).into()
-}
-
 fn relay(
-    mut client: &TcpStream,
+    client: &TcpStream,
     target: SocketAddr,
-    is_gateway: bool,
+    mode: Mode,
+    generation: Option<usize>,
     state: &Mutex<State>,
 ) -> io::Result<()> {
-    if is_gateway && client.peer_addr()?.ip() == target.ip() {
+    if mode == Mode::Gateway && client.peer_addr()?.ip() == target.ip() {
         return Ok(());
     }
-    let generation = state.lock().generation;
     let server = TcpStream::connect(target)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let [requests, mut responses] = [client, &server].map(|stream| Reader {
+    let [requests, responses] = [client, &server].map(|stream| Reader {
         stream,
         generation,
         state,
     });
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let _ended = forward_requests(requests, &server, state);
+            let _ended = match mode {
+                Mode::Postgres => forward_requests(requests, &server, state),
+                Mode::CutAfter(bytes) => {
+                    copy(requests.take(bytes), &server).and(server.shutdown(Shutdown::Both))
+                }
+                _ => copy(requests, &server),
+            };
             let _closed = server.shutdown(Shutdown::Write);
         });
-        let _ended = if is_gateway {
-            io::copy(&mut responses, &mut client).map(drop)
-        } else {
-            forward_responses(responses, client, state)
+        let _ended = match mode {
+            Mode::Postgres => forward_responses(responses, client, state),
+            _ => copy(responses, client),
         };
         client.shutdown(Shutdown::Both)
     })
+}
+
+fn copy(mut from: impl Read, mut to: &TcpStream) -> io::Result<()> {
+    io::copy(&mut from, &mut to).map(drop)
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on its own thread")]

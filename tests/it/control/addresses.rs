@@ -14,7 +14,7 @@ use crate::testkit::address::{ADMIN, GRPC, RAFT};
 use crate::testkit::http::{get, try_ask};
 use crate::testkit::process::Start;
 use crate::testkit::processes::Seeds;
-use crate::testkit::relay::Relay;
+use crate::testkit::relay::{Mode, Relay};
 use crate::testkit::wait::until;
 
 /// A NAT gateway without hairpinning: it forwards ports of one address, except for the process behind each port.
@@ -31,7 +31,7 @@ impl Gateway {
 
     /// Forwards a free port to `target`, and returns it.
     fn publish(&mut self, target: SocketAddr) -> u16 {
-        let relay = Relay::gateway(self.address, target);
+        let relay = Relay::with_mode(self.address, target, Mode::Gateway);
         let port = relay.address().port();
         self.relays.push(relay);
         port

@@ -1,6 +1,7 @@
 //! Tests that invalid input on the Raft port is rejected without affecting other peers.
 
 use futures_util::stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::transport::Channel;
 

@@ -1,8 +1,11 @@
-//! Transport tests over real sockets, and their fixtures: nodes, a faulty proxy and wait helpers.
+//! Transport tests over real sockets, and their fixtures: nodes, a relay and wait helpers.
 
 mod invalid_input;
 mod messages;
 mod peers;
+#[expect(dead_code, reason = "other tests and benchmarks use the rest")]
+#[path = "../../../../testkit/relay.rs"]
+mod relay;
 mod snapshots;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -172,76 +174,4 @@ async fn until(description: &str, mut condition: impl FnMut() -> bool) {
         }
     };
     with_timeout(description, polling).await;
-}
-
-/// A TCP proxy with fault injection.
-#[derive(Clone)]
-struct Proxy {
-    address: SocketAddr,
-    /// Drops all data in both directions.
-    is_stalled: Arc<AtomicBool>,
-    /// Connections accepted while this is set drop all data permanently.
-    blackholes_new: Arc<AtomicBool>,
-    connections: mpsc::Sender<()>,
-}
-
-impl Proxy {
-    /// Starts a proxy to `target` that closes each connection after `limit` bytes from the client.
-    async fn to(target: SocketAddr, limit: usize) -> (Self, mpsc::Receiver<()>) {
-        let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
-        let (connections, accepted_rx) = mpsc::channel(64);
-        let proxy = Self {
-            address: listener.local_addr().unwrap(),
-            is_stalled: Arc::default(),
-            blackholes_new: Arc::default(),
-            connections,
-        };
-        let acceptor = proxy.clone();
-        tokio::spawn(async move {
-            while let Ok((caller, _)) = listener.accept().await {
-                let _ = acceptor.connections.try_send(());
-                let mut proxy = acceptor.clone();
-                if proxy.blackholes_new.load(Ordering::SeqCst) {
-                    proxy.is_stalled = Arc::new(AtomicBool::new(true));
-                }
-                tokio::spawn(proxy.forward(caller, target, limit));
-            }
-        });
-        (proxy, accepted_rx)
-    }
-
-    async fn forward(self, caller: TcpStream, target: SocketAddr, limit: usize) {
-        let Ok(callee) = TcpStream::connect(target).await else {
-            return;
-        };
-        let (mut caller, mut caller_out) = caller.into_split();
-        let (mut callee, mut callee_out) = callee.into_split();
-        let stalled = self.is_stalled.clone();
-        let downstream = async move {
-            let mut bytes = vec![0; 16 << 10];
-            while let Ok(count @ 1..) = callee.read(&mut bytes).await {
-                let is_stalled = stalled.load(Ordering::SeqCst);
-                if !is_stalled && caller_out.write_all(&bytes[..count]).await.is_err() {
-                    return;
-                }
-            }
-        };
-        let upstream = async {
-            let (mut bytes, mut total) = (vec![0; 16 << 10], 0);
-            while let Ok(count @ 1..) = caller.read(&mut bytes).await {
-                total += count;
-                let is_stalled = self.is_stalled.load(Ordering::SeqCst);
-                let exceeds_limit = total > limit;
-                if exceeds_limit
-                    || !is_stalled && callee_out.write_all(&bytes[..count]).await.is_err()
-                {
-                    return;
-                }
-            }
-        };
-        tokio::select! {
-            () = downstream => {}
-            () = upstream => {}
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! Tests with peers that are down, restart, change address, stall or are removed.
 
+use super::relay::{Mode, Relay};
 use super::*;
 
 /// Returns an address without a listener.
@@ -121,14 +122,15 @@ async fn a_peer_that_accepts_but_never_responds_is_unreachable() {
 #[tokio::test]
 async fn pings_detect_an_unresponsive_peer() {
     let (mut node_1, mut node_2) = pair();
-    let (proxy, _accepted_rx) = Proxy::to(node_2.address, usize::MAX).await;
-    node_1.set_peers(&[(2, proxy.address)]);
+    let relay = Relay::with_mode(LOOPBACK, node_2.address, Mode::Plain);
+    node_1.set_peers(&[(2, relay.address())]);
     send_until_delivered(&node_1, &mut node_2).await;
     while node_1.reports.try_recv().is_ok() {}
-    proxy.is_stalled.store(true, Ordering::SeqCst);
+    relay.silence_new(true);
+    relay.silence();
     // No messages are sent, so only a keepalive ping can detect the stall.
     assert_eq!(node_1.next_report().await, Report::Unreachable(NodeId(2)));
-    proxy.is_stalled.store(false, Ordering::SeqCst);
+    relay.silence_new(false);
     send_until_delivered(&node_1, &mut node_2).await;
 }
 

@@ -1,5 +1,6 @@
 //! Tests that each snapshot arrives intact or fails, with exactly one report.
 
+use super::relay::{Mode, Relay};
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -25,8 +26,8 @@ async fn a_large_snapshot_arrives_intact_and_is_reported() {
 #[tokio::test]
 async fn an_interrupted_snapshot_is_reported_as_failed() {
     let (mut node_1, mut node_2) = pair();
-    let (proxy, _accepted_rx) = Proxy::to(node_2.address, MIB).await;
-    node_1.set_peers(&[(2, proxy.address)]);
+    let relay = Relay::with_mode(LOOPBACK, node_2.address, Mode::CutAfter(MIB as u64));
+    node_1.set_peers(&[(2, relay.address())]);
     node_1.send(Lane::Snapshot, 2, pattern(5 * MIB));
     assert_eq!(node_1.next_report().await, sent(2, false));
     assert_eq!(node_1.dropped("snapshot", "interrupted"), 1);
@@ -35,7 +36,7 @@ async fn an_interrupted_snapshot_is_reported_as_failed() {
     })
     .await;
     assert!(node_2.received.try_recv().is_err(), "no partial delivery");
-    // The failed transfer does not block the next one, which bypasses the proxy.
+    // The failed transfer does not block the next one, which bypasses the relay.
     node_1.set_peers(&[(2, node_2.address)]);
     node_1.send(Lane::Snapshot, 2, pattern(MIB));
     assert_eq!(node_2.next().await.message, pattern(MIB));
@@ -70,11 +71,11 @@ async fn a_snapshot_that_raft_does_not_accept_is_reported_as_failed() {
 #[tokio::test]
 async fn every_snapshot_to_a_stalled_peer_has_one_outcome() {
     let (mut node_1, node_2) = pair();
-    let (proxy, mut accepted_rx) = Proxy::to(node_2.address, usize::MAX).await;
-    proxy.is_stalled.store(true, Ordering::SeqCst);
-    node_1.set_peers(&[(2, proxy.address)]);
+    let relay = Relay::with_mode(LOOPBACK, node_2.address, Mode::Plain);
+    relay.silence_new(true);
+    node_1.set_peers(&[(2, relay.address())]);
     node_1.send(Lane::Snapshot, 2, pattern(MIB));
-    with_timeout("the transfer starts", accepted_rx.recv()).await;
+    until("the transfer starts", || relay.accepted() >= 1).await;
     node_1.send(Lane::Snapshot, 2, "waits");
     node_1.send(Lane::Snapshot, 2, "one too many");
     assert_eq!(node_1.next_report().await, sent(2, false));
@@ -90,16 +91,16 @@ async fn every_snapshot_to_a_stalled_peer_has_one_outcome() {
 #[tokio::test]
 async fn a_stalled_snapshot_does_not_delay_messages() {
     let (node_1, mut node_2) = pair();
-    let (proxy, mut accepted_rx) = Proxy::to(node_2.address, usize::MAX).await;
-    node_1.set_peers(&[(2, proxy.address)]);
+    let relay = Relay::with_mode(LOOPBACK, node_2.address, Mode::Plain);
+    node_1.set_peers(&[(2, relay.address())]);
     for lane in [Lane::Heartbeat, Lane::Append] {
         node_1.send(lane, 2, "before");
         assert_eq!(node_2.next_text().await, "before");
-        with_timeout("a lane connection", accepted_rx.recv()).await;
     }
-    proxy.blackholes_new.store(true, Ordering::SeqCst);
+    until("a connection per lane", || relay.accepted() >= 2).await;
+    relay.silence_new(true);
     node_1.send(Lane::Snapshot, 2, pattern(MAX_SNAPSHOT_BYTES));
-    with_timeout("a snapshot connection", accepted_rx.recv()).await;
+    until("a snapshot connection", || relay.accepted() >= 3).await;
     for lane in [Lane::Heartbeat, Lane::Append] {
         node_1.send(lane, 2, "meanwhile");
         assert_eq!(node_2.next_text().await, "meanwhile");
