@@ -7,7 +7,6 @@ mod catalog;
 mod commands;
 mod contention;
 mod origin;
-mod relay;
 mod summary;
 mod testbed;
 

@@ -1,13 +1,11 @@
 //! A temporary PostgreSQL server behind a relay that adds network latency.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
-
-use super::relay::Relay;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::relay::{Mode, Relay};
 
 /// The latency that the relay adds to each round trip.
 const ADDED_ROUND_TRIP: Duration = Duration::from_millis(5);
@@ -26,18 +24,16 @@ pub(crate) struct Origin {
 
 impl Origin {
     /// Starts a server in `folder` with the keys 1 to `keys`, and its relay on the address `relay`. Panics if
-    /// PostgreSQL fails to start.
-    pub(crate) fn start(folder: &Path, keys: u64, relay: Ipv4Addr) -> anyhow::Result<Self> {
+    /// either fails to start.
+    pub(crate) fn start(folder: &Path, keys: u64, relay: Ipv4Addr) -> Self {
         let postgres = Postgres::start(folder, &[MAX_CONNECTIONS], None);
-        let port = postgres.port().parse().context("a port is a number")?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let relay = Relay::start(relay, address, ADDED_ROUND_TRIP / 2)?;
+        let relay = Relay::with_mode(relay, &postgres, Mode::Delay(ADDED_ROUND_TRIP / 2));
         postgres.sql(&format!(
             "create table rows (k bigint primary key, v text not null); \
              insert into rows select n, rpad(n::text, {VALUE_BYTES}, '.') from generate_series(1, {keys}) n; \
              analyze rows"
         ));
-        Ok(Self { postgres, relay })
+        Self { postgres, relay }
     }
 
     /// The origin URL for the nodes, which points to the relay.

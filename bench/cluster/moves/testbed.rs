@@ -61,7 +61,7 @@ impl<'a> Testbed<'a> {
         } else {
             Place::loopback()
         };
-        let origin = Origin::start(folder, keys, place.outside())?;
+        let origin = Origin::start(folder, keys, place.outside());
         let mut builder = Builder::at(place, setup.nodes, Some(folder))
             .frontends(setup.frontends)
             .origin(&origin.url())
