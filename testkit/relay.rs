@@ -33,6 +33,8 @@ pub(crate) enum Mode {
     CutAfter(u64),
     /// Delays each direction by this time. Each chunk is delayed from its own arrival, so throughput is unaffected.
     Delay(Duration),
+    /// Delivers each HTTP/2 request in one write.
+    Http2,
 }
 
 /// A running relay. It stops accepting connections when dropped.
@@ -194,6 +196,7 @@ fn relay(
                     copy(requests.take(bytes), &server).and(server.shutdown(Shutdown::Both))
                 }
                 Mode::Delay(one_way) => delay(requests, &server, one_way),
+                Mode::Http2 => forward_http2_requests(requests, &server),
                 _ => copy(requests, &server),
             };
             let _closed = server.shutdown(Shutdown::Write);
@@ -286,6 +289,36 @@ fn forward_responses(
         }
         if input.buffer().is_empty() {
             output.flush()?;
+        }
+    }
+}
+
+fn forward_http2_requests(mut client: Reader<'_>, mut server: &TcpStream) -> io::Result<()> {
+    const PREFACE_BYTES: usize = 24;
+    const FRAME_HEADER_BYTES: usize = 9;
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const END_STREAM: u8 = 1;
+
+    let mut pending = vec![0; PREFACE_BYTES];
+    client.read_exact(&mut pending)?;
+    let mut is_in_request = false;
+    loop {
+        let mut header = [0; FRAME_HEADER_BYTES];
+        client.read_exact(&mut header)?;
+        let [high, middle, low, kind, flags, ..] = header;
+        pending.extend(header);
+        let length = u32::from_be_bytes([0, high, middle, low]);
+        client
+            .by_ref()
+            .take(length.into())
+            .read_to_end(&mut pending)?;
+        if matches!(kind, DATA | HEADERS) {
+            is_in_request = flags & END_STREAM == 0;
+        }
+        if !is_in_request {
+            server.write_all(&pending)?;
+            pending.clear();
         }
     }
 }

@@ -14,6 +14,8 @@ mod loopback;
 mod measure;
 mod paths;
 mod peer;
+#[expect(dead_code, reason = "tests have more to do with it")]
+#[path = "../../../testkit/relay.rs"]
 mod relay;
 #[path = "../requests.rs"]
 mod requests;

@@ -1,7 +1,7 @@
 //! The peer of the counted process. It sends the requests, and is not counted.
 
 use std::io::{BufRead, BufReader, Read, Write, stdin, stdout};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -15,6 +15,7 @@ use gcache::topology::View;
 use tokio::runtime::Builder;
 
 use crate::loopback::{self, VALUE_BYTES, config};
+use crate::relay::{Mode, Relay};
 
 /// The number of requested keys: enough for several partitions, but quickly cached.
 const KEYS: usize = 64;
@@ -140,8 +141,11 @@ async fn calls(in_flight: usize, operations: usize, port: u16) -> anyhow::Result
 
 /// Sends unary calls one at a time.
 async fn unary(operations: usize, port: u16) -> anyhow::Result<()> {
-    let port = crate::relay::start(port)?;
-    let mut client = CacheClient::connect(format!("http://127.0.0.1:{port}")).await?;
+    // A gRPC client writes a request's headers and body separately. Depending on scheduling, the server would wake once
+    // or twice per request, which changes its instruction count by more than the tolerance.
+    let host = Ipv4Addr::LOCALHOST;
+    let relay = Relay::with_mode(host, (host, port), Mode::Http2);
+    let mut client = CacheClient::connect(format!("http://{}", relay.address())).await?;
     for (count, word) in [(WARM_UP_OPERATIONS, WARM), (operations, DONE)] {
         for i in 0..count {
             let request = GetRequest {
