@@ -10,8 +10,9 @@ An entry point adds the repository's root to `sys.path`, and then:
 from .gcache import Gcache, fetch, free_ports
 from .postgres import Postgres
 from .processes import HOST, ROOT, TIMEOUT_SECONDS, Failure, Supervisor, run, until
+from .relay import Relay
 
 __all__ = [
-    "HOST", "ROOT", "TIMEOUT_SECONDS", "Failure", "Gcache", "Postgres", "Supervisor", "fetch", "free_ports", "run",
-    "until",
+    "HOST", "ROOT", "TIMEOUT_SECONDS", "Failure", "Gcache", "Postgres", "Relay", "Supervisor", "fetch", "free_ports",
+    "run", "until",
 ]  # fmt: skip

@@ -7,8 +7,7 @@ from unittest import TestCase
 
 from cluster import FRONTEND, READ_ONLY_TOKEN, post, read
 from drivers import NO_HEDGING, Driver
-from relay import Relay
-from testkit import until
+from testkit import Relay, until
 
 UNUSUAL_KEYS = [".", "..", "a/b", "../scores/Tom", "delete", "Zoë 東京 🦀", "a b+c?expire#%41", '"\\', "9" * 30]
 # The drivers also pass these as a UUID and an integer, where the language has such keys.

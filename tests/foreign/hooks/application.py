@@ -9,8 +9,7 @@ import sys
 
 import hiredis
 import psycopg
-from relay import Relay
-from testkit import HOST
+from testkit import HOST, Relay
 
 from .site import prefix
 

@@ -4,8 +4,7 @@ import contextlib
 import socket
 import time
 
-from relay import Relay
-from testkit import HOST, until
+from testkit import HOST, Relay, until
 
 from .scenarios import NAME, UNLISTED, database_statements, name, reflects, rename_elsewhere, scenario, served
 

@@ -7,6 +7,7 @@ import socketserver
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 
 @dataclass
@@ -50,7 +51,7 @@ class Relay(socketserver.ThreadingTCPServer):
         for connection in self.connections:
             connection.is_expired = True
 
-    def finish_request(self, client: socket.socket, _address: object) -> None:
+    def finish_request(self, client: Any, _address: object) -> None:
         self.connections.append(connection := Connection())
         try:
             server = socket.create_connection(self.target)
