@@ -2,11 +2,10 @@
 
 import sys
 import time
-from pathlib import Path
 from statistics import median
 
 import psycopg
-from testkit import HOST, Postgres, Supervisor, free_ports
+from testkit import HOST, ROOT, Postgres, Supervisor, free_ports
 
 PINGS = 1000
 MAX_PING_SECONDS = 2
@@ -35,7 +34,7 @@ class Network:
         """Returns the port at which other hosts reach `target_port`."""
         port = port or free_ports(1)[0]
         arguments = HOST, str(port), str(target_port), str(self._delay)
-        self._supervisor.start(f"relay-{port}", sys.executable, "-P", Path(__file__).with_name("relay.py"), *arguments)
+        self._supervisor.start(f"relay-{port}", sys.executable, "-P", ROOT / "testkit/relay.py", *arguments)
         self._supervisor.wait_for_log(f"relay-{port}", "listening")
         return port
 
