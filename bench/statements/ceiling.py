@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import BinaryIO
 
-from testkit import HOST, Supervisor
+from testkit import HOST, Relay, Supervisor
 
 from .servers import own_seconds
 
@@ -35,20 +35,18 @@ class Execution:
     outcome: str | None = None
 
 
-class Proxy:
+class Proxy(Relay):
     """Supports connections without TLS that send one unnamed statement at a time."""
 
     def __init__(self, supervisor: Supervisor, database_port: int) -> None:
-        self._database_port, self._lock = database_port, threading.Lock()
+        super().__init__((HOST, database_port), "postgres")
+        supervisor.enter_context(self)
+        self.port, self._lock = self.server_address[1], threading.Lock()
         self._last_rows: dict[bytes, bytes] = {}
         self._latest: dict[int, Execution] = {}
         # By text without arguments, and then by outcome.
         self.calls: dict[str, Counter[str]] = defaultdict(Counter)
         self.cpu_seconds: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
-        listener = supervisor.enter_context(socket.create_server((HOST, 0)))
-        supervisor.callback(listener.shutdown, socket.SHUT_RDWR)
-        self.port: int = listener.getsockname()[1]
-        threading.Thread(target=self._accept, args=[listener], daemon=True).start()
 
     def settle(self) -> None:
         """Accounts for the last statement of each idle connection."""
@@ -70,16 +68,11 @@ class Proxy:
             self.calls[text][done.outcome] += 1
             self.cpu_seconds[text][done.outcome] += own_seconds(pid) - done.started_cpu_seconds
 
-    def _accept(self, listener: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                client, server = listener.accept()[0], socket.create_connection((HOST, self._database_port))
-                for end in client, server:
-                    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                # The backend's process ID, once it has sent it.
-                backend: list[int] = []
-                for relay in self._relay_requests, self._relay_replies:
-                    threading.Thread(target=relay, args=[client, server, backend], daemon=True).start()
+    def forward(self, client: socket.socket, server: socket.socket, _connection: object) -> None:
+        # The backend's process ID, once it has sent it.
+        backend: list[int] = []
+        threading.Thread(target=self._relay_requests, args=[client, server, backend], daemon=True).start()
+        self._relay_replies(client, server, backend)
 
     def _relay_requests(self, client: socket.socket, server: socket.socket, backend: list[int]) -> None:
         with contextlib.suppress(OSError, EOFError), client.makefile("rb") as stream:
@@ -101,7 +94,7 @@ class Proxy:
             server.shutdown(socket.SHUT_RDWR)
 
     def _relay_replies(self, client: socket.socket, server: socket.socket, backend: list[int]) -> None:
-        with contextlib.suppress(OSError, EOFError), client, server, server.makefile("rb") as stream:
+        with contextlib.suppress(OSError, EOFError), server.makefile("rb") as stream:
             pending = bytearray()
             while True:
                 kind, body = stream.read(1), _read_body(stream)
