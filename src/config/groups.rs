@@ -27,7 +27,7 @@ use super::ConfigError;
 use super::loader::document::{Document, Fields, MAX_GROUPS_BYTES, describe};
 use super::loader::location::SourceFile;
 use super::loader::report::{ErrorList, quote};
-use super::syntax::rule::{Count, DurationRange, FloatRange, Rule, Size, Text};
+use super::syntax::rule::{Choice, Count, DurationRange, FloatRange, Rule, Size, Text};
 use super::syntax::value::{ByteSize, RawValue};
 use crate::keys::{KeyType, MAX_KEY_COLUMNS};
 use crate::sql_names::{TableName, parse_column, spelling};
@@ -147,52 +147,15 @@ const TABLE: Text<String> = Text {
     write: String::clone,
 };
 
-const KEY_TYPE: Text<KeyType> = Text {
-    expects: "\"text\", \"smallint\", \"integer\", \"bigint\", \"uuid\" or \"date\"",
-    read: |text| {
-        let entry = KeyType::ALL.iter().find(|(_, name)| *name == text);
-        entry.map(|(key_type, _)| *key_type)
-    },
-    write: |key_type| key_type.name().to_owned(),
-};
+const KEY_TYPE: Choice<KeyType> = Choice(&KeyType::ALL);
 
-const ON_ISOLATED: Text<OnIsolated> = Text {
-    expects: "\"serve\", \"origin\" or \"refuse\"",
-    read: |text| {
-        let entry = OnIsolated::ALL.iter().find(|(_, name)| *name == text);
-        entry.map(|(choice, _)| *choice)
-    },
-    write: |choice| choice.name().to_owned(),
-};
+const ON_ISOLATED: Choice<OnIsolated> = Choice(&OnIsolated::ALL);
 
-const ON_OVERSIZE: Text<OnOversize> = Text {
-    expects: "\"serve\" or \"refuse\"",
-    read: |text| {
-        OnOversize::ALL
-            .into_iter()
-            .find(|choice| choice.name() == text)
-    },
-    write: |choice| choice.name().to_owned(),
-};
+const ON_OVERSIZE: Choice<OnOversize> = Choice(&OnOversize::ALL);
 
-const ON_PRIMARY_DOWN: Text<OnPrimaryDown> = Text {
-    expects: "\"fail\" or \"replica\"",
-    read: |text| {
-        OnPrimaryDown::ALL
-            .into_iter()
-            .find(|choice| choice.name() == text)
-    },
-    write: |choice| choice.name().to_owned(),
-};
+const ON_PRIMARY_DOWN: Choice<OnPrimaryDown> = Choice(&OnPrimaryDown::ALL);
 
-const ADMISSION: Text<Admission> = Text {
-    expects: "\"auto\" or \"lru\"",
-    read: |text| {
-        let entry = Admission::ALL.iter().find(|(_, name)| *name == text);
-        entry.map(|(choice, _)| *choice)
-    },
-    write: |choice| choice.name().to_owned(),
-};
+const ADMISSION: Choice<Admission> = Choice(&Admission::ALL);
 
 const COPIES: Count<u8> = Count {
     min: 1,

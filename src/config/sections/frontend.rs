@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::syntax::rule::{DurationRange, Rule, Text, explain_or_auto};
+use crate::config::syntax::rule::{Choice, DurationRange, Rule, explain_or_auto};
 use crate::config::syntax::value::RawValue;
 
 /// The keyword that selects automatic detection.
@@ -50,24 +50,10 @@ pub enum AccessLog {
     All,
 }
 
-impl AccessLog {
-    const NAMES: [(Self, &'static str); 4] = [
-        (Self::Off, "off"),
-        (Self::Errors, "errors"),
-        (Self::Sampled, "sampled"),
-        (Self::All, "all"),
-    ];
-}
-
 /// The rule for `frontend.access_log`.
-pub(in crate::config) const ACCESS_LOG: Text<AccessLog> = Text {
-    expects: "\"off\", \"errors\", \"sampled\" or \"all\"",
-    read: |text| {
-        let entry = AccessLog::NAMES.iter().find(|(_, name)| *name == text);
-        entry.map(|(choice, _)| *choice)
-    },
-    write: |choice| {
-        let entry = AccessLog::NAMES.iter().find(|(mode, _)| mode == choice);
-        entry.map_or("", |(_, name)| name).to_owned()
-    },
-};
+pub(in crate::config) const ACCESS_LOG: Choice<AccessLog> = Choice(&[
+    (AccessLog::Off, "off"),
+    (AccessLog::Errors, "errors"),
+    (AccessLog::Sampled, "sampled"),
+    (AccessLog::All, "all"),
+]);

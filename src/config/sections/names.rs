@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::config::connection::{is_keywords, strip_scheme};
 use crate::config::redact::{HIDDEN, redact, redact_path};
-use crate::config::syntax::rule::{Rule, Switch, Text};
+use crate::config::syntax::rule::{Choice, Rule, Switch, Text};
 // An import cycle: `origin.url` carries the `[changes]` section, which has a URL of its own.
 use super::ChangesConfig;
 use super::seeds::NodeAddress;
@@ -230,20 +230,11 @@ impl Capacity {
 }
 
 /// The rule for `process.capacity`.
-pub(in crate::config) const CAPACITY: Text<Capacity> = Text {
-    expects: "\"auto\", \"on-demand\" or \"spot\"",
-    read: |text| match text {
-        AUTO => Some(Capacity::Auto),
-        text => {
-            let mut all = [Capacity::OnDemand, Capacity::Spot].into_iter();
-            all.find(|capacity| capacity.word() == text)
-        }
-    },
-    write: |capacity| match capacity {
-        Capacity::Auto => AUTO.to_owned(),
-        other => other.word().to_owned(),
-    },
-};
+pub(in crate::config) const CAPACITY: Choice<Capacity> = Choice(&[
+    (Capacity::Auto, "auto"),
+    (Capacity::OnDemand, "on-demand"),
+    (Capacity::Spot, "spot"),
+]);
 
 /// A node's eligibility as a Raft voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -287,20 +278,11 @@ pub(in crate::config) const OPTIONAL_USER: Text<Option<String>> = Text {
 };
 
 /// The rule for `process.log_format`.
-pub(in crate::config) const LOG_FORMAT: Text<LogFormat> = Text {
-    expects: "\"auto\", \"text\" or \"json\"",
-    read: |text| match text {
-        AUTO => Some(LogFormat::Auto),
-        "text" => Some(LogFormat::Text),
-        "json" => Some(LogFormat::Json),
-        _ => None,
-    },
-    write: |format| match format {
-        LogFormat::Auto => AUTO.to_owned(),
-        LogFormat::Text => "text".to_owned(),
-        LogFormat::Json => "json".to_owned(),
-    },
-};
+pub(in crate::config) const LOG_FORMAT: Choice<LogFormat> = Choice(&[
+    (LogFormat::Auto, "auto"),
+    (LogFormat::Text, "text"),
+    (LogFormat::Json, "json"),
+]);
 
 /// An IP address, or none.
 pub(in crate::config) const OPTIONAL_ADDRESS: Text<Option<IpAddr>> = Text {

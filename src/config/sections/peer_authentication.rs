@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::RuntimeConfig;
 use super::addresses::{AdvertisedHost, is_loopback_host};
-use crate::config::syntax::rule::Text;
+use crate::config::syntax::rule::Choice;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerAuthentication {
@@ -14,28 +14,11 @@ pub(crate) enum PeerAuthentication {
     Never,
 }
 
-impl PeerAuthentication {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Auto => "auto",
-            Self::Always => "always",
-            Self::Never => "never",
-        }
-    }
-}
-
-pub(in crate::config) const PEER_AUTHENTICATION: Text<PeerAuthentication> = Text {
-    expects: "\"auto\", \"always\" or \"never\"",
-    read: |text| {
-        let all = [
-            PeerAuthentication::Auto,
-            PeerAuthentication::Always,
-            PeerAuthentication::Never,
-        ];
-        all.into_iter().find(|it| it.word() == text)
-    },
-    write: |it| it.word().to_owned(),
-};
+pub(in crate::config) const PEER_AUTHENTICATION: Choice<PeerAuthentication> = Choice(&[
+    (PeerAuthentication::Auto, "auto"),
+    (PeerAuthentication::Always, "always"),
+    (PeerAuthentication::Never, "never"),
+]);
 
 impl RuntimeConfig {
     /// Whether a node that listens on `address` checks the user of each plaintext connection. `Auto` remains only if

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use crate::config::redact::{HIDDEN, redact_path, redact_variable};
-use crate::config::syntax::rule::{Rule, Text};
+use crate::config::syntax::rule::{Choice, Rule};
 use crate::config::syntax::value::RawValue;
 use crate::topology::model::rules::{is_group_name, is_name};
 
@@ -22,27 +22,13 @@ pub enum Access {
     All,
 }
 
-impl Access {
-    const ALL: [(Self, &'static str); 4] = [
-        (Self::Auto, "auto"),
-        (Self::Open, "open"),
-        (Self::Delete, "delete"),
-        (Self::All, "all"),
-    ];
-}
-
 /// The rule for `frontend.access`.
-pub(in crate::config) const ACCESS: Text<Access> = Text {
-    expects: "\"auto\", \"open\", \"delete\" or \"all\"",
-    read: |text| {
-        let entry = Access::ALL.iter().find(|(_, name)| *name == text);
-        entry.map(|(access, _)| *access)
-    },
-    write: |access| {
-        let entry = Access::ALL.iter().find(|(mode, _)| mode == access);
-        entry.map_or("", |(_, name)| name).to_owned()
-    },
-};
+pub(in crate::config) const ACCESS: Choice<Access> = Choice(&[
+    (Access::Auto, "auto"),
+    (Access::Open, "open"),
+    (Access::Delete, "delete"),
+    (Access::All, "all"),
+]);
 
 /// A permission that a token grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

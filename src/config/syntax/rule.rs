@@ -277,6 +277,30 @@ impl<T> Rule for Text<T> {
     }
 }
 
+/// One of a fixed set of words. Error messages list them in this order.
+pub(in crate::config) struct Choice<T: 'static>(pub(in crate::config) &'static [(T, &'static str)]);
+
+impl<T: Copy + PartialEq> Rule for Choice<T> {
+    type Out = T;
+
+    fn read(&self, raw: &RawValue) -> Option<T> {
+        let text = raw.text()?;
+        let entry = self.0.iter().find(|(_, word)| *word == text);
+        entry.map(|(value, _)| *value)
+    }
+
+    fn expects(&self) -> String {
+        let words: Vec<_> = self.0.iter().map(|(_, word)| format!("{word:?}")).collect();
+        let (last, others) = words.split_last().expect("a choice has several words");
+        format!("{} or {last}", others.join(", "))
+    }
+
+    fn show(&self, value: &T) -> String {
+        let entry = self.0.iter().find(|(other, _)| other == value);
+        format!("{:?}", entry.map_or("", |(_, word)| *word))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

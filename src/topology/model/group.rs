@@ -214,7 +214,8 @@ pub(crate) enum OnPrimaryDown {
 
 impl OnPrimaryDown {
     /// All variants.
-    pub(crate) const ALL: [Self; 2] = [Self::Fail, Self::Replica];
+    pub(crate) const ALL: [(Self, &'static str); 2] =
+        [(Self::Fail, "fail"), (Self::Replica, "replica")];
 
     /// The name in the groups file.
     pub(crate) fn name(self) -> &'static str {
@@ -236,7 +237,8 @@ pub(crate) enum OnOversize {
 
 impl OnOversize {
     /// All variants.
-    pub(crate) const ALL: [Self; 2] = [Self::Serve, Self::Refuse];
+    pub(crate) const ALL: [(Self, &'static str); 2] =
+        [(Self::Serve, "serve"), (Self::Refuse, "refuse")];
 
     /// The name in the groups file.
     pub(crate) fn name(self) -> &'static str {
