@@ -20,7 +20,7 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use self::follow::{read_follow, read_near_cache};
-use self::query::Query;
+use self::query::QUERY;
 use self::statements::read_statements;
 pub(crate) use self::statements::statement_text;
 use super::ConfigError;
@@ -348,7 +348,7 @@ fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<Gr
     learn::read_learning(fields, errors);
     let key_type = fields.maybe("key_type", &KEY_TYPE, errors);
     if fields.has("query") {
-        let statement = fields.required("query", &Query, errors);
+        let statement = fields.required("query", &QUERY, errors);
         for field in TABLE_FIELDS {
             fields.reject_conflict(field, "expected a query or a table, not both", errors);
         }

@@ -1,6 +1,6 @@
 //! The `follow` field of a group and its options. Pure.
 
-use super::query::Mapping;
+use super::query::MAPPING;
 use super::{KEY_COLUMNS, TABLE};
 use crate::config::loader::document::Fields;
 use crate::config::loader::report::ErrorList;
@@ -160,7 +160,7 @@ fn read_action(
     let reset = entry.optional("reset", &Switch, false, errors);
     let ignore = entry.optional("ignore", &Switch, false, errors);
     let columns = entry.maybe("columns", &KEY_COLUMNS, errors);
-    let query = entry.maybe("keys", &Mapping, errors);
+    let query = entry.maybe("keys", &MAPPING, errors);
     match (columns?, query?, reset?, ignore?) {
         (None, None, true, false) => return Some(FollowAction::Reset),
         (None, None, false, true) => return Some(FollowAction::Ignore),

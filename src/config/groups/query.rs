@@ -5,29 +5,32 @@ use crate::config::syntax::value::RawValue;
 use crate::sql_lexer::{Kind, tokenize};
 use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_statement};
 
-/// The rule for `query`.
-pub(super) struct Query;
+/// SQL in a TOML string.
+pub(super) struct Sql {
+    pub(super) expects: &'static str,
+    /// Returns the SQL to store, or why the text is invalid.
+    pub(super) parse: fn(&str) -> Result<String, &'static str>,
+}
 
-impl Rule for Query {
+impl Rule for Sql {
     type Out = String;
 
     fn read(&self, raw: &RawValue) -> Option<String> {
-        let RawValue::Text(text) = raw else {
-            return None;
-        };
-        statement(text).ok()
+        match raw {
+            RawValue::Text(text) => (self.parse)(text).ok(),
+            _ => None,
+        }
     }
 
     fn expects(&self) -> String {
-        "a SELECT that returns key and value, with the array of keys $1 as its only parameter"
-            .to_owned()
+        self.expects.to_owned()
     }
 
     fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
-        let RawValue::Text(text) = raw else {
-            return None;
-        };
-        statement(text).err()
+        match raw {
+            RawValue::Text(text) => (self.parse)(text).err(),
+            _ => None,
+        }
     }
 
     fn show(&self, value: &String) -> String {
@@ -35,29 +38,17 @@ impl Rule for Query {
     }
 }
 
+/// The rule for `query`.
+pub(super) const QUERY: Sql = Sql {
+    expects: "a SELECT that returns key and value, with the array of keys $1 as its only parameter",
+    parse: statement,
+};
+
 /// The rule for `keys` in a `follow` list.
-pub(super) struct Mapping;
-
-impl Rule for Mapping {
-    type Out = String;
-
-    fn read(&self, raw: &RawValue) -> Option<String> {
-        Query.read(raw)
-    }
-
-    fn expects(&self) -> String {
-        "a SELECT that returns the group's keys, with the array of changed values $1 as its only parameter"
-            .to_owned()
-    }
-
-    fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
-        Query.syntax_hint(raw)
-    }
-
-    fn show(&self, value: &String) -> String {
-        Query.show(value)
-    }
-}
+pub(super) const MAPPING: Sql = Sql {
+    expects: "a SELECT that returns the group's keys, with the array of changed values $1 as its only parameter",
+    parse: statement,
+};
 
 /// Returns the statement without its terminator, or the rule that it breaks.
 fn statement(text: &str) -> Result<String, &'static str> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::GROUP_NAME;
 use super::learn::read_learning;
+use super::query::Sql;
 use crate::config::loader::document::Fields;
 use crate::config::loader::report::{ErrorList, quote};
 use crate::config::sections::tokens::digest;
@@ -17,33 +18,10 @@ use crate::topology::model::group::{GroupSource, MAX_GROUP_TOKENS, OnPrimaryDown
 use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_group_name};
 
 /// The rule for one statement.
-struct Statement;
-
-impl Rule for Statement {
-    type Out = String;
-
-    fn read(&self, raw: &RawValue) -> Option<String> {
-        match raw {
-            RawValue::Text(text) => statement_text(text).ok().map(str::to_owned),
-            _ => None,
-        }
-    }
-
-    fn expects(&self) -> String {
-        "a SELECT, with $1, $2 and so on for its arguments".to_owned()
-    }
-
-    fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
-        match raw {
-            RawValue::Text(text) => statement_text(text).err(),
-            _ => None,
-        }
-    }
-
-    fn show(&self, value: &String) -> String {
-        format!("{value:?}")
-    }
-}
+const STATEMENT: Sql = Sql {
+    expects: "a SELECT, with $1, $2 and so on for its arguments",
+    parse: |text| statement_text(text).map(str::to_owned),
+};
 
 /// Returns a listed statement without its terminator and the comments around it, or the rule that it breaks.
 pub(crate) fn statement_text(text: &str) -> Result<&str, &'static str> {
@@ -112,7 +90,7 @@ fn read_texts(
         if is_group_name(name) {
             texts.extend(
                 table
-                    .read(name, &Statement, errors)
+                    .read(name, &STATEMENT, errors)
                     .map(|sql| (name.to_owned(), sql)),
             );
         } else {
