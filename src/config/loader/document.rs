@@ -226,9 +226,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         if self.table.contains_key(key) {
             return self.read(key, rule, errors);
         }
-        let problem = format!("{} has no {key}", self.name);
-        let remedy = format!("expected {}", rule.expects());
-        errors.push(self.document.location(self.start), problem, remedy);
+        self.report_missing(key, &format!("expected {}", rule.expects()), errors);
         None
     }
 
@@ -240,12 +238,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         default: R::Out,
         errors: &mut ErrorList,
     ) -> Option<R::Out> {
-        self.known.push(key);
-        if self.table.contains_key(key) {
-            self.read(key, rule, errors)
-        } else {
-            Some(default)
-        }
+        Some(self.maybe(key, rule, errors)?.unwrap_or(default))
     }
 
     /// Reads a field without a default. Returns `Some(None)` if it is absent, and `None` after reporting an error.

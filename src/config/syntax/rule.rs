@@ -40,11 +40,6 @@ pub(in crate::config) trait Rule {
 
     /// The value as TOML, without credentials.
     fn show(&self, value: &Self::Out) -> String;
-
-    /// Reads `raw` and shows it; `None` if the rule does not accept it.
-    fn normalize(&self, raw: &RawValue) -> Option<String> {
-        self.read(raw).map(|value| self.show(&value))
-    }
 }
 
 /// A type-erased [`Rule`], as stored in the schema.
@@ -71,7 +66,7 @@ impl<R: Rule + Sync> AnyRule for R {
     }
 
     fn show_raw(&self, raw: &RawValue) -> Option<String> {
-        self.normalize(raw)
+        self.read(raw).map(|value| self.show(&value))
     }
 }
 
