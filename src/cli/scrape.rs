@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 
 use crate::client::{RequestLimits, ask_within};
+use crate::config::host_port;
 pub(super) use crate::metrics::sample::Sample;
 use crate::metrics::sample::parse;
 use crate::rpc::control_proto::Process;
@@ -24,11 +25,7 @@ pub(super) struct Scrape {
 
 /// The base URL of a process's admin port.
 pub(super) fn admin_url(process: &Process) -> String {
-    if process.host.contains(':') {
-        format!("http://[{}]:{}", process.host, process.admin_port)
-    } else {
-        format!("http://{}:{}", process.host, process.admin_port)
-    }
+    format!("http://{}", host_port(&process.host, process.admin_port))
 }
 
 /// Fetches and parses `/metrics` from `process`, within a second.

@@ -52,7 +52,7 @@ pub(crate) use sections::addresses::{
 };
 pub(crate) use sections::checks::warnings;
 pub(crate) use sections::resp::PortChoice;
-pub(crate) use sections::seeds::parse_seeds;
+pub(crate) use sections::seeds::{host_port, parse_seeds};
 pub(crate) use sections::{
     ChangesConfig, ClusterConfig, FrontendConfig, HotConfig, NodeConfig, OriginConfig,
     PipelineConfig, ProcessConfig, RaftConfig, RuntimeConfig, TlsConfig, TraceConfig,

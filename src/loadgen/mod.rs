@@ -66,6 +66,7 @@ use record::Record;
 use worker_state::{Snapshot, WorkerContext};
 
 use crate::clock::unix_ms;
+use crate::config::host_port;
 use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
 use crate::task::join_all;
@@ -384,12 +385,7 @@ fn protocol(target: &Target, group: &str, keys: &Keys) -> anyhow::Result<Protoco
         let group = group.to_owned();
         return Ok(Protocol::Resp { group });
     }
-    let Target { host, port, .. } = target;
-    let host = if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    };
+    let host = host_port(&target.host, target.port);
     Ok(Protocol::Http {
         host: HeaderValue::from_str(&host)
             .context("the --url host is not a valid Host header value")?,

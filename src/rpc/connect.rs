@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, ReadBuf};
 use tonic::transport::Endpoint;
 
-use crate::config::NodeAddress;
+use crate::config::{NodeAddress, host_port};
 use crate::net::delegate::delegate_writes;
 use crate::net::{Caller, Connection, dial};
 use crate::security::Stream;
@@ -83,11 +83,7 @@ impl Target {
 
 impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
+        f.write_str(&host_port(&self.host, self.port))
     }
 }
 

@@ -6,6 +6,7 @@ use http::Method;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{RequestLimits, ask_within};
+use crate::config::host_port;
 use crate::metrics::sample::parse;
 use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
 use crate::task::join_all;
@@ -73,12 +74,8 @@ fn rate(first: Sample, second: Sample, seconds: f64) -> Sample {
 
 async fn scrape_all(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
     join_all(members.iter().map(async |member| {
-        let host = if member.host.contains(':') {
-            format!("[{}]", member.host)
-        } else {
-            member.host.to_string()
-        };
-        let url = format!("http://{host}:{}/metrics", member.admin_port);
+        let address = host_port(&member.host, member.admin_port);
+        let url = format!("http://{address}/metrics");
         let response = ask_within(Method::GET, &url, LIMITS).await.ok()?;
         let text = str::from_utf8(&response.body).ok()?;
         response
