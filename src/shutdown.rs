@@ -163,6 +163,20 @@ impl Shutdown {
         self.spawn(self.supervise_boxed(name, boxed(task)));
     }
 
+    /// Like [`Self::spawn_critical`], for a task that never returns: it is dropped when shutdown begins.
+    pub(crate) fn spawn_critical_loop<F>(&self, name: &'static str, task: F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (task, stop) = (boxed(task), self.clone());
+        self.spawn_critical(name, async move {
+            tokio::select! {
+                () = task => {}
+                () = stop.begun() => {}
+            }
+        });
+    }
+
     /// Wraps a critical task. If it panics, or returns before this shutdown has begun, the whole process stops and
     /// [`Shutdown::failure`] returns the reason.
     pub fn supervise<F>(

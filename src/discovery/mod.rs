@@ -127,12 +127,8 @@ impl Discovery {
                 Arc::clone(&resolve),
                 Arc::clone(&pending_sender),
             );
-            let stop = shutdown.clone();
-            shutdown.spawn_critical("discovery", async move {
-                tokio::select! {
-                    () = discovery.refresh_loop(name, resolve, pending_sender) => {}
-                    () = stop.begun() => {}
-                }
+            shutdown.spawn_critical_loop("discovery", async move {
+                discovery.refresh_loop(name, resolve, pending_sender).await;
             });
         }
         discovery

@@ -64,12 +64,8 @@ impl Offers {
         caller: Caller,
         shutdown: &Shutdown,
     ) {
-        let stop = shutdown.clone();
-        shutdown.spawn_critical("offer forwarder", async move {
-            tokio::select! {
-                () = boxed(self.forward(routing, caller)) => {}
-                () = stop.begun() => {}
-            }
+        shutdown.spawn_critical_loop("offer forwarder", async move {
+            boxed(self.forward(routing, caller)).await;
         });
     }
 

@@ -39,12 +39,9 @@ impl Reports {
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         let reports = Arc::<Self>::default();
-        let (forwarded, stop) = (Arc::clone(&reports), shutdown.clone());
-        shutdown.spawn_critical("usage forwarder", async move {
-            tokio::select! {
-                () = boxed(forwarded.forward(routing, caller)) => {}
-                () = stop.begun() => {}
-            }
+        let forwarded = Arc::clone(&reports);
+        shutdown.spawn_critical_loop("usage forwarder", async move {
+            boxed(forwarded.forward(routing, caller)).await;
         });
         reports
     }

@@ -40,18 +40,12 @@ pub(crate) fn scale_workers(cores: &Cores, registry: &Registry, shutdown: &Shutd
         }
         true
     });
-    let (cores, stop) = (cores.clone(), shutdown.clone());
-    shutdown.spawn_critical("worker scaler", async move {
-        let scaling = async {
-            match cores.placement() {
-                Some(placement) if rotates_workers() => rotate(&cores, placement).await,
-                Some(placement) => scale(&cores, placement).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = scaling => {}
-            () = stop.begun() => {}
+    let cores = cores.clone();
+    shutdown.spawn_critical_loop("worker scaler", async move {
+        match cores.placement() {
+            Some(placement) if rotates_workers() => rotate(&cores, placement).await,
+            Some(placement) => scale(&cores, placement).await,
+            None => std::future::pending().await,
         }
     });
 }

@@ -103,13 +103,8 @@ impl FrontendTls {
 
     /// Spawns a task that reloads the files when they change, until `shutdown`.
     pub fn keep(&self, shutdown: &Shutdown) {
-        let (frontend_tls, stop, reloads) = (self.clone(), shutdown.clone(), shutdown.reloads());
-        shutdown.spawn_critical("HTTPS certificate reloader", async move {
-            tokio::select! {
-                () = frontend_tls.reload_loop(reloads) => {}
-                () = stop.begun() => {}
-            }
-        });
+        let reloading = self.clone().reload_loop(shutdown.reloads());
+        shutdown.spawn_critical_loop("HTTPS certificate reloader", reloading);
     }
 
     /// Exports the certificate's remaining validity.

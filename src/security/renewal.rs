@@ -51,12 +51,9 @@ impl Security {
             remaining_ratio.set((seconds.as_secs_f64() / lifetime.as_secs_f64()).clamp(0.0, 1.0));
             true
         });
-        let (stop, reloads) = (shutdown.clone(), shutdown.reloads());
-        shutdown.spawn_critical("mTLS certificate renewal", async move {
-            tokio::select! {
-                () = refresh_loop(&shared, reloads) => {}
-                () = stop.begun() => {}
-            }
+        let reloads = shutdown.reloads();
+        shutdown.spawn_critical_loop("mTLS certificate renewal", async move {
+            refresh_loop(&shared, reloads).await;
         });
     }
 }

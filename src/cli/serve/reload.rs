@@ -28,23 +28,17 @@ pub(super) fn start(
 ) -> Result<watch::Receiver<Option<String>>, Failure> {
     let (mut hangups, sources, stop) = (catch()?, Arc::new(sources), shutdown.clone());
     let (problem, receiver) = watch::channel(None);
-    shutdown.spawn_critical("configuration reloader", async move {
-        let reloading = async {
-            while hangups.recv().await.is_some() {
-                tracing::info!(signal = "SIGHUP", "reloading");
-                stop.request_reload();
-                let sources = Arc::clone(&sources);
-                let result = spawn_blocking(move || reload(&sources)).await;
-                let error = result.unwrap_or_else(|error| Err(error.to_string())).err();
-                if let Some(reason) = &error {
-                    tracing::warn!(reason, "the configuration file is not in effect");
-                }
-                problem.send_replace(error);
+    shutdown.spawn_critical_loop("configuration reloader", async move {
+        while hangups.recv().await.is_some() {
+            tracing::info!(signal = "SIGHUP", "reloading");
+            stop.request_reload();
+            let sources = Arc::clone(&sources);
+            let result = spawn_blocking(move || reload(&sources)).await;
+            let error = result.unwrap_or_else(|error| Err(error.to_string())).err();
+            if let Some(reason) = &error {
+                tracing::warn!(reason, "the configuration file is not in effect");
             }
-        };
-        tokio::select! {
-            () = reloading => {}
-            () = stop.begun() => {}
+            problem.send_replace(error);
         }
     });
     Ok(receiver)

@@ -53,12 +53,9 @@ impl Isolation {
             started: Instant::now(),
             shutdown: shutdown.clone(),
         };
-        let (watcher, stop) = (isolation.clone(), shutdown.clone());
-        shutdown.spawn_critical("isolation watcher", async move {
-            tokio::select! {
-                () = watcher.watch(&routing, &caller) => {}
-                () = stop.begun() => {}
-            }
+        let watcher = isolation.clone();
+        shutdown.spawn_critical_loop("isolation watcher", async move {
+            watcher.watch(&routing, &caller).await;
         });
         isolation
     }

@@ -238,17 +238,13 @@ impl Guard {
         let clients = clients.map(Arc::new).collect();
         let access = Arc::new(access);
         if access.has_files() {
-            let (access, stop) = (Arc::clone(&access), shutdown.clone());
-            let requests = shutdown.reloads();
-            shutdown.spawn_critical("token reloader", async move {
+            let (access, requests) = (Arc::clone(&access), shutdown.reloads());
+            shutdown.spawn_critical_loop("token reloader", async move {
                 let reloads = access
                     .entries
                     .iter()
                     .map(|entry| entry.reload_periodically(requests.clone()));
-                tokio::select! {
-                    _ = join_all(reloads) => {}
-                    () = stop.begun() => {}
-                }
+                join_all(reloads).await;
             });
         }
         Self {
