@@ -138,25 +138,14 @@ impl State {
             settings,
             epoch,
             next_node: NodeId(BOOTSTRAP_ID.0 + 1),
-            next_group: GroupId(1),
             members: [(BOOTSTRAP_ID, record)].into(),
-            tombstones: Vec::new(),
             quorum: Quorum {
                 voters: [BOOTSTRAP_ID].into(),
                 ..Quorum::default()
             },
             table: Arc::new(table),
-            groups: BTreeMap::new(),
-            revisions: Vec::new(),
-            is_paused: false,
             cluster_name,
-            timing: Timing::default(),
-            connections: CONNECTIONS,
-            audit: Arc::default(),
-            databases: Databases::default(),
-            changes: ChangesState::default(),
-            identity: IdentityState::default(),
-            mirror: Mirror::default(),
+            ..Self::unknown(cluster)
         }
     }
 
