@@ -5,10 +5,9 @@ use super::group::{definition, spec_to_wire};
 use super::member::{
     joiner, joiner_to_wire, optional_id, optional_id_to_wire, status, status_to_wire,
 };
-use super::pb;
 use super::pb::command_envelope::Command as Wire;
 use super::pb::reset_group::Group as WireGroup;
-use super::{changes, databases, identity};
+use super::{changes, databases, decode_all, identity, pb};
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, AuditedCommand, Command, CopiesRun, DatabaseCommand, FailOver,
@@ -213,14 +212,6 @@ fn group_ref(wire: Option<WireGroup>) -> Result<GroupRef, DecodeError> {
         WireGroup::Name(name) => GroupRef::Name(name.into()),
         WireGroup::Id(id) => GroupRef::Id(GroupId(id)),
     })
-}
-
-/// Decodes all of `wires`, or returns the first error.
-fn decode_all<W, T>(
-    wires: Vec<W>,
-    decode: impl Fn(W) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    wires.into_iter().map(decode).collect()
 }
 
 /// Decodes a run's first partition and length. `apply` validates the range.

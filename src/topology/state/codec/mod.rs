@@ -38,6 +38,14 @@ fn check_canonical(original: &[u8], reencoded: &[u8]) -> Result<(), DecodeError>
     }
 }
 
+/// Decodes all of `wires`, or returns the first error.
+fn decode_all<W, T>(
+    wires: Vec<W>,
+    decode: impl Fn(W) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    wires.into_iter().map(decode).collect()
+}
+
 impl LogCommand {
     /// Encodes the command for a Raft log entry.
     #[must_use]

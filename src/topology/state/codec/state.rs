@@ -8,11 +8,10 @@ use super::member::{
     agreed, agreed_to_wire, optional_name, optional_name_to_wire, quorum, quorum_to_wire, record,
     record_to_wire, tombstone, tombstone_to_wire,
 };
-use super::pb;
 use super::statements::{derivation, derivation_to_wire, texts, texts_to_wire};
 use super::table::{table, table_to_wire};
 use super::timing;
-use super::{changes, databases, identity};
+use super::{changes, databases, decode_all, identity, pb};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
 use crate::statements::STATEMENTS_VERSION;
 use crate::statements::learning::LEARNING_VERSION;
@@ -115,20 +114,13 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
     let specs = specs
         .map(|pair| pair.map(|(name, definition)| (name, Arc::new(definition))))
         .collect::<Result<Vec<_>, _>>()?;
-    let members = wire.members.into_iter().map(record);
-    let members = members.collect::<Result<Vec<_>, _>>()?;
-    let groups = wire.groups.iter().map(|wire| group(wire, &specs));
-    let groups = groups.collect::<Result<Vec<_>, _>>()?;
-    let revisions = wire.revisions.into_iter();
+    let members = decode_all(wire.members, record)?;
+    let groups = decode_all(wire.groups, |wire| group(&wire, &specs))?;
     Ok(State {
         mirror: Default::default(),
         version: wire.version,
         cluster: cluster(&wire.cluster)?,
-        supersedes: wire
-            .supersedes
-            .iter()
-            .map(|id| cluster(id))
-            .collect::<Result<_, _>>()?,
+        supersedes: decode_all(wire.supersedes, |id| cluster(&id))?,
         settings: agreed(wire.settings)?,
         epoch: Epoch(wire.epoch),
         next_node: NodeId(wire.next_node),
@@ -141,9 +133,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
         quorum: quorum(wire.quorum)?,
         table: Arc::new(table(wire.table)?),
         groups: groups.into_iter().map(|group| (group.id, group)).collect(),
-        revisions: revisions
-            .map(|wire| revision(wire, &specs))
-            .collect::<Result<_, _>>()?,
+        revisions: decode_all(wire.revisions, |wire| revision(wire, &specs))?,
         is_paused: wire.is_paused,
         cluster_name: optional_name(wire.cluster_name),
         timing: timing::from_wire(wire.timing),

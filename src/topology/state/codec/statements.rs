@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::error::{DecodeError, bad_field};
-use super::{changes, pb};
+use super::{changes, decode_all, pb};
 use crate::ids::Epoch;
 use crate::statements::admission::Admission;
 use crate::statements::comparison::Comparison;
@@ -211,11 +211,7 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
     let admissions = wire.has_admissions.then(|| admissions.collect());
     let statements = wire.statements.into_iter().map(|it| {
         let derived = Derived {
-            parameters: it
-                .parameters
-                .into_iter()
-                .map(parameter)
-                .collect::<Result<_, _>>()?,
+            parameters: decode_all(it.parameters, parameter)?,
             bindings: it.bindings.into_iter().map(binding).collect(),
             parses_dates: it.parses_dates,
             integer_lists: indexes(it.integer_lists),
