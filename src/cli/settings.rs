@@ -22,10 +22,7 @@ use crate::topology::state::State;
 pub(super) enum SettingsCommand {
     /// Show the cluster-wide settings, their ranges and pending changes
     #[command(after_help = examples(&["gcache settings show"]))]
-    Show {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Show(OperatorArgs),
     /// Change cluster-wide settings
     ///
     /// All changes are committed together, or none is. Invalid values are all reported at once, with exit code 2. A
@@ -54,7 +51,7 @@ pub(super) enum SettingsCommand {
 
 pub(super) async fn settings(command: SettingsCommand) -> Result<(), Failure> {
     match command {
-        SettingsCommand::Show { operator } => show(&operator).await,
+        SettingsCommand::Show(operator) => show(&operator).await,
         SettingsCommand::Set {
             changes,
             dry_run,

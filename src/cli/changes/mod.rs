@@ -31,15 +31,12 @@ pub(super) enum ChangesCommand {
     /// Prints the reader and its spare, the retained WAL, blocking transactions and each group's last reset. If a
     /// prerequisite is missing, it prints the SQL or setting that fixes it.
     #[command(after_help = examples(&["gcache changes status", "gcache changes status --json"]))]
-    Status {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Status(OperatorArgs),
 }
 
 pub(super) async fn changes(command: ChangesCommand) -> Result<(), Failure> {
     match command {
         ChangesCommand::Sql(args) => boxed_local(sql(&args)).await,
-        ChangesCommand::Status { operator } => status::status(&operator).await,
+        ChangesCommand::Status(operator) => status::status(&operator).await,
     }
 }

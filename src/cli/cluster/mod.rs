@@ -43,10 +43,7 @@ pub(super) enum ClusterCommand {
         "gcache cluster status",
         "gcache cluster status --seeds 127.0.1.1 --json",
     ]))]
-    Status {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Status(OperatorArgs),
     /// List the members in detail
     ///
     /// With --json, the output also lists removed members.
@@ -134,7 +131,7 @@ pub(super) enum ClusterCommand {
 
 pub(super) async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Status { operator } => status(&operator).await,
+        ClusterCommand::Status(operator) => status(&operator).await,
         ClusterCommand::Transfer { name, operator } => transfer(&name, &operator).await,
         ClusterCommand::Finalize { dry_run, operator } => finalize(dry_run, &operator).await,
         ClusterCommand::AcceptRestore(operator) => accept_restore::accept_restore(&operator).await,

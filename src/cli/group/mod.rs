@@ -59,10 +59,7 @@ pub(super) enum GroupCommand {
     Apply(GroupFile),
     /// List the groups
     #[command(after_help = examples(&["gcache group list"]))]
-    List {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    List(OperatorArgs),
     /// Show a group's settings
     #[command(after_help = examples(&["gcache group show scores"]))]
     Show {
@@ -90,10 +87,7 @@ pub(super) enum GroupCommand {
     },
     /// List the retained revisions and their notes
     #[command(after_help = examples(&["gcache group history"]))]
-    History {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    History(OperatorArgs),
     /// Restore the groups of an earlier revision
     ///
     /// Creates a new revision and waits for it as `gcache group apply` does. Group IDs and generations never go
@@ -129,11 +123,11 @@ pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Init(args) => boxed_local(init(&args)).await,
         GroupCommand::Plan(args) => change(&args, false).await,
         GroupCommand::Apply(args) => change(&args, true).await,
-        GroupCommand::List { operator } => list(&operator).await,
+        GroupCommand::List(operator) => list(&operator).await,
         GroupCommand::Show { name, operator } => show(&name, &operator).await,
         GroupCommand::Report(args) => report(&args).await,
         GroupCommand::Export { name, operator } => export(&name, &operator).await,
-        GroupCommand::History { operator } => history(&operator).await,
+        GroupCommand::History(operator) => history(&operator).await,
         GroupCommand::Rollback { number, operator } => rollback(number, &operator).await,
         GroupCommand::Reset { name, operator } => reset(&name, &operator).await,
         GroupCommand::Verify(args) => verify(&args).await,

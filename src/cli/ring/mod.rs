@@ -23,10 +23,7 @@ pub(super) enum RingCommand {
     /// Lists how many partitions each member owns and is standby for. FAIR is the member's share by weight, and OFF
     /// is the deviation from that share.
     #[command(after_help = examples(&["gcache ring show"]))]
-    Show {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Show(OperatorArgs),
     /// Show a key's owner, standby and cache state
     ///
     /// The owner compares its entry with the row on the primary. `database` has the result, `follow` the state of the
@@ -73,24 +70,18 @@ pub(super) enum RingCommand {
     /// The pause persists across leader changes, restarts and `gcache cluster recover`, until `gcache ring resume`.
     /// It is shown by `ring show`, `ring plan`, `cluster status` and the metric `gcache_node_ring_paused_info`.
     #[command(after_help = examples(&["gcache ring pause"]))]
-    Pause {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Pause(OperatorArgs),
     /// Resume rebalancing
     #[command(after_help = examples(&["gcache ring resume"]))]
-    Resume {
-        #[command(flatten)]
-        operator: OperatorArgs,
-    },
+    Resume(OperatorArgs),
 }
 
 pub(super) async fn ring(command: RingCommand) -> Result<(), Failure> {
     match command {
-        RingCommand::Show { operator } => show::show(&operator).await,
+        RingCommand::Show(operator) => show::show(&operator).await,
         RingCommand::Plan(args) => plan::plan(&args).await,
-        RingCommand::Pause { operator } => set_paused(true, &operator).await,
-        RingCommand::Resume { operator } => set_paused(false, &operator).await,
+        RingCommand::Pause(operator) => set_paused(true, &operator).await,
+        RingCommand::Resume(operator) => set_paused(false, &operator).await,
         RingCommand::Explain {
             group,
             key,
