@@ -1,8 +1,6 @@
 //! `gcache certs`: creates and rotates a cluster's mTLS certificate authorities, and issues client certificates.
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +9,7 @@ use clap::{Args, Subcommand};
 use super::args::help::examples;
 use super::failure::Failure;
 use super::print::write;
+use super::private_file::create_private;
 use crate::clock::calendar;
 use crate::config::{is_name, read_cluster_name, read_duration, redact_path};
 use crate::file::{SECRET_MAX_BYTES, read_text};
@@ -208,13 +207,7 @@ fn replace(files: &[(PathBuf, &str)]) -> Result<(), Failure> {
         let directory = path.parent().unwrap_or(Path::new("."));
         let temporary = directory.join(format!(".{}", uuid::Uuid::new_v4().simple()));
         temporaries.push(temporary.clone());
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
+        create_private(&temporary, text.as_bytes())
     });
     let mut pairs = temporaries.iter().zip(files);
     let replaced = written.and_then(|()| {

@@ -26,6 +26,7 @@ mod memory;
 mod metrics;
 mod monitoring;
 mod print;
+mod private_file;
 mod provision;
 mod redact;
 mod ring;

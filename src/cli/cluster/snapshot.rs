@@ -1,8 +1,7 @@
 //! `gcache cluster snapshot`: saves the cluster state to a file for `cluster recover`.
 
 use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
@@ -12,6 +11,7 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{fields, print_json, write};
+use crate::cli::private_file::create_private;
 use crate::file::read_bytes;
 use crate::topology::state::{State, snapshot_file};
 
@@ -117,15 +117,7 @@ fn create_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
         uuid::Uuid::new_v4().simple()
     );
     let temporary = directory.join(temporary);
-    let written = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temporary)
-        .and_then(|mut file| {
-            file.write_all(content)?;
-            file.sync_all()
-        })
+    let written = create_private(&temporary, content)
         // Unlike a rename, a link never replaces anything.
         .and_then(|()| std::fs::hard_link(&temporary, path))
         .and_then(|()| File::open(directory)?.sync_all());

@@ -1,13 +1,12 @@
 //! The token file of a generated statement group.
 
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 
 use ring::rand::{SystemRandom, generate};
 
 use crate::cli::failure::Failure;
+use crate::cli::private_file::create_private;
 use crate::config::{TokenList, redact_path};
 use crate::security::read_token_file;
 use crate::statements::keys::sha256_hex;
@@ -57,12 +56,5 @@ pub(in crate::cli) fn random() -> io::Result<String> {
 }
 
 fn create(path: &Path) -> io::Result<()> {
-    let token = random()?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    writeln!(file, "{token}")?;
-    file.sync_all()
+    create_private(path, format!("{}\n", random()?).as_bytes())
 }
