@@ -188,13 +188,7 @@ pub(super) fn check_accepted(
     note: &str,
     is_applied: bool,
 ) -> Result<(), Failure> {
-    let command = LogCommand::SetGroups(SetDefinitions {
-        expected: state.revision(),
-        upserts: difference.upserts.clone(),
-        removed: difference.removed.clone(),
-        at_unix_ms: unix_ms(),
-        note: note.to_owned(),
-    });
+    let command = difference.command(state, note);
     // An older node cannot decode newer group options, and its error does not name the remedy.
     state
         .check_members_support(&command)
@@ -239,13 +233,24 @@ impl Difference {
     pub(super) fn is_empty(&self) -> bool {
         self.upserts.is_empty() && self.removed.is_empty()
     }
+
+    /// The command that applies this difference to `state`.
+    pub(super) fn command(&self, state: &State, note: &str) -> LogCommand {
+        LogCommand::SetGroups(SetDefinitions {
+            expected: state.revision(),
+            upserts: self.upserts.clone(),
+            removed: self.removed.clone(),
+            at_unix_ms: unix_ms(),
+            note: note.to_owned(),
+        })
+    }
 }
 
 /// Commits a non-empty difference as one revision, waits for it to propagate, and prints the result.
 async fn commit_difference(
     cluster: &Cluster,
     state: &State,
-    mut difference: Difference,
+    difference: Difference,
     note: String,
     source: Option<&Path>,
     operator: &OperatorArgs,
@@ -254,13 +259,7 @@ async fn commit_difference(
         let version = (state.revision(), state.epoch().0);
         return report(&difference, version, "nothing to change", operator);
     }
-    let command = LogCommand::SetGroups(SetDefinitions {
-        expected: state.revision(),
-        upserts: std::mem::take(&mut difference.upserts),
-        removed: std::mem::take(&mut difference.removed),
-        at_unix_ms: unix_ms(),
-        note,
-    });
+    let command = difference.command(state, &note);
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     // The change is committed and will propagate even if these waits fail.
     cluster.settle(epoch).await?;

@@ -4,9 +4,7 @@ use super::apply::{check_accepted, difference};
 use super::findings::check;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::print::plain;
-use crate::clock::unix_ms;
 use crate::ids::Epoch;
-use crate::topology::commands::{LogCommand, SetDefinitions};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::state::State;
 
@@ -38,7 +36,7 @@ pub(in crate::cli) async fn synchronize(
     if let Err(failure) = check_accepted(state, &difference, note, false) {
         return Outcome::Invalid(failure.text());
     }
-    let findings = check(cluster, difference.unvalidated, false).await;
+    let findings = check(cluster, difference.unvalidated.clone(), false).await;
     if let Some(reason) = findings.unchecked {
         return Outcome::Unavailable(reason);
     }
@@ -60,13 +58,7 @@ pub(in crate::cli) async fn synchronize(
             "removing the groups that are not in the groups file"
         );
     }
-    let command = LogCommand::SetGroups(SetDefinitions {
-        expected: state.revision(),
-        upserts: difference.upserts,
-        removed: difference.removed,
-        at_unix_ms: unix_ms(),
-        note: note.to_owned(),
-    });
+    let command = difference.command(state, note);
     match cluster.commit(&command).await {
         Ok(committed) => {
             cluster
