@@ -127,13 +127,10 @@ async fn database_warnings(cluster: &Cluster, state: &State) -> Option<DeriveRes
     followed().next()?;
     let groups = followed().filter(|it| it.definition.statements().is_none());
     let command = LogCommand::SetGroups(SetDefinitions {
-        expected: 0,
         upserts: groups
             .map(|it| (it.name.clone(), it.definition.clone()))
             .collect(),
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
+        ..SetDefinitions::default()
     });
     let node = state.members().find(|member| state.is_up(member.id))?;
     let request = DeriveRequest {

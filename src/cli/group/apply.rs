@@ -48,6 +48,7 @@ pub(in crate::cli) struct GroupFile {
 }
 
 /// The difference between a groups file and the cluster's groups.
+#[derive(Default)]
 pub(super) struct Difference {
     /// Whether an existing group gets other tokens.
     changes_tokens: bool,
@@ -66,15 +67,7 @@ pub(super) fn difference(
     desired: Vec<(String, GroupDefinition)>,
     is_pruned: bool,
 ) -> Difference {
-    let mut difference = Difference {
-        upserts: Vec::new(),
-        removed: Vec::new(),
-        unvalidated: Vec::new(),
-        enlarged: Vec::new(),
-        rows: Vec::new(),
-        changes_tokens: false,
-        findings: Findings::default(),
-    };
+    let mut difference = Difference::default();
     let names: BTreeSet<String> = desired.iter().map(|(name, _)| name.clone()).collect();
     for (name, definition) in desired {
         let existing = state.cache_groups().find(|group| *group.name == *name);

@@ -114,11 +114,8 @@ pub(super) async fn check(
         return Findings::default();
     }
     let command = LogCommand::SetGroups(SetDefinitions {
-        expected: 0,
         upserts: groups,
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
+        ..SetDefinitions::default()
     });
     let command = command.encode();
     let mut failures = Vec::new();

@@ -36,7 +36,7 @@ pub(crate) enum LogCommand {
 }
 
 /// A new revision of the groups.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SetDefinitions {
     /// The expected current revision; 0 if there is none.
     pub(crate) expected: u64,

@@ -12,6 +12,7 @@ use crate::sql_names::words;
 use crate::topology::model::rules::MAX_GROUP_NAME_BYTES;
 
 /// The group names of a database.
+#[derive(Default)]
 pub(super) struct GroupNames {
     main_names: HashMap<u32, String>,
     taken: HashSet<String>,
@@ -20,10 +21,7 @@ pub(super) struct GroupNames {
 impl GroupNames {
     /// Names the main group of every table.
     pub(super) fn new(tables: &[Table]) -> Self {
-        let mut names = Self {
-            main_names: HashMap::new(),
-            taken: HashSet::new(),
-        };
+        let mut names = Self::default();
         let mut preferred: Vec<_> = tables
             .iter()
             .map(|table| (preferred_name(table), table))
