@@ -58,7 +58,7 @@ impl Demand {
             max_keys,
         };
         let query = async |member: &MemberRecord| {
-            let target = cluster.target(&member.host, member.grpc_port);
+            let target = cluster.target_of(member);
             let response = explain::demand(&target, request, timeout).await;
             (member.clone(), response.ok())
         };

@@ -49,7 +49,7 @@ pub(in crate::cli) async fn summary(cluster: &Cluster, state: &State) -> Value {
     let members = state.members();
     let members = members.filter(|member| is_used && member.status != MemberStatus::Down);
     let reports = join_all(members.map(async |member| {
-        let target = cluster.target(&member.host, member.grpc_port);
+        let target = cluster.target_of(member);
         let status = changes::status(&target, TIMEOUT).await;
         Report { member, status }
     }));

@@ -19,9 +19,7 @@ pub(super) async fn accept_database(name: &str, operator: &OperatorArgs) -> Resu
     let state = cluster.state().await?;
     let adoption = adoption(&state, name).map_err(Failure::Failed)?;
     if let Some(member) = state.member(adoption.reporter)
-        && node_status(&cluster.target(&member.host, member.grpc_port))
-            .await
-            .is_none()
+        && node_status(&cluster.target_of(member)).await.is_none()
     {
         return Err(Failure::Failed(format!(
             "{name} does not respond, so its report may be outdated: start it first"

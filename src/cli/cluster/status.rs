@@ -34,7 +34,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
     let state = &observed.state;
     let requests = state
         .members()
-        .map(async |member| node_status(&cluster.target(&member.host, member.grpc_port)).await);
+        .map(async |member| node_status(&cluster.target_of(member)).await);
     let statuses = join_all(requests).await;
     let with_leader = statuses.iter().flatten().filter(|reply| reply.leader != 0);
     // The node with the highest term reports the current leader, if there is one.

@@ -31,7 +31,7 @@ use crate::rpc::control_proto::{Committed, Process, Redirect, Removed, StatusRep
 use crate::rpc::pipeline::Target;
 use crate::task::{boxed, join_all};
 use crate::topology::commands::LogCommand;
-use crate::topology::model::member::MemberStatus;
+use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
 /// The remedy when no seeds were given and no cluster was found.
@@ -194,7 +194,7 @@ impl Cluster {
         let up = state
             .members()
             .filter(|member| member.status == MemberStatus::Up);
-        let seeds = up.map(|member| self.target(&member.host, member.grpc_port));
+        let seeds = up.map(|member| self.target_of(member));
         self.with_seeds(seeds.collect())
     }
 
@@ -223,8 +223,13 @@ impl Cluster {
     }
 
     /// Builds the RPC target for a node's address.
-    pub(super) fn target(&self, host: &str, port: u16) -> Target {
+    fn target(&self, host: &str, port: u16) -> Target {
         Target::new(host, port, self.caller.clone())
+    }
+
+    /// The gRPC port of a member.
+    pub(super) fn target_of(&self, member: &MemberRecord) -> Target {
+        self.target(&member.host, member.grpc_port)
     }
 
     /// The identity that this client presents to nodes.
@@ -318,7 +323,7 @@ impl Cluster {
             .members()
             .filter(|member| member.status != MemberStatus::Down);
         let requests = up.map(async |member| {
-            let target = self.target(&member.host, member.grpc_port);
+            let target = self.target_of(member);
             control::reach(&target, epoch, PROPAGATION_TIMEOUT)
                 .await
                 .ok()
@@ -343,7 +348,7 @@ impl Cluster {
             .members()
             .filter(|member| member.status != MemberStatus::Down);
         let requests = up.take(MAX_QUERIED_MEMBERS).map(async |member| {
-            let target = self.target(&member.host, member.grpc_port);
+            let target = self.target_of(member);
             let followers = control::list_followers(&target, STATUS_TIMEOUT).await;
             followers.unwrap_or_default()
         });

@@ -75,7 +75,7 @@ impl Cluster {
             return result.map(|(state, _)| state).map_err(Failure::Failed);
         }
         let members = states.iter().flat_map(State::members);
-        let members = members.map(|member| self.target(&member.host, member.grpc_port));
+        let members = members.map(|member| self.target_of(member));
         let mut others: Vec<Target> = members
             .filter(|member| !self.seeds.contains(member))
             .collect();

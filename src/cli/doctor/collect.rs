@@ -137,12 +137,7 @@ async fn database_warnings(cluster: &Cluster, state: &State) -> Option<DeriveRes
         command: command.encode(),
         is_audit: false,
     };
-    let response = derive(
-        &cluster.target(&node.host, node.grpc_port),
-        request,
-        TIMEOUT,
-    )
-    .await;
+    let response = derive(&cluster.target_of(node), request, TIMEOUT).await;
     response.ok()
 }
 
@@ -171,7 +166,7 @@ async fn audit(
         is_audit: true,
         ..DeriveRequest::default()
     };
-    let target = cluster.target(&node.host, node.grpc_port);
+    let target = cluster.target_of(node);
     match derive(&target, request, AUDIT_TIMEOUT).await {
         Ok(response) => response.audit.map(Ok),
         Err(failure) => Some(Err(failure.to_string())),
@@ -190,7 +185,7 @@ async fn members_and_frontends(
     let members = state
         .members()
         .filter(|it| !(it.leaves_on_term && it.has_left));
-    let members = members.map(|it| (process(it), Some(cluster.target(&it.host, it.grpc_port))));
+    let members = members.map(|it| (process(it), Some(cluster.target_of(it))));
     let mut watchers = cluster.followers(state).await;
     watchers
         .lost

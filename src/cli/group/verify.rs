@@ -96,7 +96,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
             node: member.name.to_string(),
             ..Tally::default()
         };
-        let target = cluster.target(&member.host, member.grpc_port);
+        let target = cluster.target_of(member);
         let result = verify::verify(&target, request.clone(), |progress| tally.add(progress)).await;
         tally.problem = result.err().or(tally.problem);
         tally

@@ -193,7 +193,7 @@ async fn query_member(
         group: group.0,
         key: Bytes::copy_from_slice(key),
     };
-    let target = cluster.target(&record.host, record.grpc_port);
+    let target = cluster.target_of(record);
     let response = explain::explain(&target, request, REQUEST_TIMEOUT).await;
     let (response, note) = match response {
         Ok(response) if response.node != record.id.0 => {

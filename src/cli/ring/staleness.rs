@@ -78,7 +78,7 @@ async fn compare(
         key: Some(Bytes::copy_from_slice(key)),
     };
     let mut comparison = Comparison::NotCached;
-    let target = cluster.target(&owner.host, owner.grpc_port);
+    let target = cluster.target_of(owner);
     let result = verify(&target, request, |progress| {
         if progress.is_truncated {
             comparison = Comparison::Unknown("the owner runs an older release".into());

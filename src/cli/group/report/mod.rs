@@ -56,7 +56,7 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
     }
     // The node that receives the reports changes when partitions move.
     let get = async |member: &MemberRecord| {
-        let target = cluster.target(&member.host, member.grpc_port);
+        let target = cluster.target_of(member);
         usage::get(&target, group.id, args.minutes).await
     };
     let members = state
@@ -89,7 +89,7 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
         .members()
         .find(|it| reader.is_some_and(|reader| reader.node == it.id))
     {
-        let target = cluster.target(&reader.host, reader.grpc_port);
+        let target = cluster.target_of(reader);
         match changes::learning::refusals(&target, group.id).await {
             Ok(response) => offers = response,
             Err(error) => {

@@ -72,7 +72,7 @@ impl Observer {
         let previous = self.last_state.lock().clone();
         let members = previous.iter().flat_map(State::members);
         let targets: Vec<_> = members
-            .map(|member| self.cluster.target(&member.host, member.grpc_port))
+            .map(|member| self.cluster.target_of(member))
             .collect();
         let requests = targets.iter().map(|target| shown(target, REQUEST_TIMEOUT));
         let states = join_all(requests).await.into_iter().flatten();
@@ -109,7 +109,7 @@ impl sample::Cluster for Observer {
         let Some(member) = members.into_iter().find(|member| *member.name == *node) else {
             return false;
         };
-        let target = self.cluster.target(&member.host, member.grpc_port);
+        let target = self.cluster.target_of(member);
         // A no-op, because experiments run with rebalancing enabled.
         let no_op = Command::SetPaused(false).encode();
         let reply = commit(&target, no_op, COMMIT_TIMEOUT).await;
