@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::failure::Failure;
 use crate::escape;
+use crate::telemetry::complain;
 
 /// Writes text to stdout, followed by a line feed if `newline` is set. Of the control characters, only line feeds
 /// and tabs are not escaped; pass values through [`plain`] to keep them on one line.
@@ -30,6 +31,11 @@ pub(super) fn write_raw(bytes: &[u8]) -> Result<(), Failure> {
             other.map_err(|error| Failure::Failed(format!("failed to write to stdout: {error}")))
         }
     }
+}
+
+/// Prints a warning to stderr, as one line.
+pub(super) fn warn(warning: &str) {
+    complain(&format!("gcache: warning: {}", escape::line(warning)));
 }
 
 /// Prints indented JSON and a newline.

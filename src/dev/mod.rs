@@ -268,7 +268,7 @@ fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -
 }
 
 /// Returns the address that nodes bind and advertise: `host`, or loopback if that is a wildcard.
-fn internal_address(host: IpAddr) -> IpAddr {
+pub(crate) fn internal_address(host: IpAddr) -> IpAddr {
     match host {
         IpAddr::V4(host) if host.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(host) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

@@ -6,15 +6,13 @@ use clap::Args as ClapArgs;
 
 use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
-use crate::cli::print::write;
+use crate::cli::print::{warn, write};
 use crate::cli::setup::{Configured, configure, load_groups};
 use crate::config::{OriginUrl, RuntimeConfig};
-use crate::escape;
 use crate::origin::PgError;
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{IdentityPreference, Readiness, Setup, SetupOptions};
 use crate::task::boxed_local;
-use crate::telemetry::complain;
 use crate::topology::model::group::GroupDefinition;
 
 #[derive(Debug, ClapArgs)]
@@ -173,10 +171,6 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         warn(warning);
     }
     Ok(())
-}
-
-fn warn(warning: &str) {
-    complain(&format!("gcache: warning: {}", escape::line(warning)));
 }
 
 fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupDefinition)>, Failure> {

@@ -20,10 +20,9 @@ use self::summary::Summary;
 use super::args::common::{Common, flag};
 use super::failure::Failure;
 use super::group::init::{open_catalog, table_names};
-use super::print::write;
+use super::print::{warn, write};
 use super::setup::{Configured, configure};
 use crate::config::{OriginUrl, PostgresUrl, RuntimeConfig};
-use crate::escape;
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{RoleAccess, SetupOptions};
 use crate::origin::{Administrator, Progress};
@@ -171,10 +170,6 @@ fn without_header(script: &str) -> &str {
     parts
         .filter(|(header, _)| header.lines().all(|it| it.starts_with("--")))
         .map_or(script, |(_, rest)| rest)
-}
-
-fn warn(warning: &str) {
-    complain(&format!("gcache: warning: {}", escape::line(warning)));
 }
 
 pub(super) async fn setup(args: &Setup) -> Result<(), Failure> {

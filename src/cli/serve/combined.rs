@@ -1,6 +1,6 @@
 //! `gcache serve`: runs a node and a frontend in one process.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use crate::cli::setup::{Configured, name};
 use crate::config::{
     Access, AdvertisedHost, BindHost, Flag, Host, PortChoice, RuntimeConfig, Seed,
 };
+use crate::dev::internal_address;
 use crate::frontend::Startup;
 use crate::net::Cores;
 use crate::rpc::pipeline::Target;
@@ -122,7 +123,7 @@ pub(in crate::cli) async fn serve(
     let description = describe_process(&config, name(&config) + FRONTEND_SUFFIX)?;
     let frontend = PreparedFrontend::new(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, node.security(), cores)?;
-    let local_host = connectable(node.address.ip()).to_string();
+    let local_host = internal_address(node.address.ip()).to_string();
     let own_target = Target::new(local_host, node.address.port(), node.control.from.clone());
     let (node, local_node) = node.spawn(&config, &process);
     let (progress, observed) = watch::channel(Progress::Starting);
@@ -212,15 +213,6 @@ fn startup(only_node: Option<Probe>, groups: Option<watch::Receiver<Progress>>) 
             None => is_applied || view.cache_groups().len() > 0,
         }
     })
-}
-
-/// The address at which this process reaches its own listener.
-fn connectable(bound: IpAddr) -> IpAddr {
-    match bound {
-        IpAddr::V4(any) if any.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(any) if any.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        address => address,
-    }
 }
 
 /// Reports the node's checks, and those of the frontend that add to them.

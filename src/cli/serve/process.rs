@@ -5,11 +5,11 @@ use tokio::sync::watch;
 use super::reload;
 use crate::admin::{self, AdminContext, with_checks};
 use crate::cli::failure::Failure;
-use crate::cli::setup::{Sources, name};
+use crate::cli::setup::{Sources, bind, name};
 use crate::config::RuntimeConfig;
 use crate::machine;
 use crate::metrics::Registry;
-use crate::net::{BACKLOG, Cores, listen, raise_open_files};
+use crate::net::{BACKLOG, Cores, raise_open_files};
 use crate::security::Security;
 use crate::shutdown::{Shutdown, Signals};
 use crate::telemetry::LostLines;
@@ -41,12 +41,7 @@ impl Process {
         let signals = Signals::catch().map_err(anyhow::Error::from)?;
         let process = &config.process;
         let admin = process.admin_host.unwrap_or_else(|| process.address());
-        let admin = listen(
-            (admin, process.admin_port).into(),
-            "metrics (--admin-port)",
-            BACKLOG,
-        )
-        .map_err(|error| Failure::Failed(error.to_string()))?;
+        let admin = bind(admin, process.admin_port, "metrics (--admin-port)", BACKLOG)?;
         let unlabelled = Registry::new();
         let registry = unlabelled.labelled("node", &name(config));
         dropped_logs.register(&registry);

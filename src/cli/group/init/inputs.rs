@@ -111,10 +111,10 @@ pub(super) async fn select(text: &str, catalog: &Catalog) -> Result<Selection, P
                 return true;
             };
             if let Some(warning) = warning {
-                note(&mut selection.warnings, warning, input);
+                note(&mut selection.warnings, warning, input.line);
             }
             if warning != Some(FIXED_NUMBERS) && mask_numbers(input.sql).is_some() {
-                note(&mut selection.warnings, FIXED_NUMBERS, input);
+                note(&mut selection.warnings, FIXED_NUMBERS, input.line);
             }
             selection.list(input, candidate);
             false
@@ -122,16 +122,16 @@ pub(super) async fn select(text: &str, catalog: &Catalog) -> Result<Selection, P
     }
     for input in pending {
         match input.generalized(Generality::Widest) {
-            Err(reason) => note(&mut selection.skipped, reason, &input),
+            Err(reason) => note(&mut selection.skipped, reason, input.line),
             Ok(candidate) => match selection.derivation.statements.get(&candidate.0) {
                 None => note(
                     &mut selection.skipped,
                     "the file has too many distinct statements",
-                    &input,
+                    input.line,
                 ),
                 Some(derived) => {
                     if derived.is_ok() {
-                        note(&mut selection.warnings, NO_MATCH, &input);
+                        note(&mut selection.warnings, NO_MATCH, input.line);
                     }
                     selection.list(&input, candidate);
                 }
@@ -142,11 +142,8 @@ pub(super) async fn select(text: &str, catalog: &Catalog) -> Result<Selection, P
     Ok(selection)
 }
 
-fn note(by_reason: &mut BTreeMap<String, Vec<usize>>, reason: &str, input: &Input<'_>) {
-    by_reason
-        .entry(reason.to_owned())
-        .or_default()
-        .push(input.line);
+pub(super) fn note(by_reason: &mut BTreeMap<String, Vec<usize>>, reason: &str, line: usize) {
+    by_reason.entry(reason.to_owned()).or_default().push(line);
 }
 
 impl Selection {

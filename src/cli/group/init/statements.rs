@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::follow::{self, Decision, FollowMode, shell_word};
-use super::inputs::{Selection, name_from, select};
+use super::inputs::{Selection, name_from, note, select};
 use super::propose::FOLLOWED_TTL;
 use super::{Options, check_ttl, token, toml_text};
 use crate::cli::failure::Failure;
@@ -153,10 +153,7 @@ impl Candidates {
     }
 
     fn skip(&mut self, line: usize, reason: &str) {
-        self.skipped
-            .entry(reason.to_owned())
-            .or_default()
-            .push(line);
+        note(&mut self.skipped, reason, line);
     }
 
     /// Returns the TOML of the statements that can be cached, sorted by name, and skips the others.
