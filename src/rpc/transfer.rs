@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub(crate) use self::received::{ReceivedEntry, ReceivedItem};
 use super::proto::hand_over_item::Kind as WireKind;
 use super::proto::{HandOverBatch, HandOverFound, HandOverItem};
+use super::wire::len_u32;
 use crate::cache::{Entry, Invalidation, InvalidationKind, Item, Kind};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{GroupId, Millis, Partition, Tenure};
@@ -169,10 +170,6 @@ fn record(entry: &Entry, now: Millis) -> HandOverItem {
         history: 0,
         is_echo: false,
     }
-}
-
-fn len_u32(len: usize) -> u32 {
-    u32::try_from(len).expect("keys and values are bounded far below 4 GiB")
 }
 
 #[cfg(test)]

@@ -11,13 +11,12 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Status, Streaming};
 
+use super::RequestFailure;
 use super::departures::StopNotice;
 use super::renewal;
-use super::{MAX_CONTROL_BYTES, MAX_REPLY_BYTES, RequestFailure};
 use crate::ids::Epoch;
 use crate::net::Expiry;
 use crate::rpc::connect::Target;
-use crate::rpc::control_proto::control_client::ControlClient;
 use crate::rpc::control_proto::{Topology, WatchRequest};
 use crate::rpc::server::connection_limit::mark_replacement;
 
@@ -108,9 +107,7 @@ impl Watch {
         if is_replacement {
             mark_replacement(request.metadata_mut());
         }
-        let mut client = ControlClient::new(connection)
-            .max_decoding_message_size(MAX_REPLY_BYTES)
-            .max_encoding_message_size(MAX_CONTROL_BYTES);
+        let mut client = super::client(connection);
         let response = timeout(limit, client.watch(request))
             .await
             .map_err(|_| format!("no response within {limit:?}"))?
