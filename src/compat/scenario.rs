@@ -2,11 +2,12 @@
 
 use serde::Deserialize;
 
+use crate::loadgen::Client;
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
 use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::loadgen::experiments::scenario::spec::{
-    ClientSpec, HypothesisSpec, LoadSpec, PhaseSpec, Spec, first_group,
+    HypothesisSpec, LoadSpec, PhaseSpec, Spec, first_group,
 };
 use crate::loadgen::experiments::scenario::{HypothesisKind, Price, Stage, Wave, Workload};
 
@@ -215,7 +216,7 @@ impl From<Scenario> for Spec {
             load: scenario.load.map(|load| LoadSpec {
                 rate: load.rate,
                 keys: load.keys,
-                client: ClientSpec::NoRetries,
+                client: Client::NoRetries,
                 fill_cache: false,
             }),
             phases: scenario.phases.into_iter().map(Into::into).collect(),

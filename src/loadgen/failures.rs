@@ -15,13 +15,24 @@ const START_BUCKET_MS: u128 = 100;
 const MAX_START_BUCKETS: usize = 600;
 
 /// How a run handles slow and failed requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Client {
     /// Sends each request once.
     #[default]
     NoRetries,
     /// Hedges and retries on other addresses, like the documented clients.
     Failover,
+}
+
+impl Client {
+    /// The value in scenario files and reports.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::NoRetries => "no-retries",
+            Self::Failover => "failover",
+        }
+    }
 }
 
 /// The failures of a run or of one second. Reports and timeline lines include these fields.

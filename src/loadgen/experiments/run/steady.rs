@@ -29,10 +29,10 @@ use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::driver::{ActionEffect, ActionError};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::{Operation, ZoneFault};
-use crate::loadgen::experiments::scenario::spec::{ClientSpec, LoadSpec, PhaseSpec, Spec};
+use crate::loadgen::experiments::scenario::spec::{LoadSpec, PhaseSpec, Spec};
 use crate::loadgen::progress::{Caption, Progress};
 use crate::loadgen::timeline::Lines;
-use crate::loadgen::{self, Client, Timeline, execute};
+use crate::loadgen::{self, Timeline, execute};
 use crate::shutdown::Shutdown;
 
 /// The concurrency of the warm-up, which reads each key once.
@@ -204,10 +204,7 @@ impl<'a, C: Cluster> Run<'a, C> {
             let run = loadgen::Run {
                 plan,
                 visitor: target.visitor.clone(),
-                client: match load.client {
-                    ClientSpec::NoRetries => Client::NoRetries,
-                    ClientSpec::Failover => Client::Failover,
-                },
+                client: load.client,
                 workload: loadgen::Workload::default(),
                 truth: None,
                 timeline: Some(timeline),

@@ -8,6 +8,7 @@ use super::operation::Operation;
 use super::parts::{HypothesisKind, Price, Stage, Wave, Workload};
 use super::{durations, ranges};
 use crate::config::from_toml;
+use crate::loadgen::Client;
 
 const BUILT_IN: &[(&str, &str)] = &[
     ("scaling", include_str!("../scenarios/scaling.toml")),
@@ -62,31 +63,10 @@ pub(crate) struct LoadSpec {
     pub(crate) rate: f64,
     pub(crate) keys: u64,
     #[serde(default)]
-    pub(crate) client: ClientSpec,
+    pub(crate) client: Client,
     /// Whether the warm-up runs until the caches evict, instead of requesting each key once.
     #[serde(default)]
     pub(crate) fill_cache: bool,
-}
-
-/// How the load handles slow and failed requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum ClientSpec {
-    /// Sends each request once.
-    #[default]
-    NoRetries,
-    /// Hedges and retries on other addresses, like the documented clients.
-    Failover,
-}
-
-impl ClientSpec {
-    /// The value in scenario files and reports.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::NoRetries => "no-retries",
-            Self::Failover => "failover",
-        }
-    }
 }
 
 /// A period under load, which may start with an action.
