@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::group::Group;
 use super::origin::{Origin, import};
 use crate::loadgen::plan::Plan;
-use crate::loadgen::{Client, GroundTruth, Report, Run, Timeline, Workload};
+use crate::loadgen::{GroundTruth, Report, Run, Timeline};
 use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
 
@@ -33,13 +33,9 @@ pub async fn run(
         group: (&truth.group).into(),
     });
     let run = Run {
-        plan,
-        visitor,
-        client: Client::NoRetries,
-        workload: Workload::default(),
         truth,
         timeline,
-        shutdown,
+        ..Run::new(plan, visitor, shutdown)
     };
     Ok(run.execute().await?.report)
 }

@@ -113,6 +113,19 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// A run of plain reads, without retries, verification or a timeline.
+    pub(crate) fn new(plan: Plan, visitor: ClientCredentials, shutdown: Shutdown) -> Self {
+        Self {
+            plan,
+            visitor,
+            client: Client::NoRetries,
+            workload: Workload::default(),
+            truth: None,
+            timeline: None,
+            shutdown,
+        }
+    }
+
     /// Like [`run`], but also supports the failover client.
     pub(crate) async fn execute(self) -> anyhow::Result<Outcome> {
         let progress = Progress::new(self.plan.end());
@@ -120,23 +133,13 @@ impl Run {
     }
 }
 
-/// Like [`run`], with a caller-supplied progress display.
+/// Like [`run`], without a progress display.
 async fn run_part(
     (plan, visitor): (Plan, ClientCredentials),
-    truth: Option<GroundTruth>,
-    (timeline, progress): (Option<Timeline>, Progress),
     shutdown: Shutdown,
 ) -> anyhow::Result<Report> {
-    let run = Run {
-        plan,
-        visitor,
-        client: Client::NoRetries,
-        workload: Workload::default(),
-        truth,
-        timeline,
-        shutdown,
-    };
-    Ok(execute(run, progress).await?.report)
+    let run = Run::new(plan, visitor, shutdown);
+    Ok(execute(run, Progress::silent()).await?.report)
 }
 
 /// Executes a run and shows its progress. Fails as [`run`] does.
@@ -151,7 +154,7 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
         shutdown,
     } = run;
     let keys = Arc::new(Keys::new(&plan));
-    let routes = routes_for(client, &plan, &visitor, &keys, truth.is_some()).await?;
+    let routes = routes(client, &plan, &visitor, &keys, truth.is_some()).await?;
     let digests = truth
         .as_ref()
         .map(|_| Arc::new(ResponseDigests::new(plan.keys)));
@@ -310,18 +313,8 @@ async fn collect(
 }
 
 /// Returns a route to each reachable address of each URL, or to a URL's first address if none is reachable. Fails if no
-/// URL is reachable.
+/// URL is reachable. A failover client also keeps unreachable addresses, which may recover during the run.
 async fn routes(
-    plan: &Plan,
-    credentials: &ClientCredentials,
-    keys: &Keys,
-    hash_bodies: bool,
-) -> anyhow::Result<Vec<Route>> {
-    routes_for(Client::NoRetries, plan, credentials, keys, hash_bodies).await
-}
-
-/// Like [`routes`], but a failover client also keeps unreachable addresses, which may recover during the run.
-async fn routes_for(
     client: Client,
     plan: &Plan,
     credentials: &ClientCredentials,

@@ -11,7 +11,7 @@ use super::load_target::LoadTarget;
 use crate::client::{OF_COMMANDS, ask_as, key_url};
 use crate::loadgen::connection::{AttemptResult, Connection, Route};
 use crate::loadgen::keys::Keys;
-use crate::loadgen::routes;
+use crate::loadgen::{Client, routes};
 
 /// The maximum number of concurrent connection attempts.
 const MAX_CONCURRENT_CONNECTS: usize = 64;
@@ -48,7 +48,7 @@ impl CallerPool {
         let plan = target.plan(group)?;
         let keys = Arc::new(Keys::new(&plan));
         Ok(Self {
-            routes: routes(&plan, &target.visitor, &keys, false).await?,
+            routes: routes(Client::NoRetries, &plan, &target.visitor, &keys, false).await?,
             target: target.clone(),
             group: plan.group,
             keys,

@@ -9,7 +9,6 @@ use super::load_target::LoadTarget;
 use super::monitor::SAMPLE_INTERVAL;
 use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::loadgen::experiments::driver::console;
-use crate::loadgen::progress::Progress;
 use crate::loadgen::run_part;
 use crate::shutdown::Shutdown;
 
@@ -39,7 +38,7 @@ pub(super) async fn until_evicting(
     // The load's threads must also stop if this future is dropped.
     let guard = StopOnDrop(stop.clone());
     let load = async {
-        let report = run_part(plan, None, (None, Progress::silent()), stop.clone()).await;
+        let report = run_part(plan, stop.clone()).await;
         stop.begin();
         report
     };

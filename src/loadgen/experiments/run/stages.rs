@@ -19,7 +19,6 @@ use crate::loadgen::experiments::driver::{ActionError, Driver};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::loadgen::experiments::scenario::{self, Workload};
-use crate::loadgen::progress::Progress;
 use crate::loadgen::run_part;
 use crate::shutdown::Shutdown;
 
@@ -167,7 +166,7 @@ impl<C: Cluster> Stages<'_, C> {
             let sampled = self.monitor.cluster.look().await;
             sampled.map_err(anyhow::Error::msg)
         };
-        let load = run_part(plan, None, (None, Progress::silent()), Shutdown::new());
+        let load = run_part(plan, Shutdown::new());
         let (report, before) = tokio::join!(load, async {
             sleep(warmup).await;
             sample().await

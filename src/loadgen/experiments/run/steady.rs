@@ -202,13 +202,9 @@ impl<'a, C: Cluster> Run<'a, C> {
         let load_run = async {
             let progress = Progress::with_caption(self.caption.clone());
             let run = loadgen::Run {
-                plan,
-                visitor: target.visitor.clone(),
                 client: load.client,
-                workload: loadgen::Workload::default(),
-                truth: None,
                 timeline: Some(timeline),
-                shutdown: stop.clone(),
+                ..loadgen::Run::new(plan, target.visitor.clone(), stop.clone())
             };
             let report = execute(run, progress).await;
             stop.begin();
