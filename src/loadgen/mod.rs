@@ -59,7 +59,6 @@ pub(crate) use workload::{ReadCommand, Workload};
 use connection::{Protocol, Route, resp};
 use digests::ResponseDigests;
 use keys::Keys;
-use pace::Schedule;
 use plan::{Pacing, Plan, Target};
 use progress::Progress;
 use record::Record;
@@ -254,13 +253,7 @@ fn start_workers(context: WorkerContext) -> JoinSet<std::io::Result<()>> {
             ..
         } = context.plan.pacing
         {
-            let schedule = Schedule::new(
-                rate_per_second,
-                arrivals,
-                context.plan.end(),
-                context.plan.seed,
-            );
-            let schedule = schedule.for_worker(number, context.workers);
+            let schedule = context.schedule(rate_per_second, arrivals);
             let (start, wakeup) = (context.start, Arc::clone(&context.wakeup));
             let shutdown = context.shutdown.clone();
             threads.spawn_blocking(move || {

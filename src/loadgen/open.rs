@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
 use super::connection::{AttemptResult, Connection};
-use super::pace::{Schedule, ScheduledRequest};
+use super::pace::ScheduledRequest;
 use super::plan::Arrivals;
 use super::worker_state::WorkerState;
 
@@ -38,13 +38,9 @@ pub(super) async fn run(
 ) {
     let context = &worker.context;
     let plan = &context.plan;
-    let schedule = Schedule::new(rate_per_second, arrivals, plan.end(), plan.seed);
+    let schedule = context.schedule(rate_per_second, arrivals);
     let pool = Rc::new(Pool {
-        schedule: RefCell::new(
-            schedule
-                .for_worker(context.number, context.workers)
-                .peekable(),
-        ),
+        schedule: RefCell::new(schedule.peekable()),
         idle: RefCell::new(vec![Vec::new(); context.routes.len()]),
         connections_left: Cell::new(split_evenly(
             max_connections,

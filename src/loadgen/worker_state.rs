@@ -14,8 +14,8 @@ use super::connection::{AttemptResult, Route};
 use super::digests::ResponseDigests;
 use super::failures::Client;
 use super::keys::Keys;
-use super::pace::ScheduledRequest;
-use super::plan::Plan;
+use super::pace::{Schedule, ScheduledRequest};
+use super::plan::{Arrivals, Plan};
 use super::record::Record;
 use super::workload::{Request, Workload};
 use crate::shutdown::Shutdown;
@@ -44,6 +44,16 @@ pub(super) struct WorkerContext {
 }
 
 impl WorkerContext {
+    /// This worker's part of the open-loop schedule.
+    pub(super) fn schedule(
+        &self,
+        rate_per_second: f64,
+        arrivals: Arrivals,
+    ) -> impl Iterator<Item = ScheduledRequest> + use<> {
+        let schedule = Schedule::new(rate_per_second, arrivals, self.plan.end(), self.plan.seed);
+        schedule.for_worker(self.number, self.workers)
+    }
+
     /// The request with this number in a stream.
     pub(super) fn request(&self, stream: u64, number: u64) -> Request {
         self.workload.request(&self.keys, stream, number)

@@ -16,7 +16,7 @@ use tokio::time::{sleep, sleep_until};
 use super::closed::RECONNECT_PAUSE;
 use super::connection::Cause;
 use super::open::{DRAIN_TIMEOUT, STREAM, split_evenly};
-use super::pace::{Schedule, ScheduledRequest};
+use super::pace::ScheduledRequest;
 use super::plan::Pacing;
 use super::worker_state::WorkerState;
 use super::workload::Request;
@@ -31,19 +31,9 @@ pub(super) async fn run(worker: &Rc<WorkerState>) {
             arrivals,
             max_connections,
         } => {
-            let schedule = Schedule::new(
-                rate_per_second,
-                arrivals,
-                context.plan.end(),
-                context.plan.seed,
-            );
+            let schedule = context.schedule(rate_per_second, arrivals);
             let limit = split_evenly(max_connections, context.number, context.workers);
-            open_loop(
-                worker,
-                schedule.for_worker(context.number, context.workers),
-                limit,
-            )
-            .await;
+            open_loop(worker, schedule, limit).await;
         }
         Pacing::Closed { connections } => {
             let callers = (context.number..connections).step_by(context.workers);
