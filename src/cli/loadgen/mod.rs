@@ -13,7 +13,7 @@ use super::security;
 use super::setup::{load_groups, open_origin};
 use crate::config::{self, Layers};
 use crate::dev::manifest::DEFAULT_URL;
-use crate::ids::{Epoch, Generation, GroupId};
+use crate::ids::GroupId;
 use crate::loadgen::plan::{Options, Plan};
 use crate::loadgen::{self, Client, GroundTruth, Outcome, Run, Timeline, Workload};
 use crate::net::raise_open_files;
@@ -136,16 +136,8 @@ fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
     let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
     Ok(Some(GroundTruth {
         origin,
-        group: CacheGroup {
-            // A placeholder: the origin needs the group's definition, not its ID in the cluster.
-            id: GroupId(1),
-            name: name.into(),
-            generation: Generation(1),
-            copies_since: Epoch(0),
-            derivation: None,
-            learned: None,
-            definition,
-        },
+        // The ID is a placeholder: the origin needs the group's definition, not its ID in the cluster.
+        group: CacheGroup::new(GroupId(1), name.into(), definition),
     }))
 }
 

@@ -36,6 +36,19 @@ pub(crate) struct CacheGroup {
 }
 
 impl CacheGroup {
+    /// A group in its first generation.
+    pub(crate) fn new(id: GroupId, name: Arc<str>, definition: GroupDefinition) -> Self {
+        Self {
+            id,
+            name,
+            generation: Generation(1),
+            copies_since: Epoch(0),
+            definition,
+            derivation: None,
+            learned: None,
+        }
+    }
+
     /// The listed and learned statements of a statement group.
     #[inline]
     pub(crate) fn statements(&self) -> Option<&Arc<Statements>> {

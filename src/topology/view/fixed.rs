@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::ids::{Epoch, Generation, GroupId};
+use crate::ids::{Epoch, GroupId};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::member::Member;
 use crate::topology::placement::place;
@@ -28,14 +28,6 @@ pub(crate) fn static_view(
     let table = place(&members, None, EPOCH);
     let groups = (1..)
         .zip(groups)
-        .map(|(id, (name, definition))| CacheGroup {
-            id: GroupId(id),
-            name: name.into(),
-            generation: Generation(1),
-            copies_since: Epoch(0),
-            derivation: None,
-            learned: None,
-            definition,
-        });
+        .map(|(id, (name, definition))| CacheGroup::new(GroupId(id), name.into(), definition));
     View::build(Arc::from(CLUSTER), EPOCH, members, &table, groups.collect())
 }

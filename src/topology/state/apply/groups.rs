@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::epoch::{bump, next_epoch};
 // An import cycle: a changed group restarts following, and the change reader resets groups.
 use super::{changes, copies};
-use crate::ids::{Epoch, Generation, GroupId};
+use crate::ids::{Generation, GroupId};
 use crate::statements::learning::carry_over;
 use crate::statements::{ADMISSION_VERSION, Derivation, MAX_STATEMENTS, Statements};
 use crate::topology::commands::refusal::Refusal;
@@ -182,15 +182,7 @@ fn upsert(
         let id = state.next_group;
         let next = id.0.checked_add(1).ok_or(Refusal::Exhausted("group ids"))?;
         state.next_group = GroupId(next);
-        let group = CacheGroup {
-            id,
-            name: name.clone(),
-            generation: Generation(1),
-            copies_since: Epoch(0),
-            derivation: None,
-            learned: None,
-            definition: definition.clone(),
-        };
+        let group = CacheGroup::new(id, name.clone(), definition.clone());
         let generation = group.generation;
         state.groups.insert(id, group);
         changes::define(state, id, None);
