@@ -215,17 +215,22 @@ pub(super) struct Failure {
 }
 
 impl Failure {
+    /// The failure of a statement that was sent on a connection that remains usable.
+    fn new(error: PgError, scope: Scope) -> Self {
+        Self {
+            error,
+            scope,
+            is_lost: false,
+            is_sent: true,
+            db_error: None,
+        }
+    }
+
     /// Classifies the error of a statement for `keys`. The kind is [`BadKey`](LoadErrorKind::BadKey) if there is a
     /// single key and the query cannot cast it, in which case no row can match.
     pub(super) fn from_driver(error: &Error, keys: &[Bytes]) -> Self {
         let Some(db_error) = error.as_db_error() else {
-            return Self {
-                error: statement_error(error),
-                scope: Scope::Server,
-                is_lost: true,
-                is_sent: true,
-                db_error: None,
-            };
+            return Self::for_server(statement_error(error)).lost();
         };
         let (code, message) = (db_error.code(), db_error.message());
         let is_bad_key = matches!(keys, [key] if is_caused_by_key(code, message, key));
@@ -250,57 +255,31 @@ impl Failure {
 
     /// A failure that concerns neither the statement nor a row.
     pub(super) fn for_server(error: PgError) -> Self {
-        Self {
-            error,
-            scope: Scope::Server,
-            is_lost: false,
-            is_sent: true,
-            db_error: None,
-        }
+        Self::new(error, Scope::Server)
     }
 
     /// A failure to obtain a connection for the statement.
     pub(super) fn from_connect_error(error: PgError) -> Self {
         Self {
-            error,
-            scope: Scope::Server,
             is_lost: true,
             is_sent: false,
-            db_error: None,
+            ..Self::for_server(error)
         }
     }
 
     /// A failure caused by one row.
     pub(super) fn for_row(error: PgError) -> Self {
-        Self {
-            error,
-            scope: Scope::Row,
-            is_lost: false,
-            is_sent: true,
-            db_error: None,
-        }
+        Self::new(error, Scope::Row)
     }
 
     /// A failure caused by a key whose error has already been delivered.
     pub(super) fn for_failed_key(error: PgError) -> Self {
-        Self {
-            error,
-            scope: Scope::FailedKey,
-            is_lost: false,
-            is_sent: true,
-            db_error: None,
-        }
+        Self::new(error, Scope::FailedKey)
     }
 
     /// A failure caused by the statement.
     pub(super) fn for_statement(error: PgError) -> Self {
-        Self {
-            error,
-            scope: Scope::Statement,
-            is_lost: false,
-            is_sent: true,
-            db_error: None,
-        }
+        Self::new(error, Scope::Statement)
     }
 
     /// Marks the connection as unusable, because its response was not read to the end.
