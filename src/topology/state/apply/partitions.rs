@@ -146,15 +146,7 @@ pub(super) fn prepare(state: &mut State, prepare: &PrepareMoves) -> Result<Chang
                 }
                 _ => {}
             }
-            let move_to = Some(PendingMove { to, tenure });
-            set(
-                &mut table,
-                partition,
-                Assignment {
-                    move_to,
-                    ..previous
-                },
-            );
+            set_move(&mut table, partition, Some(PendingMove { to, tenure }));
         }
     }
     Ok(install_table(state, table))
@@ -192,15 +184,7 @@ pub(super) fn abort(state: &mut State, runs: &[AbortRun]) -> Result<Change, Refu
         for partition in seen.run(run.first, run.count)? {
             let previous = state.table[partition];
             moving(partition, &previous, run.tenure)?;
-            let move_to = None;
-            set(
-                &mut table,
-                partition,
-                Assignment {
-                    move_to,
-                    ..previous
-                },
-            );
+            set_move(&mut table, partition, None);
         }
     }
     Ok(install_table(state, table))
@@ -235,16 +219,7 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
     for (partition, assignment) in state.table.iter() {
         let involves_member = |moving: PendingMove| moving.to == id || assignment.owner == Some(id);
         if assignment.move_to.is_some_and(involves_member) {
-            let move_to = None;
-            let assignment = *assignment;
-            set(
-                &mut table,
-                partition,
-                Assignment {
-                    move_to,
-                    ..assignment
-                },
-            );
+            set_move(&mut table, partition, None);
         }
     }
     let table = apply_runs(state, &table, runs)?;
@@ -268,6 +243,13 @@ pub(super) fn install_table(state: &mut State, table: Arc<PartitionTable>) -> Ch
 
 fn set(table: &mut Arc<PartitionTable>, partition: Partition, assignment: Assignment) {
     Arc::make_mut(table).set(partition, assignment);
+}
+
+/// Starts or ends a partition's move, and keeps the rest of its assignment.
+fn set_move(table: &mut Arc<PartitionTable>, partition: Partition, move_to: Option<PendingMove>) {
+    let mut assignment = table[partition];
+    assignment.move_to = move_to;
+    set(table, partition, assignment);
 }
 
 /// The partitions seen so far in a command, for duplicate detection.
