@@ -18,17 +18,7 @@ impl State {
     /// Moving partitions are skipped. If no member is up, there is no plan, and down members keep their partitions.
     #[must_use]
     pub fn plan_assign(&self) -> Option<Command> {
-        let ring = self.ring();
-        if !ring.iter().any(|member| member.may_own()) {
-            return None;
-        }
-        let target = place(&ring, Some(&self.table), next_epoch(self));
-        let runs = self.difference(|partition, previous| {
-            let is_moving = previous.move_to.is_some();
-            (!is_moving).then(|| (target[partition].owner, target[partition].standby, false))
-        });
-        let expected = self.epoch;
-        (!runs.is_empty()).then_some(Command::Assign(Assign { expected, runs }))
+        self.plan_reassignment(|_| true)
     }
 
     /// Plans the reassignment of partitions whose owner is missing or down. Returns `None` if there are none. This is
@@ -36,17 +26,21 @@ impl State {
     /// [`plan_fail_over`](Self::plan_fail_over).
     #[must_use]
     pub fn plan_rescue(&self) -> Option<Command> {
+        self.plan_reassignment(|assignment| {
+            let owner = assignment.owner.and_then(|id| self.members.get(&id));
+            owner.is_none_or(|owner| owner.status == MemberStatus::Down)
+        })
+    }
+
+    /// Plans the placement of the partitions that `is_selected` accepts and that are not moving.
+    fn plan_reassignment(&self, is_selected: impl Fn(&Assignment) -> bool) -> Option<Command> {
         let ring = self.ring();
         if !ring.iter().any(|member| member.may_own()) {
             return None;
         }
-        let is_lost = |owner: Option<NodeId>| {
-            let owner = owner.and_then(|id| self.members.get(&id));
-            owner.is_none_or(|owner| owner.status == MemberStatus::Down)
-        };
         let target = place(&ring, Some(&self.table), next_epoch(self));
         let runs = self.difference(|partition, previous| {
-            let is_due = is_lost(previous.owner) && previous.move_to.is_none();
+            let is_due = is_selected(previous) && previous.move_to.is_none();
             is_due.then(|| (target[partition].owner, target[partition].standby, false))
         });
         let expected = self.epoch;
