@@ -66,7 +66,7 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
     /// How many lanes `group` may hold now.
     pub(in crate::origin::postgres) fn share(&self, group: K) -> usize {
         self.shared.grow_if_due(group);
-        self.shared.table.lock().share()
+        self.shared.table.lock().lane_limit.share()
     }
 
     /// Acquires a slot for one statement of `group`.
@@ -135,12 +135,13 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
 
     /// Whether slow start is in progress.
     pub(in crate::origin::postgres) fn is_slow_start(&self) -> bool {
-        self.shared.table.lock().is_slow_start(Instant::now())
+        let table = self.shared.table.lock();
+        table.lane_limit.is_slow_start(Instant::now())
     }
 
     /// Records a statement's latency.
     pub(in crate::origin::postgres) fn record_latency(&self, latency: Duration) {
-        self.shared.table.lock().record_latency(latency);
+        self.shared.table.lock().lane_limit.record_latency(latency);
     }
 
     /// Drains every lane whose connection matches. Each is released when its last statement completes.
@@ -150,7 +151,7 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
 
     /// The current lane limit.
     pub(in crate::origin::postgres) fn allowed(&self) -> usize {
-        self.shared.table.lock().allowed()
+        self.shared.table.lock().lane_limit.get()
     }
 
     /// The current usage, for metrics.
@@ -217,7 +218,7 @@ impl<C, K: Copy + Eq + Hash> LanesState<C, K> {
     /// Raises a reduced limit if an increase is due, and serves waiters.
     fn grow_if_due(&self, group: K) {
         let mut table = self.table.lock();
-        if table.try_grow(Instant::now()) {
+        if table.lane_limit.try_grow(Instant::now()) {
             let assignments = table.dispatch(group);
             drop(table);
             self.deliver(assignments);

@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -111,7 +110,7 @@ impl<C> Group<C> {
 
 /// The table of lanes and waiters.
 pub(super) struct Table<C, K> {
-    lane_limit: LaneLimit,
+    pub(super) lane_limit: LaneLimit,
     /// Statements in flight on one lane.
     depth: usize,
     /// The group whose statements never share a lane.
@@ -271,31 +270,6 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             self.retire(group, lane);
             active -= 1;
         }
-    }
-
-    /// Whether slow start is in progress.
-    pub(super) fn is_slow_start(&self, now: Instant) -> bool {
-        self.lane_limit.is_slow_start(now)
-    }
-
-    /// Records a statement's latency.
-    pub(super) fn record_latency(&mut self, latency: Duration) {
-        self.lane_limit.record_latency(latency);
-    }
-
-    /// Raises a reduced limit if an increase is due. Returns whether it did.
-    pub(super) fn try_grow(&mut self, now: Instant) -> bool {
-        self.lane_limit.try_grow(now)
-    }
-
-    /// The current lane limit.
-    pub(super) fn allowed(&self) -> usize {
-        self.lane_limit.get()
-    }
-
-    /// The current limit of one group's lanes.
-    pub(super) fn share(&self) -> usize {
-        self.lane_limit.share()
     }
 
     /// Serves the waiters that can proceed after a change in `group`.
