@@ -151,16 +151,17 @@ impl Administrator {
         }
     }
 
+    /// Whether `query` returns a row when its parameter is `role`.
+    async fn returns_rows(&self, query: &str, role: &str) -> Result<bool, String> {
+        let client = &self.session.client;
+        let rows = limited(client.query_typed(query, &[(&role, Type::TEXT)])).await?;
+        Ok(!rows.is_empty())
+    }
+
     pub(crate) async fn has_role(&self, name: &str) -> Result<bool, String> {
         check_name("role", name)?;
         let query = "SELECT FROM pg_catalog.pg_roles WHERE rolname::text = $1";
-        Ok(!limited(
-            self.session
-                .client
-                .query_typed(query, &[(&name, Type::TEXT)]),
-        )
-        .await?
-        .is_empty())
+        self.returns_rows(query, name).await
     }
 
     /// Why an existing role is more than a reader, as a predicate that follows its name.
@@ -179,14 +180,7 @@ impl Administrator {
     /// Fails if the role may connect to the database, but its login is refused.
     pub(crate) async fn check_login(&self, role: &str, text: &str) -> Result<(), String> {
         let query = "SELECT WHERE pg_catalog.has_database_privilege($1::name, pg_catalog.current_database(), 'CONNECT')";
-        if !limited(
-            self.session
-                .client
-                .query_typed(query, &[(&role, Type::TEXT)]),
-        )
-        .await?
-        .is_empty()
-        {
+        if self.returns_rows(query, role).await? {
             let address = url::resolve(text)?;
             let tls = Connector::new(&address).map_err(|error| error.to_string())?;
             connect(&address.config, &address.endpoints, &tls)
@@ -275,16 +269,9 @@ impl Administrator {
     pub(crate) async fn removal_of(&mut self, role: &str) -> Result<String, String> {
         drop(limited(begin(&mut self.session.client, role)).await?);
         let query = "SELECT WHERE pg_catalog.pg_has_role($1::name, 'USAGE')";
-        let rows = limited(
-            self.session
-                .client
-                .query_typed(query, &[(&role, Type::TEXT)]),
-        )
-        .await?;
+        let is_member = self.returns_rows(query, role).await?;
         let role = quote_identifier(role);
-        let grant = rows
-            .is_empty()
-            .then(|| format!("GRANT {role} TO CURRENT_USER;\n"));
+        let grant = (!is_member).then(|| format!("GRANT {role} TO CURRENT_USER;\n"));
         Ok(format!(
             "{}DROP OWNED BY {role};\nDROP ROLE {role};\n",
             grant.unwrap_or_default()
