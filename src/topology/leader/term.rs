@@ -35,7 +35,7 @@ fn proposed_failover(step: &Step) -> Option<&FailOver> {
 }
 
 /// The leader's state for one term.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Term {
     pub(super) number: u64,
     since: Millis,
@@ -65,18 +65,7 @@ impl Term {
         Self {
             number,
             since,
-            leases: LeaseTable::default(),
-            moves: MoveTracker::default(),
-            pending_renewals: BTreeMap::new(),
-            last_renewals: LastRenewals::new(),
-            removals: Removals::default(),
-            slow_members: SlowMembers::default(),
-            step: None,
-            failed_over: None,
-            balanced_epoch: None,
-            caught_up: MemberTimes::new(),
-            unlisted: BTreeSet::new(),
-            ownership_epochs: (Epoch(0), BTreeMap::new()),
+            ..Self::default()
         }
     }
 

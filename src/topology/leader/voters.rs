@@ -298,13 +298,9 @@ fn best_candidate(
     voters: &[NodeId],
     is_eligible: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
-    let is_up = |id: NodeId| {
-        let record = inputs.state.member(id);
-        record.is_some_and(|record| record.status == MemberStatus::Up)
-    };
     let learners = inputs.state.quorum().learners.iter().copied();
     learners
-        .filter(|id| !voters.contains(id) && is_up(*id) && inputs.has_caught_up(*id))
+        .filter(|id| !voters.contains(id) && inputs.state.is_up(*id) && inputs.has_caught_up(*id))
         .filter(|id| is_eligible(*id))
         .min_by_key(|id| {
             let voters_in_zone = voters_in_zone(inputs, voters, *id);
