@@ -1,5 +1,6 @@
 //! Applies membership commands: joins, restarts, status changes and removals. Pure.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use super::connections;
@@ -20,40 +21,13 @@ const NAME: &str =
 
 /// Validates a node's metadata.
 pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> {
-    let name = NAME;
     let host = "an IP address or a DNS name";
     let port = "a port from 1 to 65535";
-    let fields = [
-        ("name", joiner.name.to_string(), is_name(&joiner.name), name),
-        (
-            "zone",
-            joiner.zone.to_string(),
-            is_name(joiner.zone.as_str()),
-            name,
-        ),
-        ("host", joiner.host.to_string(), is_host(&joiner.host), host),
-        (
-            "raft_port",
-            joiner.raft_port.to_string(),
-            joiner.raft_port > 0,
-            port,
-        ),
-        (
-            "grpc_port",
-            joiner.grpc_port.to_string(),
-            joiner.grpc_port > 0,
-            port,
-        ),
-    ];
-    for (field, found, is_valid, expects) in fields {
-        if !is_valid {
-            return Err(Refusal::BadField {
-                field,
-                found,
-                expects,
-            });
-        }
-    }
+    check_field("name", &joiner.name, is_name(&joiner.name), NAME)?;
+    check_field("zone", &joiner.zone, is_name(joiner.zone.as_str()), NAME)?;
+    check_field("host", &joiner.host, is_host(&joiner.host), host)?;
+    check_field("raft_port", joiner.raft_port, joiner.raft_port > 0, port)?;
+    check_field("grpc_port", joiner.grpc_port, joiner.grpc_port > 0, port)?;
     joiner
         .cluster_name
         .as_deref()
@@ -64,48 +38,52 @@ pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> 
     Ok(())
 }
 
+fn check_field(
+    field: &'static str,
+    found: impl Display,
+    is_valid: bool,
+    expects: &'static str,
+) -> Result<(), Refusal> {
+    if is_valid {
+        return Ok(());
+    }
+    Err(Refusal::BadField {
+        field,
+        found: found.to_string(),
+        expects,
+    })
+}
+
 /// Checks that a node's settings match the cluster's.
 pub(in crate::topology) fn check_settings(
     ours: &SharedSettings,
     joiner: &Joiner,
 ) -> Result<(), Refusal> {
     let theirs = &joiner.settings;
-    let number = |ours: u64, theirs: u64| (ours.to_string(), theirs.to_string());
-    let settings = [
-        ("hash", (ours.hash.to_string(), theirs.hash.to_string())),
-        ("hash_seed", number(ours.hash_seed, theirs.hash_seed)),
-        (
-            "partitions",
-            number(ours.partitions.into(), theirs.partitions.into()),
-        ),
-        (
-            "protocol",
-            number(ours.protocol.into(), theirs.protocol.into()),
-        ),
-    ];
-    for (setting, (ours, theirs)) in settings {
-        if ours != theirs {
-            return Err(Refusal::SettingDiffers {
-                setting,
-                ours,
-                theirs,
-            });
-        }
+    check_setting("hash", &ours.hash, &theirs.hash)?;
+    check_setting("hash_seed", ours.hash_seed, theirs.hash_seed)?;
+    check_setting("partitions", ours.partitions, theirs.partitions)?;
+    check_setting("protocol", ours.protocol, theirs.protocol)
+}
+
+fn check_setting<T: Display + PartialEq>(
+    setting: &'static str,
+    ours: T,
+    theirs: T,
+) -> Result<(), Refusal> {
+    if ours == theirs {
+        return Ok(());
     }
-    Ok(())
+    Err(Refusal::SettingDiffers {
+        setting,
+        ours: ours.to_string(),
+        theirs: theirs.to_string(),
+    })
 }
 
 /// Validates a cluster name.
 pub(in crate::topology) fn check_cluster_name(name: &str) -> Result<(), Refusal> {
-    if is_name(name) {
-        Ok(())
-    } else {
-        Err(Refusal::BadField {
-            field: "cluster.name",
-            found: name.to_owned(),
-            expects: NAME,
-        })
-    }
+    check_field("cluster.name", name, is_name(name), NAME)
 }
 
 /// Checks that a node's configured cluster name matches the cluster's, if it has one.
