@@ -3,6 +3,7 @@
 //! Called by [`View::build`](super::View::build). A single pass reports all violations. Each is reported once, even if it
 //! affects many partitions, so the number of errors is bounded by the input.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -157,16 +158,8 @@ pub(super) fn check(
     }
     let ids = members.iter().map(|member| member.id);
     let names = members.iter().map(|member| member.name.clone());
-    errors.extend(
-        duplicates(ids)
-            .into_iter()
-            .map(ViewViolation::DuplicateMemberId),
-    );
-    errors.extend(
-        duplicates(names)
-            .into_iter()
-            .map(ViewViolation::DuplicateMemberName),
-    );
+    errors.extend(duplicates(ids).map(ViewViolation::DuplicateMemberId));
+    errors.extend(duplicates(names).map(ViewViolation::DuplicateMemberName));
     for &Member { id, weight, .. } in members {
         if !(1..=MAX_WEIGHT).contains(&weight) {
             errors.push(ViewViolation::WeightOutOfRange { id, weight });
@@ -174,16 +167,8 @@ pub(super) fn check(
     }
     let ids = groups.iter().map(|group| group.id);
     let names = groups.iter().map(|group| group.name.clone());
-    errors.extend(
-        duplicates(ids)
-            .into_iter()
-            .map(ViewViolation::DuplicateGroupId),
-    );
-    errors.extend(
-        duplicates(names)
-            .into_iter()
-            .map(ViewViolation::DuplicateGroupName),
-    );
+    errors.extend(duplicates(ids).map(ViewViolation::DuplicateGroupId));
+    errors.extend(duplicates(names).map(ViewViolation::DuplicateGroupName));
     check_partitions(epoch, members, table, &mut errors);
     if errors.is_empty() {
         Ok(())
@@ -237,16 +222,8 @@ fn check_partitions(
 }
 
 /// Returns each duplicated value once, in ascending order.
-fn duplicates<T: Ord>(values: impl Iterator<Item = T>) -> Vec<T> {
-    let mut values: Vec<T> = values.collect();
-    values.sort_unstable();
-    let mut duplicates = Vec::new();
-    let mut values = values.into_iter().peekable();
-    while let Some(value) = values.next() {
-        if values.next_if_eq(&value).is_some() {
-            while values.next_if_eq(&value).is_some() {}
-            duplicates.push(value);
-        }
-    }
-    duplicates
+fn duplicates<T: Ord>(values: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let mut seen = BTreeSet::new();
+    let repeated: BTreeSet<T> = values.filter_map(|value| seen.replace(value)).collect();
+    repeated.into_iter()
 }
