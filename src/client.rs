@@ -13,6 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 
 pub(crate) use self::exchange::{HttpResponse, RequestLimits};
+use crate::net::root_cause;
 use crate::security::{ClientCredentials, Stream};
 use crate::task::boxed;
 
@@ -237,15 +238,6 @@ async fn exchange(
         // The closed connection has delivered all received data, so the exchange can finish.
         _ = connection => exchange.await,
     }
-}
-
-/// The root cause of an error. The outer errors only report that the connection failed.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
 }
 
 #[cfg(test)]

@@ -102,6 +102,14 @@ pub fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// The message of an error's root cause. The outer errors often only report that the connection failed.
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+    match error.source() {
+        Some(source) => root_cause(source),
+        None => error.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::Instant;

@@ -30,6 +30,7 @@ pub(crate) use caller::AllowedRoles;
 pub use caller::{
     Caller, ClusterName, Connection, DEFAULT_CLUSTER, Gate, is_other_name, speaks_for,
 };
+pub(crate) use connect::root_cause;
 pub use connect::{chain, dial, open};
 pub use cores::{Core, Cores};
 pub(crate) use cores::{Handoff, PipelineGuard, THREAD_PREFIX};

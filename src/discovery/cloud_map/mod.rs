@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use crate::aws;
 use crate::config::CloudMapService;
 use crate::metrics::Registry;
+use crate::net::root_cause;
 
 /// The maximum age of a cached list. An unchanged revision is not conclusive, because recreating a service resets it.
 const LIST_AGE_MAX: Duration = Duration::from_mins(1);
@@ -276,16 +277,9 @@ impl Outcomes {
         // The message may contain the task's role and account, so log it but keep it out of readiness output.
         let detail = error
             .message()
-            .map_or_else(|| innermost(&error), str::to_owned);
+            .map_or_else(|| root_cause(&error), str::to_owned);
         tracing::debug!(code, why = detail, "request to Cloud Map failed");
         Err(io::Error::new(kind, reason))
-    }
-}
-
-fn innermost(error: &dyn std::error::Error) -> String {
-    match error.source() {
-        Some(source) => innermost(source),
-        None => error.to_string(),
     }
 }
 

@@ -9,6 +9,7 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 pub(super) use super::pg_error::{Cause, PgError};
 use crate::cache::LoadErrorKind;
+use crate::net::root_cause;
 
 /// The origin's configuration is invalid. No connection was attempted.
 #[derive(Debug, thiserror::Error)]
@@ -183,7 +184,7 @@ fn connect_error(error: &Error) -> PgError {
         Some(db_error) => unavailable(describe(db_error)),
         None => unavailable(format!(
             "cannot connect to PostgreSQL: {}",
-            innermost(error)
+            root_cause(error)
         )),
     }
 }
@@ -335,7 +336,7 @@ pub(super) fn statement_error(error: &Error) -> PgError {
     let Some(db_error) = error.as_db_error() else {
         return unavailable(format!(
             "the connection to PostgreSQL was lost: {}",
-            innermost(error)
+            root_cause(error)
         ));
     };
     let code = db_error.code();
@@ -437,15 +438,6 @@ fn describe(db_error: &DbError) -> String {
         Some(hint) => format!("PostgreSQL: {message} ({code}); {hint}"),
         None => format!("PostgreSQL: {message} ({code})"),
     }
-}
-
-/// The root cause of `error`, from the operating system or rustls, without the context of the outer errors.
-fn innermost(error: &Error) -> String {
-    let mut source: &dyn std::error::Error = error;
-    while let Some(inner) = source.source() {
-        source = inner;
-    }
-    source.to_string()
 }
 
 #[cfg(test)]
