@@ -136,7 +136,8 @@ impl Backend for Postgres {
 
     fn probe(&self, limit: Duration) -> BoxFuture<'_, bool> {
         let primary = &self.shared.primary;
-        Box::pin(async move { !primary.is_unavailable() && primary.connections.probe(limit).await })
+        let dialer = primary.connections.dialer();
+        Box::pin(async move { !primary.is_unavailable() && dialer.probe(limit).await })
     }
 
     fn connect(&self) -> BoxFuture<'_, Result<(), LoadError>> {
@@ -149,7 +150,7 @@ impl Backend for Postgres {
 
     fn network_restored(&self) {
         for server in self.shared.servers() {
-            server.connections.reset_circuit();
+            server.connections.dialer().reset_circuit();
         }
     }
 

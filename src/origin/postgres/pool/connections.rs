@@ -19,7 +19,6 @@ use super::permits::{Permit, Permits};
 use super::server::Login;
 use super::session::Session;
 use crate::config;
-use crate::metrics::Registry;
 use crate::origin::postgres::error::{ConnectError, OpenError};
 use crate::origin::postgres::url::{self, Address, SslMode};
 use crate::origin::timelines::Timelines;
@@ -203,11 +202,6 @@ impl Connections {
         self.dialer.role()
     }
 
-    /// Reads the timelines of the hosts other than the primary in use.
-    pub(in crate::origin::postgres) async fn check_other_hosts(&self) {
-        self.dialer.check_other_hosts().await;
-    }
-
     /// Sets the timeline of the replica whose postmaster started at `started`.
     pub(in crate::origin::postgres) fn infer_timeline(&self, started: &str, timeline: u32) {
         let started = started.to_owned();
@@ -318,11 +312,6 @@ impl Connections {
         })
     }
 
-    /// Registers the login counters, with `endpoint` as the server label.
-    pub(in crate::origin::postgres) fn register(&self, registry: &Registry, endpoint: &str) {
-        self.dialer.register(registry, endpoint);
-    }
-
     /// The error of the last login or credential refresh, if it failed.
     pub(in crate::origin::postgres) fn last_error(&self) -> Option<String> {
         self.dialer.last_error()
@@ -338,32 +327,6 @@ impl Connections {
         });
         let (opened, outcome) = attempt.await;
         opened.map(|opened| drop(opened.keep())).map(|()| outcome)
-    }
-
-    /// Whether the last login failed for a reason other than a connection limit.
-    pub(in crate::origin::postgres) fn is_refused(&self) -> bool {
-        self.dialer.is_refused()
-    }
-
-    /// Whether the last login was rejected, as opposed to reaching no server with the target role. `None` if it
-    /// succeeded.
-    pub(in crate::origin::postgres) fn is_rejected(&self) -> Option<bool> {
-        self.dialer.is_rejected()
-    }
-
-    /// Ends the backoff after failed logins.
-    pub(in crate::origin::postgres) fn reset_circuit(&self) {
-        self.dialer.reset_circuit();
-    }
-
-    /// Whether any host accepts a TCP connection within `limit`.
-    pub(in crate::origin::postgres) async fn probe(&self, limit: Duration) -> bool {
-        self.dialer.probe(limit).await
-    }
-
-    /// Whether the host names now resolve to a different server.
-    pub(in crate::origin::postgres) async fn has_dns_changed(&self) -> bool {
-        self.dialer.has_dns_changed().await
     }
 
     /// Retires all connections opened before `cutoff`.

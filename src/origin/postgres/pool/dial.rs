@@ -203,7 +203,8 @@ impl Dialer {
         circuit.failure().is_some_and(|failure| !failure.is_full)
     }
 
-    /// [`ConnectError::is_rejected`] of the last login, if it failed.
+    /// Whether the last login was rejected, as opposed to reaching no server with the target role. `None` if it
+    /// succeeded.
     pub(in crate::origin::postgres) fn is_rejected(&self) -> Option<bool> {
         self.0
             .circuit
@@ -212,7 +213,7 @@ impl Dialer {
             .map(|failure| failure.is_rejected)
     }
 
-    /// See [`Circuit::reset`].
+    /// Ends the backoff after failed logins. See [`Circuit::reset`].
     pub(in crate::origin::postgres) fn reset_circuit(&self) {
         self.0.circuit.lock().reset(Instant::now());
     }

@@ -202,7 +202,9 @@ impl Server {
         ];
         let gauges = names.map(|name| registry.gauge(name, &labels));
         let _registered = self.gauges.set(gauges);
-        self.connections.register(registry, self.endpoint());
+        self.connections
+            .dialer()
+            .register(registry, self.endpoint());
         if self.connections.role().is_primary {
             self.timelines().register(registry);
         }
@@ -248,7 +250,7 @@ impl Server {
 
     /// Whether logins are failing and no statement is running on an earlier connection.
     pub(in crate::origin::postgres) fn is_unavailable(&self) -> bool {
-        self.connections.is_refused() && self.lanes.counts().open == 0
+        self.connections.dialer().is_refused() && self.lanes.counts().open == 0
     }
 
     /// Opens the initial connections concurrently, and leaves them idle in the pool. They stay open even if the future
@@ -323,7 +325,7 @@ impl Server {
                         && started_at.elapsed() < self.load_timeout / 2 =>
                 {
                     tokio::time::sleep(RETRY_INTERVAL).await;
-                    self.connections.reset_circuit();
+                    self.connections.dialer().reset_circuit();
                 }
 
                 Err(failure)

@@ -27,7 +27,7 @@ impl Replicas {
             self.reachability.lock().begin(started);
         }
         let result = timeout(limit, query(primary)).await;
-        let outcome = match (&result, primary.connections.is_rejected()) {
+        let outcome = match (&result, primary.connections.dialer().is_rejected()) {
             (Ok(Ok(_)), _) | (Ok(Err(_)), Some(true)) => QueryOutcome::Responded,
             (Err(_), _) | (Ok(Err(_)), Some(false)) if may_log_in => QueryOutcome::Unreachable,
             _ => QueryOutcome::Inconclusive,

@@ -24,7 +24,7 @@ impl Server {
                 return self.check_shutdown().await;
             }
             tokio::join!(
-                self.connections.check_other_hosts(),
+                self.connections.dialer().check_other_hosts(),
                 self.connections.role().tls.reload(),
                 self.check_pooler(),
                 self.check_shutdown(),
@@ -82,7 +82,7 @@ impl Server {
 
     async fn check_contested_identity(&self) {
         // A pool whose logins fail keeps trying anyway.
-        if self.timelines().take_recheck() && !self.connections.is_refused() {
+        if self.timelines().take_recheck() && !self.connections.dialer().is_refused() {
             self.identify().await;
         }
     }
@@ -123,14 +123,14 @@ impl Server {
     }
 
     async fn maintain_pool(&self) -> Result<(), PgError> {
-        if self.connections.has_dns_changed().await {
+        if self.connections.dialer().has_dns_changed().await {
             let server = &self.name;
             tracing::warn!(%server, "database host name resolves to a new address, closing connections to the old one");
             self.retire_older(Instant::now());
             // The reader's connections are outside the pool, and end only once the new server is adopted.
             self.identify().await;
         }
-        if self.connections.is_refused() {
+        if self.connections.dialer().is_refused() {
             // Only a login can detect recovery, and there may be no load to trigger one.
             let outcome = self.connections.test_login().await;
             let outcome = outcome.map_err(|failure| failure.error)?;
