@@ -98,6 +98,16 @@ impl Endpoint {
             Host::Unix(_) => "",
         }
     }
+
+    /// The address and port, for messages.
+    pub(super) fn describe(&self) -> String {
+        let host = match (&self.host, self.address) {
+            (_, Some(address)) => address.to_string(),
+            (Host::Tcp(name), None) => name.clone(),
+            (Host::Unix(path), None) => path.display().to_string(),
+        };
+        format!("{host} port {}", self.port)
+    }
 }
 
 /// libpq's `target_session_attrs`. The default is the primary, because only there is a read after an invalidation

@@ -36,7 +36,7 @@ use self::login_error::timeout_error;
 use self::opened::Opened;
 use self::outcome::update_outcome;
 pub(in crate::origin::postgres) use self::outcome::{LoginOutcome, OUTCOME};
-use self::resolve::{describe, resolve_endpoints, wrong_role};
+use self::resolve::{resolve_endpoints, wrong_role};
 use self::shutdown::LastLogin;
 use super::circuit::Circuit;
 use super::credentials::{Credential, Credentials};
@@ -397,7 +397,7 @@ impl DialerState {
         }
         let opened = result.map_err(|_| timeout_error(limit))??;
         if let Some(history) = opened.history {
-            let (timelines, server) = (&self.role.timelines, describe(endpoint));
+            let (timelines, server) = (&self.role.timelines, endpoint.describe());
             if !opened.is_standby && self.role.may_be_primary(&self.address.endpoints[host]) {
                 timelines.observe_primary(history, &server);
             } else {

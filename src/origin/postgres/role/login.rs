@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tokio_postgres::config::Host;
 use tokio_postgres::{Config, Error, SimpleQueryMessage};
 
 use crate::origin::postgres::pool::dial::connector::{Connected, Connector};
@@ -38,11 +37,6 @@ pub(super) async fn connect_for(
 ) -> Result<Connected, String> {
     let mut failures = Vec::new();
     for endpoint in endpoints {
-        let host = match (&endpoint.host, endpoint.address) {
-            (_, Some(address)) => address.to_string(),
-            (Host::Tcp(name), None) => name.clone(),
-            (Host::Unix(path), None) => path.display().to_string(),
-        };
         let login = boxed(connect_to_primary(purpose, config, endpoint, connector));
         let cause = match timeout(LOGIN_TIMEOUT, login).await {
             Ok(Ok(Some(session))) => return Ok(session),
@@ -53,7 +47,7 @@ pub(super) async fn connect_for(
             }),
             Err(_) => format!("no response within {LOGIN_TIMEOUT:?}"),
         };
-        failures.push(format!("{host} port {}: {cause}", endpoint.port));
+        failures.push(format!("{}: {cause}", endpoint.describe()));
     }
     Err(format!("cannot connect to {}", failures.join("; ")))
 }

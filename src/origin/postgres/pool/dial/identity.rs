@@ -11,7 +11,6 @@ use super::DialerState;
 use super::dedicated::Purpose;
 use super::opened::Opened;
 use super::outcome::update_outcome;
-use super::resolve::describe;
 use crate::hash::content_hash;
 use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::session::Session;
@@ -160,7 +159,7 @@ impl DialerState {
             None => Instant::now(),
             Some(history) if opened.is_standby => timelines.use_standby(history.system_id),
             Some(history) => {
-                let result = timelines.use_primary(history, &describe(endpoint));
+                let result = timelines.use_primary(history, &endpoint.describe());
                 result.map_err(unavailable)?
             }
         })

@@ -40,19 +40,9 @@ pub(super) async fn resolve_endpoints(
     }
 }
 
-/// The address and port of `endpoint`, for messages.
-pub(super) fn describe(endpoint: &Endpoint) -> String {
-    let host = match (&endpoint.host, endpoint.address) {
-        (_, Some(address)) => address.to_string(),
-        (Host::Tcp(name), None) => name.clone(),
-        (Host::Unix(path), None) => path.display().to_string(),
-    };
-    format!("{host} port {}", endpoint.port)
-}
-
 /// The error for a server that does not match `target_session_attrs`.
 pub(super) fn wrong_role(endpoint: &Endpoint, is_standby: bool) -> ConnectError {
-    let server = describe(endpoint);
+    let server = endpoint.describe();
     let message = if is_standby {
         format!(
             "{server} is a standby, which can return stale rows after an invalidation; point \
