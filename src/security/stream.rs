@@ -65,25 +65,22 @@ impl Stream {
     /// Wraps a plaintext connection.
     #[must_use]
     pub fn plain(stream: TcpStream) -> Self {
-        Self {
-            peer: Peer {
-                address: stream.peer_addr().ok(),
-                identity: None,
-            },
-            io: Io::Plain(stream),
-            until: None,
-            close: FuturesUnordered::new(),
-        }
+        Self::anonymous(stream.peer_addr().ok(), Io::Plain(stream))
     }
 
     /// Wraps a client-facing TLS connection, whose peer has no cluster identity.
     pub(super) fn client_facing(stream: TlsStream<TcpStream>) -> Self {
+        let address = stream.get_ref().0.peer_addr().ok();
+        Self::anonymous(address, Io::Encrypted(Box::new(stream)))
+    }
+
+    fn anonymous(address: Option<SocketAddr>, io: Io) -> Self {
         Self {
             peer: Peer {
-                address: stream.get_ref().0.peer_addr().ok(),
+                address,
                 identity: None,
             },
-            io: Io::Encrypted(Box::new(stream)),
+            io,
             until: None,
             close: FuturesUnordered::new(),
         }
