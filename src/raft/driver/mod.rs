@@ -155,7 +155,7 @@ impl<D: Disk> Driver<D> {
         self.ticks += 1;
         self.raw.tick();
         self.election.ticked(&self.raw.raft);
-        if self.is_alone() && !self.is_leader() {
+        if self.state.quorum().is_alone(self.ident.node) && !self.is_leader() {
             // A sole voter need not wait for the election timeout. The campaign has no effect until committed
             // configuration changes are applied.
             let _result = self.raw.campaign();
@@ -296,12 +296,6 @@ impl<D: Disk> Driver<D> {
 
     fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
-    }
-
-    /// Whether this node is the only voter in the applied configuration.
-    fn is_alone(&self) -> bool {
-        let quorum = self.state.quorum();
-        !quorum.is_joint() && quorum.voters.iter().eq([&self.ident.node])
     }
 
     /// The current leader, if it was in contact recently. The check is needed on a learner, which never campaigns, so

@@ -81,7 +81,7 @@ impl<D: Disk> Driver<D> {
         let needs_purge =
             purge::is_in_state(&state) || purge::is_in_entries(log.retained_entries());
         let config = settings.raft_config(ident.node, applied);
-        let logger = settings.logger();
+        let logger = crate::raft::logging::logger();
         let raw = RawNode::new(&config, log, &logger)
             .map_err(|error| OpenError::Corrupt(error.to_string()))?;
         let mut driver = Self {

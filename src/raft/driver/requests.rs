@@ -9,6 +9,7 @@ use crate::raft::event::RequestId;
 const READ_TIMEOUT_TICKS: u64 = 20;
 
 /// Pending proposals and reads, at most `max` of each.
+#[derive(Default)]
 pub(super) struct Requests {
     max: usize,
     /// The term and request of each proposal, by log index.
@@ -29,14 +30,9 @@ impl Requests {
     pub(super) fn new(node: NodeId, incarnation: Incarnation, max: usize) -> Self {
         Self {
             max,
-            proposals: BTreeMap::new(),
-            queued: Vec::new(),
-            unconfirmed: BTreeMap::new(),
-            confirmed: BTreeMap::new(),
-            reads: 0,
             node,
             incarnation,
-            contexts: 0,
+            ..Self::default()
         }
     }
 

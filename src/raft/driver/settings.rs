@@ -94,10 +94,4 @@ impl Settings {
             ..Config::default()
         }
     }
-
-    /// Returns the logger that `raft` writes to.
-    #[expect(clippy::unused_self, reason = "the log level may become a setting")]
-    pub(super) fn logger(&self) -> slog::Logger {
-        crate::raft::logging::logger()
-    }
 }
