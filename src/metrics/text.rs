@@ -23,14 +23,18 @@ struct Family<T> {
 }
 
 impl<T: Clone> Family<T> {
-    fn get_or_insert<'a>(
-        families: &'a mut BTreeMap<&'static str, Self>,
+    fn get_or_insert(
+        families: &mut BTreeMap<&'static str, Self>,
         metric: &'static Metric,
-    ) -> &'a mut Self {
-        families.entry(metric.name).or_insert_with(|| Self {
+        labels: &[LabelPair],
+        new: impl FnOnce() -> T,
+    ) -> T {
+        let family = families.entry(metric.name).or_insert_with(|| Self {
             metric,
             series: BTreeMap::new(),
-        })
+        });
+        let series = family.series.entry(format_labels(labels));
+        series.or_insert_with(new).clone()
     }
 
     fn write_header(&self, text: &mut String, kind: &str) {
@@ -42,13 +46,8 @@ impl<T: Clone> Family<T> {
 impl Families {
     /// Gets or creates the histogram with these labels.
     pub(super) fn histogram(&self, metric: &'static Metric, labels: &[LabelPair]) -> Histogram {
-        let mut families = self.histograms.lock();
-        let series = &mut Family::get_or_insert(&mut families, metric).series;
         let new = || Histogram::new(metric.kind);
-        series
-            .entry(format_labels(labels))
-            .or_insert_with(new)
-            .clone()
+        Family::get_or_insert(&mut self.histograms.lock(), metric, labels, new)
     }
 
     /// Gets or creates the duration counter with these labels.
@@ -58,8 +57,7 @@ impl Families {
         labels: &[LabelPair],
     ) -> SecondsTotal {
         let mut families = self.totals.lock();
-        let series = &mut Family::get_or_insert(&mut families, metric).series;
-        series.entry(format_labels(labels)).or_default().clone()
+        Family::get_or_insert(&mut families, metric, labels, SecondsTotal::default)
     }
 
     /// Appends all series to `text`.
