@@ -174,11 +174,7 @@ impl TopologyWatcher {
 
     /// Notifies all members that this frontend is stopping, so that none reports it as lost. Best effort.
     async fn announce_stop(&self) {
-        let view = Arc::clone(&self.views.borrow());
-        let members = view.members().iter();
-        let targets: Vec<Target> = members
-            .map(|member| Target::of(member, &self.caller))
-            .collect();
+        let targets = self.members();
         let mut notices = Vec::new();
         for target in &targets {
             notices.push(announce_stop(
@@ -292,13 +288,16 @@ impl TopologyWatcher {
         .await
     }
 
+    /// The members of the current view.
+    fn members(&self) -> Vec<Target> {
+        let view = Arc::clone(&self.views.borrow());
+        let target = |member| Target::of(member, &self.caller);
+        view.members().iter().map(target).collect()
+    }
+
     /// Returns the nodes to try, in order.
     fn targets(&self) -> Vec<Target> {
-        let view = Arc::clone(&self.views.borrow());
-        let members = view.members().iter();
-        let mut members: Vec<_> = members
-            .map(|member| Target::of(member, &self.caller))
-            .collect();
+        let mut members = self.members();
         fastrand::shuffle(&mut members);
         let mut seeds = self.seeds.targets();
         seeds.retain(|seed| !self.skipped.contains(seed));
