@@ -9,7 +9,8 @@ use crate::escape;
 /// argument.
 const SECRET_WORDS: [&str; 5] = ["password", "token", "bundle", "key", "://"];
 
-fn arguments() -> Vec<String> {
+/// The arguments of this process, without the program name.
+pub(super) fn arguments() -> Vec<String> {
     let words = std::env::args_os().skip(1);
     words
         .map(|word| word.to_string_lossy().into_owned())

@@ -1,5 +1,6 @@
 //! Warnings about input that is accepted but probably unintended, such as a misspelled environment variable.
 
+use super::redact::arguments;
 use crate::config::{Environment, Layers};
 use crate::telemetry::complain;
 
@@ -28,11 +29,4 @@ pub(super) fn print(warnings: &[String]) {
     for warning in warnings {
         complain(&format!("gcache: warning: {warning}"));
     }
-}
-
-fn arguments() -> Vec<String> {
-    let arguments = std::env::args_os().skip(1);
-    arguments
-        .map(|argument| argument.to_string_lossy().into_owned())
-        .collect()
 }
