@@ -33,9 +33,5 @@ pub struct AuditRecord {
 /// Truncates `text` to at most `max_bytes` bytes, at a character boundary.
 #[must_use]
 pub fn shortened(text: &str, max_bytes: usize) -> &str {
-    if text.len() <= max_bytes {
-        text
-    } else {
-        &text[..text.floor_char_boundary(max_bytes)]
-    }
+    &text[..text.floor_char_boundary(max_bytes)]
 }

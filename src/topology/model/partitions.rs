@@ -111,10 +111,7 @@ impl PartitionTable {
 
     /// Every partition with its assignment, in ascending order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (Partition, &Assignment)> {
-        self.0
-            .iter()
-            .enumerate()
-            .map(|(index, assignment)| (Partition(index as u16), assignment))
+        partitions().zip(self.0.iter())
     }
 
     /// Sets the assignment of `partition`, which is below [`PARTITIONS`].

@@ -89,12 +89,7 @@ pub(crate) fn is_group_name(text: &str) -> bool {
 
 /// Whether `text` is `table` or `schema.table`.
 fn is_table(text: &str) -> bool {
-    let parts = text
-        .split_once('.')
-        .map_or([None, Some(text)], |(schema, table)| {
-            [Some(schema), Some(table)]
-        });
-    parts.into_iter().flatten().all(is_identifier)
+    text.splitn(2, '.').all(is_identifier)
 }
 
 /// Whether `text` is a valid media type for an HTTP header: `type/subtype`, with only visible ASCII and spaces.
@@ -125,7 +120,7 @@ pub(super) fn is_statement_text(text: &str) -> bool {
 
 /// The distinct parameter numbers in `text`.
 fn parameters(text: &str) -> impl Iterator<Item = &str> {
-    let mut numbers: Vec<&str> = text
+    let numbers: BTreeSet<&str> = text
         .split('$')
         .skip(1)
         .filter_map(|rest| {
@@ -133,8 +128,6 @@ fn parameters(text: &str) -> impl Iterator<Item = &str> {
             Some(&rest[..end.unwrap_or(rest.len())]).filter(|number| !number.is_empty())
         })
         .collect();
-    numbers.sort_unstable();
-    numbers.dedup();
     numbers.into_iter()
 }
 
