@@ -70,27 +70,16 @@ fn promote_learners(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
 fn replace(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let voters = &inputs.state.quorum().voters;
     let others = || voters.iter().copied().filter(|id| *id != inputs.me);
-    let swap = |old_voter: NodeId, next: NodeId| {
-        change([
-            (next, QuorumRole::Voter),
-            (old_voter, role_after_demotion(inputs, old_voter)),
-        ])
-    };
-    let voters_without = |old_voter: NodeId| -> Vec<NodeId> {
-        let remaining = voters.iter().copied().filter(|id| *id != old_voter);
-        remaining.collect()
-    };
     // A departed voter can stop at any time, so its replacement skips the stabilization period.
-    let departed = others().find(|id| has_departed(inputs.state, *id));
-    let successor = departed
-        .and_then(|departed| Some((departed, candidate(inputs, &voters_without(departed))?)));
-    if let Some((departed, next)) = successor {
-        return Some(swap(departed, next));
+    if let Some(departed) = others().find(|id| has_departed(inputs.state, *id))
+        && let Some(next) = candidate(inputs, &voters_without(inputs, departed))
+    {
+        return Some(swap(inputs, departed, next));
     }
     let unresponsive =
         others().find(|id| inputs.ticks_since_contact(*id) >= REPLACE_AFTER_TICKS)?;
-    let next = stable_candidate(inputs, &voters_without(unresponsive))?;
-    Some(swap(unresponsive, next))
+    let next = stable_candidate(inputs, &voters_without(inputs, unresponsive))?;
+    Some(swap(inputs, unresponsive, next))
 }
 
 /// Replaces a non-preferred voter with a preferred one.
@@ -98,17 +87,21 @@ fn replace_non_preferred(inputs: &AutopilotInputs<'_>) -> Option<QuorumChange> {
     let voters = &inputs.state.quorum().voters;
     let mut others = voters.iter().copied().filter(|id| *id != inputs.me);
     let non_preferred = others.find(|id| votes_last(inputs.state, *id))?;
-    let remaining: Vec<NodeId> = voters
-        .iter()
-        .copied()
-        .filter(|id| *id != non_preferred)
-        .collect();
+    let remaining = voters_without(inputs, non_preferred);
     let next =
         stable_candidate(inputs, &remaining).filter(|next| !votes_last(inputs.state, *next))?;
-    Some(change([
-        (next, QuorumRole::Voter),
-        (non_preferred, role_after_demotion(inputs, non_preferred)),
-    ]))
+    Some(swap(inputs, non_preferred, next))
+}
+
+fn voters_without(inputs: &AutopilotInputs<'_>, old_voter: NodeId) -> Vec<NodeId> {
+    let voters = inputs.state.quorum().voters.iter().copied();
+    voters.filter(|id| *id != old_voter).collect()
+}
+
+/// The change that makes `next` a voter in place of `old_voter`.
+fn swap(inputs: &AutopilotInputs<'_>, old_voter: NodeId, next: NodeId) -> QuorumChange {
+    let role = role_after_demotion(inputs, old_voter);
+    change([(next, QuorumRole::Voter), (old_voter, role)])
 }
 
 /// Selects the voter to which a non-preferred leader transfers leadership so that it can be demoted. The target must be
