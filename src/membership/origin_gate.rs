@@ -14,9 +14,10 @@ use crate::topology::state::State;
 const MAX_EXCUSED_GROUPS: usize = 8;
 
 /// Whether a node may own partitions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The first attempt to use the database has not ended.
+    #[default]
     Pending,
     Open,
     /// The reason, for the operator.
@@ -60,7 +61,7 @@ pub(crate) enum Step {
 }
 
 /// The gate of one process. Its first step is [`Step::Attempt`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct OriginGate {
     verdict: Verdict,
     /// Valid while that process runs, so that a database outage does not let a rollout continue.
@@ -73,12 +74,7 @@ pub(crate) struct OriginGate {
 
 impl OriginGate {
     pub(crate) fn new() -> Self {
-        Self {
-            verdict: Verdict::Pending,
-            witness: None,
-            group: None,
-            excused: Vec::new(),
-        }
+        Self::default()
     }
 
     /// Whether an attempt skips `group`.

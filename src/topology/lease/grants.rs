@@ -53,7 +53,7 @@ pub struct LeaseTable {
 }
 
 /// The lease state of one member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct MemberLease {
     /// The time of the last grant or, if there was none, when the member was first seen.
     last_granted: Millis,
@@ -383,10 +383,7 @@ impl LeaseTable {
         for record in present {
             self.members.entry(record.id).or_insert(MemberLease {
                 last_granted: now,
-                is_granted: false,
-                epoch: Epoch(0),
-                settled_sent: Epoch(0),
-                grants: VecDeque::new(),
+                ..MemberLease::default()
             });
         }
     }
