@@ -96,14 +96,13 @@ fn check_removable(inputs: &AutopilotInputs<'_>, record: &MemberRecord) -> Optio
         MemberStatus::Down => DOWN_ALIVE_TICKS,
         MemberStatus::Up | MemberStatus::Joining | MemberStatus::Leaving => ALIVE_TICKS,
     };
+    let undecided = || Step::Wait(format!("it is not known yet whether {name} is alive"));
     let has_recent_contact = ticks_since_contact.is_some_and(|ticks| ticks <= alive_ticks);
     if has_recent_contact && record.replaced_by.is_none() {
         // Only a contact after the request proves that the node has not just exited.
         if ticks_since_contact.is_some_and(|ticks| ticks + CONTACT_MARGIN_TICKS >= inputs.led_ticks)
         {
-            return Some(Step::Wait(format!(
-                "it is not known yet whether {name} is alive"
-            )));
+            return Some(undecided());
         }
         return Some(Step::Refuse(format!(
             "{name} is alive: stop it first; it is marked down {} ms after its last contact",
@@ -115,9 +114,7 @@ fn check_removable(inputs: &AutopilotInputs<'_>, record: &MemberRecord) -> Optio
         MemberStatus::Joining
             if ticks_since_contact.is_none() && inputs.led_ticks <= ALIVE_TICKS =>
         {
-            Some(Step::Wait(format!(
-                "it is not known yet whether {name} is alive"
-            )))
+            Some(undecided())
         }
         MemberStatus::Joining => None,
         MemberStatus::Up | MemberStatus::Leaving => Some(Step::Wait(format!(
