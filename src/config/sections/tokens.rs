@@ -1,5 +1,6 @@
 //! Client authentication settings: the access mode, bearer tokens and scopes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -226,17 +227,11 @@ impl Rule for Tokens {
                 .collect(),
             _ => None,
         };
-        let is_unique = |(index, config): (usize, &TokenConfig), list: &[TokenConfig]| {
-            list[..index]
-                .iter()
-                .all(|other| other.token.name != config.token.name)
+        let is_valid = |list: &Vec<TokenConfig>| {
+            let names: BTreeSet<_> = list.iter().map(|config| &config.token.name).collect();
+            list.len() <= MAX_TOKENS && names.len() == list.len()
         };
-        tokens
-            .filter(|list| {
-                list.len() <= MAX_TOKENS
-                    && list.iter().enumerate().all(|entry| is_unique(entry, list))
-            })
-            .map(TokenConfigs)
+        tokens.filter(is_valid).map(TokenConfigs)
     }
 
     fn expects(&self) -> String {
