@@ -85,28 +85,26 @@ impl ConnectError {
         self.error.cause == Cause::TooManyConnections
     }
 
-    /// An error for a login that cannot succeed until the configuration is changed.
-    pub(super) fn misconfigured(message: impl Into<String>) -> Self {
+    fn rejected(error: PgError) -> Self {
         Self {
             is_rejected: true,
-            ..unavailable(message).into()
+            ..error.into()
         }
+    }
+
+    /// An error for a login that cannot succeed until the configuration is changed.
+    pub(super) fn misconfigured(message: impl Into<String>) -> Self {
+        Self::rejected(unavailable(message))
     }
 
     /// The error for a connection pooler that was detected where a direct connection is required.
     pub(super) fn pooled() -> Self {
-        Self {
-            is_rejected: true,
-            ..unavailable(POOLED).caused_by(Cause::Pooler).into()
-        }
+        Self::rejected(unavailable(POOLED).caused_by(Cause::Pooler))
     }
 
     /// The error for a login that reached a different database from the cluster's.
     pub(super) fn other_database(message: String) -> Self {
-        Self {
-            is_rejected: true,
-            ..unavailable(message).caused_by(Cause::OtherDatabase).into()
-        }
+        Self::rejected(unavailable(message).caused_by(Cause::OtherDatabase))
     }
 
     pub(super) fn is_other_database(&self) -> bool {
