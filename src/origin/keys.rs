@@ -15,10 +15,7 @@ pub(super) fn declared_type(source: &GroupSource) -> Option<KeyType> {
 
 /// The number of parts in the group's keys.
 pub(super) fn part_count(source: &GroupSource) -> usize {
-    match source {
-        GroupSource::Table { key_columns, .. } => key_columns.len(),
-        GroupSource::Query { .. } | GroupSource::Statements(_) => 1,
-    }
+    source.key_parts()
 }
 
 /// Checks a key against the declared type, or else against the number of key columns.
