@@ -91,14 +91,18 @@ enum Sink {
 }
 
 impl Timeline {
-    /// Creates a timeline that appends to `lines`, at about 1 kB per second.
-    pub(super) fn in_memory(lines: &Lines) -> Self {
+    fn new(sink: Sink) -> Self {
         Self {
-            sink: Sink::Memory(Arc::clone(lines)),
+            sink,
             start: UNIX_EPOCH,
             client: Client::default(),
             failure: None,
         }
+    }
+
+    /// Creates a timeline that appends to `lines`, at about 1 kB per second.
+    pub(super) fn in_memory(lines: &Lines) -> Self {
+        Self::new(Sink::Memory(Arc::clone(lines)))
     }
 
     /// Creates or truncates a timeline file.
@@ -106,12 +110,7 @@ impl Timeline {
     /// # Errors
     /// The file cannot be created.
     pub fn create(path: &Path) -> std::io::Result<Self> {
-        Ok(Self {
-            sink: Sink::File(File::create(path)?, path.to_owned()),
-            start: UNIX_EPOCH,
-            client: Client::default(),
-            failure: None,
-        })
+        Ok(Self::new(Sink::File(File::create(path)?, path.to_owned())))
     }
 
     /// Sets the start time and the client type.
