@@ -131,12 +131,7 @@ impl Root {
     /// # Errors
     /// [`RootError`]. The write may still have taken effect.
     pub fn replace(&self, cluster: ClusterId) -> Result<(), RootError> {
-        let latch = self.latch();
-        let temp_file = temp_file(&self.path, &id_text(Uuid::from_u128(cluster.0)));
-        temp_file
-            .and_then(|temp_file| std::fs::rename(temp_file, &latch))
-            .and_then(|()| File::open(&self.path)?.sync_all())
-            .map_err(failed("replace", &latch))
+        self.replace_file(&self.latch(), &id_text(Uuid::from_u128(cluster.0)))
     }
 
     /// Atomically replaces the recorded address of the cluster's sole voter.
@@ -144,12 +139,14 @@ impl Root {
     /// # Errors
     /// [`RootError`]. The write may still have taken effect.
     pub fn name_founder(&self, address: &str) -> Result<(), RootError> {
-        let path = self.path.join(BOOTSTRAP_NODE_FILE);
-        let temp_file = temp_file(&self.path, address);
-        temp_file
-            .and_then(|temp_file| std::fs::rename(temp_file, &path))
+        self.replace_file(&self.path.join(BOOTSTRAP_NODE_FILE), address)
+    }
+
+    fn replace_file(&self, path: &Path, text: &str) -> Result<(), RootError> {
+        temp_file(&self.path, text)
+            .and_then(|temp_file| std::fs::rename(temp_file, path))
             .and_then(|()| File::open(&self.path)?.sync_all())
-            .map_err(failed("replace", &path))
+            .map_err(failed("replace", path))
     }
 
     /// Returns the recorded address of the sole voter, if any. It may be stale.
