@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::apply_to;
-use crate::ids::NodeId;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{AuditedCommand, Change, Command, LogCommand};
 use crate::topology::model::audit_log::{
@@ -46,13 +45,9 @@ pub(super) fn record_membership(state: &mut State, command: &LogCommand, name: O
 /// Returns the name of the member that `command` removes. Must be called before the command is applied.
 pub(super) fn removed_member_name(state: &State, command: &LogCommand) -> Option<Arc<str>> {
     match command {
-        LogCommand::Cluster(Command::RemoveMember(id)) => name(state, *id),
+        LogCommand::Cluster(Command::RemoveMember(id)) => Some(state.member(*id)?.name.clone()),
         _ => None,
     }
-}
-
-fn name(state: &State, id: NodeId) -> Option<Arc<str>> {
-    state.member(id).map(|member| Arc::from(&*member.name))
 }
 
 pub(super) fn append(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Arc<str>) {
@@ -72,6 +67,7 @@ pub(super) fn append(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Ar
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::NodeId;
     use crate::topology::commands::{COMMAND_VERSION, Finalize};
     use crate::topology::fixtures::cluster;
     use crate::topology::fixtures::named;
