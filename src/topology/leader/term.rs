@@ -306,27 +306,19 @@ impl Term {
             let reason = format!("the member's lease may last up to {down_ms} ms after it stops");
             self.removals.defer(&removal_step, reason);
         }
-        let next = match removal {
-            Some((step, removal_step)) => Err((step, Some(removal_step))),
-            None => Ok(decide(&inputs)),
-        };
-        let next = match next {
-            Ok(Decision::Step(step))
-                if has_lease(&step) || self.is_premature(&step, now, state) =>
-            {
-                Ok(Decision::Wait)
-            }
-            next => next,
-        };
+        let decision = removal.is_none().then(|| decide(&inputs));
+        let decision = decision.filter(|decision| match decision {
+            Decision::Step(step) => !has_lease(step) && !self.is_premature(step, now, state),
+            Decision::SharedOut | Decision::Wait => true,
+        });
         self.caught_up.retain(|id, _| caught_up.contains(id));
         for id in caught_up {
             self.caught_up.entry(id).or_insert(now);
         }
-        let next = match next {
-            Ok(next) => next,
-            Err(removal) => return Some(removal),
-        };
-        match next {
+        if let Some((step, removal_step)) = removal {
+            return Some((step, Some(removal_step)));
+        }
+        match decision? {
             Decision::Step(step) => Some((step, None)),
             Decision::SharedOut => {
                 self.balanced_epoch = Some(state.epoch());
