@@ -198,7 +198,7 @@ pub(crate) fn parse_groups_where(
             errors.push(
                 document.file_location(),
                 problem,
-                "apply it with gcache group apply".to_owned(),
+                "apply it with gcache group apply",
             );
         }
     }
@@ -216,14 +216,14 @@ fn read_document(
         errors.push(
             document.file_location(),
             problem,
-            "expected at least one [groups.NAME]".to_owned(),
+            "expected at least one [groups.NAME]",
         );
         return Vec::new();
     };
     let DeValue::Table(table) = value.get_ref() else {
         let problem = format!("groups is {}", describe(value.get_ref()));
         let location = document.location(value.span().start);
-        errors.push(location, problem, "expected [groups.NAME]".to_owned());
+        errors.push(location, problem, "expected [groups.NAME]");
         return Vec::new();
     };
     if table.len() > MAX_GROUPS {
@@ -250,11 +250,7 @@ fn read_document(
         }
         let DeValue::Table(table) = value.get_ref() else {
             let problem = format!("groups.{display_name} is {}", describe(value.get_ref()));
-            errors.push(
-                document.location(start),
-                problem,
-                "expected [groups.NAME]".to_owned(),
-            );
+            errors.push(document.location(start), problem, "expected [groups.NAME]");
             continue;
         };
         let fields = Fields::new(document, table, format!("groups.{display_name}"), start);

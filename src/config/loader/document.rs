@@ -97,7 +97,7 @@ impl<'a> Document<'a> {
             errors.push(
                 location.unwrap_or_else(|| lines.file_location()),
                 format!("invalid TOML: {TOO_DEEP}"),
-                "expected lines of the form key = value under a [section]".to_owned(),
+                "expected lines of the form key = value under a [section]",
             );
             return None;
         }
@@ -323,7 +323,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         if let Some(value) = self.table.get(key) {
             let problem = format!("{}.{key} {problem}", self.name);
             let location = self.document.location(value.span().start);
-            errors.push(location, problem, remedy.to_owned());
+            errors.push(location, problem, remedy);
         }
     }
 
@@ -335,11 +335,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         errors: &mut ErrorList,
     ) {
         let problem = format!("{} has no {field}", self.name);
-        errors.push(
-            self.document.location(self.start),
-            problem,
-            remedy.to_owned(),
-        );
+        errors.push(self.document.location(self.start), problem, remedy);
     }
 
     /// Parses a field that is present, and reports an invalid value.

@@ -189,15 +189,11 @@ fn apply_environment(
                 Some(intended) => format!("did you mean {intended}?"),
                 None => format!("expected {PREFIX}SECTION{SEPARATOR}KEY"),
             };
-            errors.push(location, "invalid variable name".to_owned(), remedy);
+            errors.push(location, "invalid variable name", remedy);
             continue;
         };
         let Some(value) = value.to_str() else {
-            errors.push(
-                location,
-                "the value is not UTF-8".to_owned(),
-                "expected UTF-8 text".to_owned(),
-            );
+            errors.push(location, "the value is not UTF-8", "expected UTF-8 text");
             continue;
         };
         // Require uppercase, so that two variables cannot name the same setting.
@@ -205,7 +201,7 @@ fn apply_environment(
             let remedy = format!("expected {}", name.to_uppercase());
             errors.push(
                 location,
-                "the variable name contains lowercase letters".to_owned(),
+                "the variable name contains lowercase letters",
                 remedy,
             );
             continue;
@@ -238,7 +234,7 @@ fn apply_set(set: &str, settings: &mut Settings, errors: &mut ErrorList) {
         errors.push(
             Location::Set(String::new()),
             format!("invalid argument {}", quote(&redacted)),
-            "expected section.key=value".to_owned(),
+            "expected section.key=value",
         );
         return;
     };

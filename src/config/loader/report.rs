@@ -73,8 +73,13 @@ pub(in crate::config) struct ErrorList {
 }
 
 impl ErrorList {
-    pub(in crate::config) fn push(&mut self, location: Location, problem: String, remedy: String) {
-        self.push_with(|| (location, problem, remedy));
+    pub(in crate::config) fn push(
+        &mut self,
+        location: Location,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.push_with(|| (location, problem.into(), remedy.into()));
     }
 
     /// Adds an error lazily. Beyond the list's limit the closure is not called, which keeps a large invalid file cheap.
@@ -155,11 +160,7 @@ mod tests {
     fn a_report_is_bounded_and_counts_the_rest() {
         let mut errors = ErrorList::default();
         for n in 0..250 {
-            errors.push(
-                Location::Default,
-                format!("mistake {n}"),
-                "expected none".to_owned(),
-            );
+            errors.push(Location::Default, format!("mistake {n}"), "expected none");
         }
         let error = errors.into_result(()).unwrap_err();
         assert_eq!(error.mistakes().len(), MAX_LISTED);

@@ -41,11 +41,7 @@ pub(in crate::config) fn check(
         } else {
             &first.location
         };
-        errors.push(
-            location.clone(),
-            conflict.problem,
-            conflict.remedy.to_owned(),
-        );
+        errors.push(location.clone(), conflict.problem, conflict.remedy);
     }
 }
 
