@@ -239,7 +239,7 @@ fn is_another_voter_up(state: &State, node_id: NodeId) -> bool {
 }
 
 /// Whether a partition is moving from member `node_id`. Moves in progress continue while rebalancing is paused.
-fn has_outgoing_move(state: &State, node_id: NodeId) -> bool {
+pub(super) fn has_outgoing_move(state: &State, node_id: NodeId) -> bool {
     let mut table = state.table().iter();
     table.any(|(_, assignment)| assignment.owner == Some(node_id) && assignment.move_to.is_some())
 }

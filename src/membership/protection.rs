@@ -2,6 +2,7 @@
 //!
 //! Protection is advisory. A node that is stopped anyway still attempts a graceful leave (`leaving`).
 
+use super::leave::has_outgoing_move;
 use crate::ids::NodeId;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -26,10 +27,7 @@ pub fn hold(state: &State, node_id: NodeId) -> Option<&'static str> {
     }
     // The target of a move needs no protection, because the owner still has the entries. In a deployment, new tasks
     // would also exhaust ECS's protection limit, which is the desired task count.
-    let mut table = state.table().iter();
-    let has_outgoing_move = table
-        .any(|(_, assignment)| assignment.owner == Some(node_id) && assignment.move_to.is_some());
-    has_outgoing_move.then_some("partitions are being moved from this node")
+    has_outgoing_move(state, node_id).then_some("partitions are being moved from this node")
 }
 
 /// Returns the rank of `node_id` among the voters (0 for a learner), so that they do not all become stoppable at once.
