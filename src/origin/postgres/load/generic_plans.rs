@@ -1,272 +1,151 @@
-//! Prepares a frequently loaded statement if its generic plan reads few rows for any arguments.
+//! Decides from measured executions whether a statement is prepared. No I/O.
 //!
-//! Parsing and planning are most of the cost of such a statement. PostgreSQL still keeps planning it for its arguments
-//! if it expects that to be cheaper.
+//! Planning is most of the cost of a typical join. But PostgreSQL may give a prepared statement a generic plan, which
+//! assumes average arguments and can read a whole table for a rare one. So prepared executions spend a credit that they
+//! earn by being faster than unprepared ones, and each has a time limit.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use postgres_types::Type;
-use serde_json::Value;
 use tokio::time::Instant;
-use tokio_postgres::SimpleQueryMessage;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::plan_bound::{Table, max_rows_read, nodes};
-use crate::origin::postgres::pool::connections::Connection;
-use crate::origin::postgres::pool::one_shot::Parameter;
-use crate::sql_lexer::{Kind, Token, tokenize};
-use crate::statements::{ParameterType, ValueType};
+use crate::overload::slots::FAST;
 
-/// Reading this many cached rows takes about as long as planning a join.
-const MAX_ROWS_READ: f64 = 2_000.0;
+/// A statement that is loaded less often would not repay a plan on each connection.
+const UNPREPARED_LOADS: u32 = 16;
 
-/// A check costs about as much as planning this many loads.
-const LOADS_BEFORE_CHECK: u32 = 16;
+/// One in this many later loads is unprepared, to keep its time current.
+const SAMPLE_INTERVAL: u32 = 32;
 
-/// A verdict expires, because statistics and indexes change.
-const VERDICT_LIFETIME: Duration = Duration::from_mins(5);
+/// The weight of the newest execution in the mean time.
+const SAMPLE_WEIGHT: f64 = 0.125;
 
-/// A generic plan within the limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BoundedPlan {
-    /// Of the plan's structure. A connection must not keep a plan that was made for a much smaller table.
-    pub(super) hash: u64,
-    /// The longest list for which the limit holds.
-    pub(super) max_list_length: usize,
-}
+/// The initial and highest credit, in seconds. It absorbs the noise of a busy server.
+const MAX_CREDIT: f64 = 0.05;
 
-/// The next step for one load.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Choice {
-    Unprepared,
-    /// Call [`check`], and [record](PlanVerdict::record) its result.
-    Check,
-    Prepared(BoundedPlan),
-}
+/// A prepared execution may take [`FAST`] and this many unprepared ones.
+const LIMIT_FACTOR: f64 = 4.0;
 
-/// Whether one form of a statement is prepared.
+/// An unprepared execution repays this share of its time, which bounds the cost of retrying a bad plan.
+const REPAID_SHARE: f64 = 0.02;
+
+/// What a cancellation can cost, in seconds. The server notices a closed connection late, and must accept a new one.
+const CANCELLATION_COST: f64 = 0.5;
+
+/// A debt expires, because statistics and indexes change.
+const DEBT_LIFETIME: Duration = Duration::from_mins(15);
+
+/// The executions of one form of a statement.
 #[derive(Default)]
-pub(super) struct PlanVerdict {
-    /// Since the last verdict expired.
+pub(super) struct PlanCosts {
     loads: u32,
-    plan: Option<BoundedPlan>,
-    expires_at: Option<Instant>,
+    /// The mean time of recent unprepared executions, in seconds.
+    unprepared: Option<f64>,
+    /// The spent part of [`MAX_CREDIT`].
+    spent: f64,
+    /// What prepared executions have saved since the last cancellation, if there was one.
+    saved: Option<f64>,
+    /// When the last prepared execution ended.
+    prepared_at: Option<Instant>,
 }
 
-impl PlanVerdict {
-    /// Counts a load.
-    pub(super) fn choose(&mut self, now: Instant) -> Choice {
-        if self.expires_at.is_some_and(|at| now < at) {
-            return self.plan.map_or(Choice::Unprepared, Choice::Prepared);
+impl PlanCosts {
+    /// Counts a load, and returns its time limit if it is to be prepared.
+    pub(super) fn choose(&mut self, now: Instant) -> Option<Duration> {
+        self.loads = self.loads.wrapping_add(1);
+        if (self.prepared_at.take_if(|at| now >= *at + DEBT_LIFETIME)).is_some() {
+            self.spent = 0.0;
         }
-        self.loads += 1;
-        // A statement that is still in use keeps its plan without a gap.
-        if self.loads <= LOADS_BEFORE_CHECK && self.plan.is_none() {
-            return Choice::Unprepared;
+        let is_sample =
+            self.loads <= UNPREPARED_LOADS || self.loads.is_multiple_of(SAMPLE_INTERVAL);
+        // Planning is a small part of a slower statement.
+        let mean = self.unprepared.filter(|it| *it < FAST.as_secs_f64())?;
+        (!is_sample && self.spent < MAX_CREDIT)
+            .then(|| FAST + Duration::from_secs_f64(LIMIT_FACTOR * mean))
+    }
+
+    pub(super) fn record_unprepared(&mut self, elapsed: Duration) {
+        let seconds = elapsed.as_secs_f64();
+        let mean = self.unprepared.get_or_insert(seconds);
+        *mean += (seconds - *mean) * SAMPLE_WEIGHT;
+        self.spent = (self.spent - seconds * REPAID_SHARE).max(0.0);
+    }
+
+    pub(super) fn record_prepared(&mut self, elapsed: Duration, now: Instant) {
+        let excess = elapsed.as_secs_f64() - self.unprepared.unwrap_or_default();
+        (self.spent, self.prepared_at) = ((self.spent + excess).max(0.0), Some(now));
+        self.saved = self.saved.map(|it| it - excess);
+    }
+
+    /// Counts a prepared execution that has reached its limit. A busy server explains a rare one.
+    pub(super) fn record_cancellation(&mut self, now: Instant) {
+        if (self.saved.replace(0.0)).is_some_and(|it| it < CANCELLATION_COST) {
+            self.spent += CANCELLATION_COST;
         }
-        // Concurrent loads do not repeat the check.
-        self.record(None, now);
-        Choice::Check
+        self.prepared_at = Some(now);
     }
-
-    pub(super) fn record(&mut self, plan: Option<BoundedPlan>, now: Instant) {
-        (self.loads, self.plan, self.expires_at) = (0, plan, Some(now + VERDICT_LIFETIME));
-    }
-
-    /// Stops using the plan, if there is one, for the lifetime of a verdict.
-    pub(super) fn revoke(&mut self, now: Instant) {
-        if self.plan.is_some() {
-            self.record(None, now);
-        }
-    }
-}
-
-/// An upper bound of the length of the longest list among the arguments, and 1 if there is none.
-pub(super) fn list_length<'a>(
-    parameters: &[ParameterType],
-    arguments: impl Iterator<Item = Option<&'a str>>,
-) -> usize {
-    let lists = parameters
-        .iter()
-        .zip(arguments)
-        .filter(|(it, _)| it.is_array);
-    let lengths = lists.map(|(_, text)| match text {
-        // The form for single elements would turn these into a list with NULL.
-        None | Some("{}") => 2,
-        Some(text) => 1 + text.matches(',').count(),
-    });
-    lengths.max().unwrap_or(1)
-}
-
-/// The form of a statement for lists of exactly one element. A generic plan assumes ten elements unless the SQL shows
-/// their number, and PostgreSQL would never choose it.
-pub(super) fn for_single_elements(sql: &str, parameters: &[ParameterType]) -> String {
-    let tokens = tokenize(sql);
-    let element_type = |token: &Token<'_>| {
-        let number: usize = token
-            .text
-            .get(1..)
-            .filter(|_| token.kind == Kind::Parameter)?
-            .parse()
-            .ok()?;
-        // Only the lists of these types have a canonical text.
-        match parameters
-            .get(number.checked_sub(1)?)
-            .filter(|it| it.is_array)?
-            .element
-        {
-            ValueType::Smallint => Some("int2"),
-            ValueType::Integer => Some("int4"),
-            ValueType::Bigint => Some("int8"),
-            // It may be `varchar[]`, and the cast would change the type of its other uses.
-            ValueType::Text => {
-                (tokens.iter().filter(|it| it.text == token.text).count() == 1).then_some("text")
-            }
-            ValueType::Uuid => Some("uuid"),
-            ValueType::Date => Some("date"),
-            ValueType::Numeric | ValueType::Other => None,
-        }
-    };
-    let (mut text, mut copied) = (String::new(), 0);
-    for [any, open, list, next] in tokens.array_windows() {
-        if any.is("any")
-            && open.is("(")
-            && next.is_any(&[")", "::"])
-            && let Some(element) = element_type(list)
-        {
-            let array = format!("(ARRAY[({}::pg_catalog.{element}[])[1]])", list.text);
-            text.extend([&sql[copied..list.start], &array]);
-            copied = list.end();
-        }
-    }
-    text + &sql[copied..]
-}
-
-/// Checks the generic plan of `text`, on a direct connection that nothing else uses. `None` if it has no bound within
-/// the limit, or the check fails.
-pub(super) async fn check(
-    connection: &Connection,
-    text: &str,
-    parameter_count: usize,
-) -> Option<BoundedPlan> {
-    let explained = explain(connection, text, parameter_count).await?;
-    let plan = &explained[0]["Plan"];
-    let (mut scanned, mut indexes, mut structure) = (BTreeSet::new(), Vec::new(), String::new());
-    for node in nodes(plan) {
-        let [kind, schema, table, index] = ["Node Type", "Schema", "Relation Name", "Index Name"]
-            .map(|field| node[field].as_str());
-        scanned.extend(schema.zip(table));
-        indexes.extend(index);
-        structure.extend([kind, table, index].into_iter().flatten());
-    }
-    let (schemas, names): (Vec<_>, Vec<_>) = scanned.into_iter().unzip();
-    let parameters: [Parameter<'_>; 3] = [
-        (&schemas, Type::TEXT_ARRAY),
-        (&names, Type::TEXT_ARRAY),
-        (&indexes, Type::TEXT_ARRAY),
-    ];
-    let rows = connection
-        .rows(include_str!("plan_bound.sql"), &parameters)
-        .await
-        .ok()?;
-    let tables = rows
-        .iter()
-        .map(|row| serde_json::from_str(row.try_get(0).ok()?).ok());
-    let tables: Vec<Table> = tables.collect::<Option<_>>()?;
-    let lengths = (0..u16::BITS).map(|power| 1 << power);
-    let lengths =
-        lengths.take_while(|length| max_rows_read(plan, &tables, *length) <= MAX_ROWS_READ);
-    Some(BoundedPlan {
-        hash: xxh3_64(structure.as_bytes()),
-        max_list_length: lengths.last()?,
-    })
-}
-
-/// `EXPLAIN (GENERIC_PLAN)` would need PostgreSQL 16.
-async fn explain(connection: &Connection, text: &str, parameter_count: usize) -> Option<Value> {
-    let prepare = format!("PREPARE gcache_generic_plan AS {text}");
-    connection.rows(&prepare, &[]).await.ok()?;
-    let arguments = match parameter_count {
-        0 => String::new(),
-        count => format!("({})", vec!["NULL"; count].join(", ")),
-    };
-    // The statements of one query are a transaction.
-    let query = format!(
-        "SET LOCAL plan_cache_mode = force_generic_plan; \
-         EXPLAIN (VERBOSE, FORMAT JSON) EXECUTE gcache_generic_plan{arguments}"
-    );
-    let (client, sent_at) = (connection.client(), Instant::now());
-    let messages = client.simple_query(&query).await;
-    if messages.is_ok() {
-        connection.count_own(text, sent_at);
-    }
-    if client
-        .batch_execute("DEALLOCATE gcache_generic_plan")
-        .await
-        .is_err()
-    {
-        connection.discard();
-    }
-    messages.ok()?.iter().find_map(|message| match message {
-        SimpleQueryMessage::Row(row) => serde_json::from_str(row.get(0)?).ok(),
-        _ => None,
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const PLAN: BoundedPlan = BoundedPlan {
-        hash: 1,
-        max_list_length: 1,
-    };
+    /// With just-in-time compilation, which cannot be interrupted.
+    const CANCELLED: Duration = Duration::from_millis(300);
+    const LOADS: u32 = 100_000;
+    const UNPREPARED: Duration = Duration::from_millis(1);
 
-    #[test]
-    fn a_statement_is_checked_once_it_is_frequent_and_again_when_the_verdict_expires() {
-        let (mut verdict, now) = (PlanVerdict::default(), Instant::now());
-        for _ in 0..LOADS_BEFORE_CHECK {
-            assert_eq!(verdict.choose(now), Choice::Unprepared);
+    /// The mean time of a load relative to an unprepared one, given the time of each prepared execution in microseconds.
+    fn relative_cost(prepared: impl Fn(u32) -> u64) -> f64 {
+        let (mut costs, mut total, started_at) =
+            (PlanCosts::default(), Duration::ZERO, Instant::now());
+        for number in 0..LOADS {
+            let time = Duration::from_micros(prepared(number));
+            let limit = costs.choose(started_at + total);
+            match limit {
+                Some(limit) if time > limit => {
+                    total += CANCELLED;
+                    costs.record_cancellation(started_at + total);
+                }
+                Some(_) => {
+                    total += time;
+                    costs.record_prepared(time, started_at + total);
+                }
+                None => {}
+            }
+            if limit.is_none_or(|it| time > it) {
+                total += UNPREPARED;
+                costs.record_unprepared(UNPREPARED);
+            }
         }
-        assert_eq!(verdict.choose(now), Choice::Check);
-        assert_eq!(verdict.choose(now), Choice::Unprepared);
-        verdict.record(Some(PLAN), now);
-        assert_eq!(verdict.choose(now), Choice::Prepared(PLAN));
-        assert_eq!(verdict.choose(now + VERDICT_LIFETIME), Choice::Check);
-        assert_eq!(
-            verdict.choose(now + 2 * VERDICT_LIFETIME),
-            Choice::Unprepared
-        );
-        verdict.record(Some(PLAN), now);
-        verdict.revoke(now);
-        assert_eq!(verdict.choose(now), Choice::Unprepared);
+        total.div_duration_f64(UNPREPARED * LOADS)
     }
 
     #[test]
-    fn only_typed_lists_after_any_are_rewritten() {
-        let parameters = [ValueType::Bigint, ValueType::Other].map(|element| ParameterType {
-            element,
-            is_array: true,
-        });
-        assert_eq!(
-            for_single_elements(
-                "a = ANY($1::int8[]) OR b = ANY($2) OR ANY($1[1:2]) 'ANY($1)' $1",
-                &parameters
-            ),
-            "a = ANY((ARRAY[($1::pg_catalog.int8[])[1]])::int8[]) OR b = ANY($2) OR ANY($1[1:2]) 'ANY($1)' $1"
-        );
-        let texts = [ParameterType {
-            element: ValueType::Text,
-            is_array: true,
-        }];
-        let twice = "v <> ALL($1::varchar[]) AND c = ANY($1)";
-        assert_eq!(for_single_elements(twice, &texts), twice);
-        assert_ne!(for_single_elements("c = ANY($1)", &texts), "c = ANY($1)");
-        let length = |first| list_length(&parameters, [first, Some("{a}")].into_iter());
-        assert_eq!(
-            [Some("{7}"), Some("{7,8,9}"), Some("{}"), None].map(length),
-            [1, 3, 2, 2]
-        );
+    fn a_faster_plan_is_used_despite_noise() {
+        assert!(relative_cost(|_| 200) < 0.23);
+        assert!(relative_cost(|it| if it % 200 == 1 { 20_000 } else { 200 }) < 0.33);
+    }
+
+    #[test]
+    fn a_plan_that_is_slow_for_some_arguments_adds_little() {
+        for (interval, micros) in [(1, 1_500), (1, 30_000), (7, 9_000), (49, 60_000_000)] {
+            let cost = relative_cost(|it| if it % interval == 0 { micros } else { 200 });
+            assert!(cost < 1.03, "{interval}, {micros}: {cost}");
+        }
+    }
+
+    #[test]
+    fn a_debt_expires() {
+        let (mut costs, now) = (PlanCosts::default(), Instant::now());
+        for _ in 0..UNPREPARED_LOADS {
+            assert_eq!(costs.choose(now), None);
+            costs.record_unprepared(UNPREPARED);
+        }
+        let limit = costs.choose(now).unwrap();
+        costs.record_cancellation(now);
+        assert_eq!(costs.choose(now), Some(limit));
+        costs.record_cancellation(now);
+        assert_eq!(costs.choose(now), None);
+        assert_eq!(costs.choose(now + DEBT_LIFETIME), Some(limit));
     }
 }

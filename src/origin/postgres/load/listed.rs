@@ -1,6 +1,6 @@
 //! Runs one statement of a statement group, and streams its rows into a result.
 //!
-//! A statement is prepared only if no argument can make its generic plan slow (`unique_keys`, `generic_plans`). Any
+//! A statement is prepared only if its generic plan is safe (`unique_keys`) or has proved fast (`generic_plans`). Any
 //! other is unnamed, so that PostgreSQL plans it for its arguments, as it would for the application.
 
 use std::borrow::Cow;
@@ -74,7 +74,7 @@ pub(super) struct Listed<'a> {
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
     pub(super) columns: Option<Arc<Columns>>,
-    /// Identifies the statement and its plan, if it is to be prepared. That requires a connection without `begin`.
+    /// Identifies the statement, if it is to be prepared. That requires a connection without `begin`.
     pub(super) prepared_id: Option<u64>,
     /// Set if the result may be cached under a comparison.
     pub(super) settings: Option<Arc<SettingsCheck>>,
@@ -238,7 +238,7 @@ impl Listed<'_> {
 
     /// The SQL that returns each row as text, or NULL if it is too large, with the session's ID. The join adds an empty
     /// text to an empty result.
-    pub(super) fn text(&self) -> String {
+    fn text(&self) -> String {
         let row = (self.columns.as_ref()).map_or("pg_catalog.row_to_json(q.*)", |it| &it.record);
         // OFFSET 0 converts each row only once.
         format!(

@@ -1,24 +1,51 @@
 //! Decides whether one load of a statement group uses a prepared statement.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::generic_plans::{self, Choice};
 use super::listed::{Listed, MAX_PREPARED_PER_GROUP};
+use super::prepared_forms::{for_single_elements, list_length, with_constant_limits};
 use super::profiles::Profile;
 use super::unique_keys::{UNIQUE_KEY_LIFETIME, UniqueKeys, is_unique_lookup};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::statements::request::Request;
 use crate::task::boxed;
 
-/// Sets the SQL and the ID under which `listed` is prepared, or leaves it unchanged.
+/// A generic plan is made for ten elements, and compares each row with all of them.
+const MAX_LIST_LENGTH: usize = 128;
+
+/// An execution whose time counts in the [costs](super::generic_plans) of its statement.
+#[derive(Clone, Copy)]
+pub(super) struct Trial {
+    has_long_lists: bool,
+    /// Set if it is prepared: the time after which it is repeated unprepared.
+    pub(super) limit: Option<Duration>,
+}
+
+impl Trial {
+    /// `elapsed` is `None` if it was cancelled.
+    pub(super) fn record(self, profile: &mut Profile, elapsed: Option<Duration>) {
+        let costs = profile.plan_costs(self.has_long_lists);
+        match (elapsed, self.limit) {
+            (None, _) => costs.record_cancellation(Instant::now()),
+            (Some(elapsed), Some(_)) => costs.record_prepared(elapsed, Instant::now()),
+            (Some(elapsed), None) => costs.record_unprepared(elapsed),
+        }
+    }
+}
+
+/// Sets the SQL and the ID under which `listed` is prepared, or leaves it unchanged. `None` if the decision does not
+/// depend on measurements.
 pub(super) async fn choose(
     connection: &Connection,
     read: &Request<'_>,
     profile: &Mutex<Profile>,
     keys: &UniqueKeys,
     listed: &mut Listed<'_>,
-) {
+) -> Option<Trial> {
     let group = listed.group;
     let (Some(statements), Some(derivation), Some(derived), Some(id)) = (
         group.statements(),
@@ -26,11 +53,11 @@ pub(super) async fn choose(
         read.derived(),
         read.id(),
     ) else {
-        return;
+        return None;
     };
     let mut eligible = statements.texts().keys().take(MAX_PREPARED_PER_GROUP);
     if !eligible.any(|it| it == read.name) {
-        return;
+        return None;
     }
     let (known, now) = (profile.lock().is_unique_lookup, Instant::now());
     let (is_unique, expires_at) = match known.filter(|(_, expires_at)| now < *expires_at) {
@@ -43,32 +70,28 @@ pub(super) async fn choose(
     profile.lock().is_unique_lookup = Some((is_unique, expires_at));
     if is_unique {
         listed.prepared_id = Some(id);
-        return;
+        return None;
     }
-    let length = generic_plans::list_length(&derived.parameters, read.arguments());
-    let choice = profile.lock().plan(length).choose(now);
-    if choice == Choice::Unprepared {
-        return;
+    let arguments: Vec<_> = read.arguments().collect();
+    let length = list_length(&derived.parameters, read.arguments());
+    (length <= MAX_LIST_LENGTH).then_some(())?;
+    let has_long_lists = length > 1;
+    let limit = profile.lock().plan_costs(has_long_lists).choose(now);
+    if limit.is_some() {
+        listed.prepared_id = Some(id);
+        if !has_long_lists && derived.parameters.iter().any(|it| it.is_array) {
+            listed.sql = for_single_elements(&listed.sql, &derived.parameters).into();
+        }
+        if let Some(sql) = with_constant_limits(&listed.sql, &arguments) {
+            // Each further text needs its own plan on each connection.
+            let hash = xxh3_64(sql.as_bytes());
+            if profile.lock().last_form.replace(hash) == Some(hash) {
+                listed.sql = sql.into();
+            }
+        }
     }
-    let original = listed.sql.clone();
-    if length == 1 && derived.parameters.iter().any(|it| it.is_array) {
-        listed.sql = generic_plans::for_single_elements(&original, &derived.parameters).into();
-    }
-    let plan = if let Choice::Prepared(plan) = choice {
-        Some(plan)
-    } else {
-        let text = listed.text();
-        let plan = boxed(generic_plans::check(
-            connection,
-            &text,
-            derived.parameters.len(),
-        ))
-        .await;
-        profile.lock().plan(length).record(plan, now);
-        plan
-    };
-    match plan.filter(|it| length <= it.max_list_length) {
-        Some(plan) => listed.prepared_id = Some(id ^ plan.hash),
-        None => listed.sql = original,
-    }
+    Some(Trial {
+        has_long_lists,
+        limit,
+    })
 }

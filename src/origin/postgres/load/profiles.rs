@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::generic_plans::PlanVerdict;
+use super::generic_plans::PlanCosts;
 use super::listed::Columns;
 use super::settings::SettingsCheck;
 use super::unique_keys::UniqueKeys;
@@ -42,7 +42,9 @@ pub(super) struct Profile {
     /// Whether it is a lookup by unique keys, and when that finding expires.
     pub(super) is_unique_lookup: Option<(bool, Instant)>,
     /// For any other statement: with lists of one element or without lists, and with other lists.
-    plans: [PlanVerdict; 2],
+    plans: [PlanCosts; 2],
+    /// The hash of the SQL with the last load's limits.
+    pub(super) last_form: Option<u64>,
     speed: Speed,
     /// When an execution was last fast.
     fast_at: Option<Instant>,
@@ -62,17 +64,14 @@ impl Profile {
         }
     }
 
-    pub(super) fn plan(&mut self, list_length: usize) -> &mut PlanVerdict {
-        &mut self.plans[usize::from(list_length > 1)]
+    pub(super) fn plan_costs(&mut self, has_long_lists: bool) -> &mut PlanCosts {
+        &mut self.plans[usize::from(has_long_lists)]
     }
 
     pub(super) fn record_speed(&mut self, elapsed: Duration, now: Instant) {
         self.speed = self.speed.after(elapsed);
         if elapsed < FAST {
             self.fast_at = Some(now);
-        } else {
-            // The bound counts rows, and not what a statement does with them.
-            self.plans.iter_mut().for_each(|it| it.revoke(now));
         }
     }
 

@@ -12,15 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batch::{KeySet, RowSink};
 use super::listed::{Columns, Listed, Output};
+use super::prepare::{self, Trial};
 use super::profiles::{Profile, StatementCache};
 use super::scheduler::ExecutionSlot;
 use super::send::MAX_RETAINED_ROW_BYTES;
 use super::settings::SettingsCheck;
-use super::{GroupState, OriginState, Route, prepare};
+use super::{GroupState, OriginState, Route};
 use crate::cache::LoadErrorKind;
 use crate::hash::KeyHash;
 use crate::origin::callback::RowCallback;
@@ -217,12 +218,16 @@ impl<'a> ResultLoad<'a> {
     /// Retries once after a connection failure, because an idle connection may have died undetected. A statement that
     /// has lost its slot waits for another until the deadline.
     async fn execute(&self, lock_wait: Option<Duration>) -> Result<Output, Failure> {
-        let (mut may_reconnect, mut at_best) = (true, Speed::Fast);
+        let (mut may_reconnect, mut may_prepare, mut at_best) = (true, true, Speed::Fast);
         loop {
             let slot = timeout_at(self.deadline, self.acquire(at_best)).await;
             let slot = slot.map_err(|_| no_slot())?;
-            let failure = match boxed(self.attempt(slot, lock_wait)).await {
-                Ok(output) => return Ok(output),
+            let failure = match boxed(self.attempt(slot, lock_wait, may_prepare)).await {
+                Ok(Some(output)) => return Ok(output),
+                Ok(None) => {
+                    may_prepare = false;
+                    continue;
+                }
                 Err(failure) => failure,
             };
             match failure.error.kind {
@@ -248,11 +253,13 @@ impl<'a> ResultLoad<'a> {
         }
     }
 
+    /// `None` if it was prepared, and has reached its time limit.
     async fn attempt(
         &self,
         mut slot: ExecutionSlot<'_>,
         lock_wait: Option<Duration>,
-    ) -> Result<Output, Failure> {
+        may_prepare: bool,
+    ) -> Result<Option<Output>, Failure> {
         let (shared, primary) = (self.shared, &self.shared.primary);
         let lane = shared
             .acquire_slot(primary, Lane::Exclusive(lock_wait))
@@ -260,12 +267,27 @@ impl<'a> ResultLoad<'a> {
         let lane = lane.map_err(Failure::from_connect_error)?;
         let guard = primary.close_on_drop(&lane);
         let result = async {
-            let listed = self.listed(&lane).await.map_err(Failure::for_server)?;
-            self.measure(&mut slot, &listed, &lane).await
+            let listed = self.listed(&lane, may_prepare).await;
+            let (listed, trial) = listed.map_err(Failure::for_server)?;
+            let (started_at, limit) = (Instant::now(), trial.and_then(|it| it.limit));
+            let output = tokio::select! {
+                biased;
+                output = self.measure(&mut slot, &listed, &lane) => Some(output?),
+                () = sleep(limit.unwrap_or_default()), if limit.is_some() => None,
+            };
+            let elapsed = started_at.elapsed();
+            if output.is_none() {
+                shared.count_statement(elapsed);
+            }
+            if let Some(trial) = trial {
+                trial.record(&mut self.profile.lock(), output.as_ref().map(|_| elapsed));
+            }
+            Ok::<_, Failure>(output)
         };
         let result = result.await;
         let is_reusable = match &result {
-            Ok(output) => output.is_complete && output.max_row_bytes <= MAX_RETAINED_ROW_BYTES,
+            Ok(output) => (output.as_ref())
+                .is_some_and(|it| it.is_complete && it.max_row_bytes <= MAX_RETAINED_ROW_BYTES),
             Err(failure) => !failure.is_lost,
         };
         if is_reusable {
@@ -320,19 +342,24 @@ impl<'a> ResultLoad<'a> {
         result
     }
 
-    async fn listed(&self, connection: &Connection) -> Result<Listed<'_>, PgError> {
+    async fn listed(
+        &self,
+        connection: &Connection,
+        may_prepare: bool,
+    ) -> Result<(Listed<'_>, Option<Trial>), PgError> {
         let columns = match self.key.format {
             Format::Objects => None,
             Format::Table => Some(self.columns(connection).await?),
         };
         // A prepared statement keeps the constants that were parsed in its first time zone.
-        let may_prepare = connection.begin.is_none() && self.read.zone.is_none();
-        let mut listed = self.unprepared(columns);
+        let may_prepare = may_prepare && connection.begin.is_none() && self.read.zone.is_none();
+        let (mut listed, mut trial) = (self.unprepared(columns), None);
         if may_prepare {
             let keys = self.with_cache(|it| Arc::clone(&it.unique_keys));
-            prepare::choose(connection, &self.read, &self.profile, &keys, &mut listed).await;
+            trial =
+                prepare::choose(connection, &self.read, &self.profile, &keys, &mut listed).await;
         }
-        Ok(listed)
+        Ok((listed, trial))
     }
 
     fn unprepared(&self, columns: Option<Arc<Columns>>) -> Listed<'_> {

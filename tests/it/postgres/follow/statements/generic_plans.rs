@@ -1,4 +1,4 @@
-//! Frequently loaded statements are prepared, unless an argument could make their generic plan read many rows.
+//! Frequently loaded statements are prepared, for as long as that is faster.
 
 use serde_json::{Value, json};
 
@@ -6,16 +6,20 @@ use super::{group, start};
 use crate::harness::followed::{Followed, is_hit};
 use crate::testkit::wait::until_eq;
 
-/// An order has five items. There are twenty shops, and one product is in half of the items.
+/// An order has five items, and one product is in half of the items.
 const ITEMS: &str = "create function prepared(int) returns bool immutable language plpgsql as $$ begin \
       return current_query() in (select statement from pg_prepared_statements); end $$; \
+    create function unique_value(int) returns uuid immutable language plpgsql as \
+      'begin return gen_random_uuid(); end'; \
+    create function slow_if_prepared(int) returns int immutable language plpgsql as $$ begin \
+      if prepared(0) then raise log 'attempted'; perform pg_sleep(600); end if; return $1; end $$; \
     create table items (id int primary key, ordr int, shop int, product int, code varchar(9)); \
     insert into items select n, n / 5, n % 20, n * (n % 2), n / 5 from generate_series(0, 49999) n; \
     create index on items (ordr); create index on items (shop); create index on items (product); \
     create index on items (code); alter table items replica identity full; analyze items";
 
-/// More than a node makes before it checks a plan.
-const LOADS: usize = 20;
+/// Fewer than the items' orders.
+const MAX_LOADS: usize = 5_000;
 
 async fn first_row(f: &Followed, key: &str) -> Value {
     let answer = f.get("shop", key).await;
@@ -30,26 +34,31 @@ async fn until_admitted(f: &Followed, key: &str) {
     .await;
 }
 
+/// Loads new arguments until `is_expected` holds. A busy machine can make prepared loads look slow.
+async fn until_loaded(
+    f: &Followed,
+    key: impl Fn(usize) -> String,
+    is_expected: impl Fn(&Value) -> bool,
+) {
+    for argument in 1..MAX_LOADS {
+        if is_expected(&first_row(f, &key(argument)).await) {
+            return;
+        }
+    }
+    panic!("no load of {} was as expected", key(0));
+}
+
 #[tokio::test]
-async fn only_a_plan_with_a_small_bound_is_prepared() {
+async fn a_frequently_loaded_statement_is_prepared() {
     let cases = [
-        ("children", "items i WHERE ordr = $1", true),
-        ("text", "items i WHERE code = $1", true),
+        ("children", "items i WHERE ordr = $1"),
+        ("range", "items i WHERE ordr BETWEEN $1 AND $1 + 1"),
         (
             "joined",
             "items i JOIN items j ON j.ordr = i.product WHERE i.ordr = $1",
-            true,
-        ),
-        ("large", "items i WHERE shop = $1", false),
-        ("skewed", "items i WHERE product = $1", false),
-        ("range", "items i WHERE ordr BETWEEN $1 AND $1 + 1", false),
-        (
-            "joined_large",
-            "items i JOIN items j USING (shop) WHERE i.ordr = $1 AND j.id < i.id",
-            false,
         ),
     ];
-    let texts = cases.map(|(name, from, _)| {
+    let texts = cases.map(|(name, from)| {
         (
             name,
             format!("SELECT prepared(count(i.id)::int) FROM {from}"),
@@ -57,14 +66,55 @@ async fn only_a_plan_with_a_small_bound_is_prepared() {
     });
     let listed = texts.each_ref().map(|(name, sql)| (*name, &**sql));
     let f = start(1, ITEMS, &group("shop", "", &listed)).await;
-    for (name, _, expected) in cases {
+    for (name, _) in cases {
         until_admitted(&f, &format!("{name}/0")).await;
-        let mut was_prepared = false;
-        for argument in 1..=LOADS {
-            was_prepared |= first_row(&f, &format!("{name}/{argument}")).await["prepared"] == true;
-        }
-        assert_eq!(was_prepared, expected, "{name}");
+        assert_eq!(
+            first_row(&f, &format!("{name}/9000")).await["prepared"],
+            false
+        );
+        until_loaded(
+            &f,
+            |it| format!("{name}/{it}"),
+            |row| row["prepared"] == true,
+        )
+        .await;
     }
+}
+
+#[tokio::test]
+async fn a_limit_does_not_prevent_a_generic_plan() {
+    // Only a custom plan replaces the call with a constant.
+    let sql = "SELECT min(token::text) <> max(token::text) AS is_generic, count(*) FROM \
+        (SELECT unique_value($1) AS token FROM items ORDER BY id LIMIT $2) s";
+    let f = start(1, ITEMS, &group("shop", "", &[("top", sql)])).await;
+    until_admitted(&f, "top/0/3").await;
+    until_loaded(
+        &f,
+        |it| format!("top/{it}/3"),
+        |row| row["is_generic"] == true,
+    )
+    .await;
+    for (key, count) in [("top/9001/4", 4), ("top/9002/4", 4), ("top/9003/0", 0)] {
+        assert_eq!(first_row(&f, key).await["count"], count, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn a_slow_prepared_execution_is_cancelled_and_rarely_tried_again() {
+    let sql = "SELECT slow_if_prepared(count(*)::int) AS n FROM items WHERE ordr = $1";
+    let f = start(1, ITEMS, &group("shop", "", &[("skewed", sql)])).await;
+    until_admitted(&f, "skewed/0").await;
+    for argument in 1..100 {
+        assert_eq!(first_row(&f, &format!("skewed/{argument}")).await["n"], 5);
+    }
+    let attempts = f.postgres.log().matches("attempted\n").count();
+    // On a busy machine, an attempt can be cancelled before it gets there.
+    assert!((1..=2).contains(&attempts), "{attempts}");
+    until_eq("the number of running attempts", 0, async || {
+        let running = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+        f.sql(running).trim().parse().unwrap_or(-1)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -74,13 +124,15 @@ async fn prepared_lists_return_the_same_rows_and_long_ones_are_planned_again() {
     let f = start(1, ITEMS, &group("shop", "", &[("list", sql)])).await;
     until_admitted(&f, "list/{0}").await;
     for (others, count) in [("", 5), (",9000", 10)] {
-        let mut was_prepared = false;
-        for first in 2..2 + LOADS {
-            let row = first_row(&f, &format!("list/{{{first}{others}}}")).await;
-            assert_eq!(row["count"], count, "{row}");
-            was_prepared |= row["prepared"] == true;
-        }
-        assert!(was_prepared, "{others}");
+        until_loaded(
+            &f,
+            |it| format!("list/{{{}{others}}}", it + 1),
+            |row| {
+                assert_eq!(row["count"], count, "{row}");
+                row["prepared"] == true
+            },
+        )
+        .await;
     }
     for (list, expected) in [
         ("{1}", json!([5, true])),
