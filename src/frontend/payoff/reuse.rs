@@ -32,6 +32,16 @@ const OVERHEAD_SECONDS_PER_BYTE: f64 = 20e-9;
 /// Any statement pays at this hit ratio.
 const MAX_BREAK_EVEN: f64 = 0.5;
 
+/// A statement that takes this long is costly, unless converting its result takes half as long. Every lost hit then
+/// costs the database more than gcache's overhead.
+const COSTLY_SECONDS: f64 = 1e-3;
+
+/// A costly statement is declined only if it has practically no hit to lose.
+const COSTLY_BREAK_EVEN: f64 = 0.01;
+
+/// A node prepares later loads, which then cost less than the application's own query.
+const UNPREPARED_LOADS: u32 = 16;
+
 /// One read.
 #[derive(Clone, Copy)]
 pub(super) enum Sample {
@@ -54,6 +64,7 @@ struct Window {
     hits: u32,
     repeats: u32,
     wasted: u32,
+    loads: u32,
     load_seconds: f64,
     overhead_seconds: f64,
 }
@@ -72,6 +83,8 @@ pub(super) struct Reuse {
     window: Window,
     /// The hit ratio at which the statement pays.
     break_even: f64,
+    /// The number of the first loads, and the time of the fastest. It is the least distorted by cold caches.
+    first_loads: (u32, Option<Duration>),
     previous_ratio: f64,
     /// Consecutive windows that did not pay.
     unpaid_windows: u32,
@@ -99,6 +112,10 @@ impl Reuse {
                 bytes,
                 is_wasted,
             } => {
+                if let (count @ ..UNPREPARED_LOADS, fastest) = self.first_loads {
+                    self.first_loads = (count + 1, Some(fastest.map_or(time, |it| it.min(time))));
+                }
+                window.loads += 1;
                 window.wasted += u32::from(is_wasted);
                 window.load_seconds += time.as_secs_f64();
                 window.overhead_seconds +=
@@ -125,9 +142,8 @@ impl Reuse {
 
     fn judge(&mut self, is_wasteful: bool, now: Millis) {
         let window = std::mem::take(&mut self.window);
-        if window.overhead_seconds > 0.0 {
-            let share = window.overhead_seconds / (window.overhead_seconds + window.load_seconds);
-            self.break_even = share.min(MAX_BREAK_EVEN);
+        if window.loads > 0 {
+            self.break_even = self.break_even_of(&window);
         }
         let ratio = window.hit_ratio();
         let may_be_warming = self.unpaid_windows == 0 || ratio > self.previous_ratio * GROWTH;
@@ -140,6 +156,17 @@ impl Reuse {
             self.retry_at = Some(now.plus(DECLINE_MS << self.declines));
             self.declines = (self.declines + 1).min(MAX_DOUBLINGS);
             self.unpaid_windows = 0;
+        }
+    }
+
+    fn break_even_of(&self, window: &Window) -> f64 {
+        let [load, overhead] =
+            [window.load_seconds, window.overhead_seconds].map(|it| it / f64::from(window.loads));
+        let cost = load.max(self.first_loads.1.unwrap_or_default().as_secs_f64());
+        if cost >= COSTLY_SECONDS.max(2.0 * (overhead - OVERHEAD_SECONDS)) {
+            COSTLY_BREAK_EVEN
+        } else {
+            (overhead / (overhead + load)).min(MAX_BREAK_EVEN)
         }
     }
 

@@ -147,6 +147,21 @@ fn a_modest_hit_ratio_pays_only_for_an_expensive_statement() {
 }
 
 #[test]
+fn a_statement_of_a_millisecond_loses_no_hit_to_a_decline() {
+    // One read in ten repeats the previous arguments.
+    let paired = |trace: &mut Trace| trace.now.0 - 2 * u64::from(trace.now.0.is_multiple_of(20));
+    let prepared = |key: u64| loaded(if key < 100 { 3 * CHEAP } else { CHEAP });
+    for load in [|_| loaded(3 * CHEAP), prepared as fn(u64) -> Outcome] {
+        let mut trace = Trace::new(1);
+        trace.load = load;
+        let shares = trace.run(60, paired);
+        assert!(shares.declined < 0.01 && shares.hits > 9.9, "{shares:?}");
+        trace.run(30, Trace::unique);
+        assert!(trace.run(10, Trace::unique).declined > 99.9);
+    }
+}
+
+#[test]
 fn a_few_hot_results_cause_only_short_retries() {
     // A hook that skips a statement still sends the arguments that hit.
     let hook = |trace: &mut Trace| {
