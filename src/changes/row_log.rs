@@ -1,4 +1,4 @@
-//! The rows that recent commits have changed, for the revalidation of a statement's results. Pure.
+//! The rows and keys that recent commits have changed, for the revalidation of a statement's results. Pure.
 //!
 //! Whatever invalidates a version of a logged dependency is recorded here, as rows or as an unknown change. Every limit
 //! turns rows into an unknown change.
@@ -7,9 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use super::Lsn;
 use crate::ids::GroupId;
+use crate::statements::key_plan::KeyColumns;
 
-/// The limit of one dependency's rows, in committed transactions and in each open one.
-const MAX_LOG_BYTES: usize = 256 << 10;
+/// The old and new rows as JSON objects, each followed by a comma.
+pub(crate) type RowLogs = Logs<String, { 256 << 10 }>;
+
+/// The hashes of the old and new keys. A log has room for about 12,000 small commits.
+pub(crate) type KeyLogs = Logs<KeyColumns, { 1 << 20 }>;
 
 /// The limit of all committed rows, and again of all uncommitted ones.
 const MAX_TOTAL_BYTES: usize = 16 << 20;
@@ -20,32 +24,34 @@ const COMMIT_BYTES: usize = 64;
 /// A group, and the ID of one of its admitted dependencies.
 pub(crate) type LogId = (GroupId, u64);
 
+/// A log for each dependency, with columns of the type `C`. `MAX_LOG_BYTES` limits one dependency's rows, in committed
+/// transactions and in each open one.
 #[derive(Default)]
-pub(crate) struct RowLogs {
-    logs: HashMap<LogId, Log>,
+pub(crate) struct Logs<C, const MAX_LOG_BYTES: usize> {
+    logs: HashMap<LogId, Log<C>>,
     open: HashMap<u32, Transaction>,
     committed_bytes: usize,
     open_bytes: usize,
 }
 
-struct Log {
-    columns: BTreeSet<String>,
+struct Log<C> {
+    columns: BTreeSet<C>,
     /// It has the rows of all commits that end after this position.
     complete_after: Lsn,
-    /// The end of each commit, and its rows with commas between them.
-    commits: VecDeque<(Lsn, Box<str>)>,
+    /// The end of each commit, and its rows.
+    commits: VecDeque<(Lsn, Box<[u8]>)>,
     bytes: usize,
 }
 
 #[derive(Default)]
 struct Transaction {
     /// `None` for an unknown change.
-    rows: HashMap<LogId, Option<String>>,
+    rows: HashMap<LogId, Option<Vec<u8>>>,
     /// Whether a log is newer than the transaction, and so may lack its first rows.
     is_partial: bool,
 }
 
-impl Log {
+impl<C> Log<C> {
     /// Discards the commits up to `position`, and returns their size.
     fn discard_through(&mut self, position: Lsn) -> usize {
         let before = self.bytes;
@@ -60,16 +66,17 @@ impl Log {
     }
 }
 
-impl RowLogs {
+impl<C: Clone + Ord, const MAX_LOG_BYTES: usize> Logs<C, MAX_LOG_BYTES> {
     /// Sets the logged dependencies of a group, with their columns. The stream has reached `position`.
     pub(crate) fn set_group(
         &mut self,
         group: GroupId,
-        wanted: &BTreeMap<u64, &BTreeSet<String>>,
+        wanted: &BTreeMap<u64, &BTreeSet<C>>,
         position: Lsn,
     ) {
-        let is_outdated =
-            |id: &LogId, log: &mut Log| id.0 == group && wanted.get(&id.1) != Some(&&log.columns);
+        let is_outdated = |id: &LogId, log: &mut Log<C>| {
+            id.0 == group && wanted.get(&id.1) != Some(&&log.columns)
+        };
         for (_, log) in self.logs.extract_if(is_outdated) {
             self.committed_bytes -= log.bytes;
         }
@@ -91,23 +98,21 @@ impl RowLogs {
         self.open.entry(xid).or_default();
     }
 
-    /// Records a change. `rows` returns JSON objects with commas between them, or `None` if a value is unknown.
-    pub(crate) fn record(&mut self, xid: u32, id: LogId, rows: impl FnOnce() -> Option<String>) {
-        let Some(transaction) = self
-            .open
-            .get_mut(&xid)
-            .filter(|_| self.logs.contains_key(&id))
-        else {
+    /// Records a change. `rows` returns `None` if a value is unknown.
+    pub(crate) fn record(&mut self, xid: u32, id: LogId, rows: impl FnOnce() -> Option<Vec<u8>>) {
+        if !self.logs.contains_key(&id) {
+            return;
+        }
+        let Some(transaction) = self.open.get_mut(&xid) else {
             return;
         };
-        let entry = transaction.rows.entry(id).or_insert(Some(String::new()));
+        let entry = transaction.rows.entry(id).or_insert(Some(Vec::new()));
         let Some(known) = entry else { return };
         self.open_bytes -= known.len();
         let room = MAX_LOG_BYTES.min(MAX_TOTAL_BYTES - self.open_bytes);
         match rows().filter(|rows| known.len() + rows.len() < room) {
             Some(rows) => {
-                known.extend((!known.is_empty()).then_some(','));
-                known.push_str(&rows);
+                known.extend(rows);
                 self.open_bytes += known.len();
             }
             None => *entry = None,
@@ -152,22 +157,28 @@ impl RowLogs {
     fn finish(&mut self, xid: u32) -> Transaction {
         let transaction = self.open.remove(&xid).unwrap_or_default();
         self.open_bytes -= (transaction.rows.values().flatten())
-            .map(String::len)
+            .map(Vec::len)
             .sum::<usize>();
         transaction
     }
 
-    /// The old and new rows of each commit that ends after `since`. `None` unless the log has them all, with `columns`.
-    pub(crate) fn rows_after<'a>(
-        &self,
+    /// The rows of all commits that end after `since`, whose size is subtracted from `room`. `None` unless the log has
+    /// them all with `columns`, and they fit.
+    pub(crate) fn changes_after<'a>(
+        &'a self,
         id: LogId,
         since: Lsn,
-        mut columns: impl Iterator<Item = &'a String>,
-    ) -> Option<Vec<&str>> {
-        let log = self.logs.get(&id)?;
-        let is_complete = log.complete_after <= since && columns.all(|it| log.columns.contains(it));
-        let commits = log.commits.iter().rev().take_while(|(end, _)| *end > since);
-        is_complete.then(|| commits.map(|(_, rows)| &**rows).collect())
+        mut columns: impl Iterator<Item = &'a C>,
+        room: &mut u64,
+    ) -> Option<Vec<u8>> {
+        let log = self.logs.get(&id).filter(|it| it.complete_after <= since)?;
+        let first = log.commits.partition_point(|(end, _)| *end <= since);
+        if first < log.commits.len() && !columns.all(|it| log.columns.contains(it)) {
+            return None;
+        }
+        let commits: Vec<&[u8]> = log.commits.range(first..).map(|it| &*it.1).collect();
+        *room = room.checked_sub(commits.iter().map(|it| it.len() as u64).sum())?;
+        Some(commits.concat())
     }
 }
 
@@ -176,6 +187,7 @@ mod tests {
     use super::*;
 
     const GROUP: GroupId = GroupId(1);
+    const MAX_LOG_BYTES: usize = 256 << 10;
 
     fn log_columns(logs: &mut RowLogs, ids: u64, columns: &[&str], position: u64) {
         let columns = columns.iter().map(|it| (*it).to_owned()).collect();
@@ -185,12 +197,13 @@ mod tests {
 
     fn write(logs: &mut RowLogs, xid: u32, id: u64, row: Option<&str>) {
         logs.begin(xid);
-        logs.record(xid, (GROUP, id), || row.map(str::to_owned));
+        logs.record(xid, (GROUP, id), || row.map(Vec::from));
     }
 
     fn after(logs: &RowLogs, since: u64) -> Option<String> {
-        let rows = logs.rows_after((GROUP, 0), Lsn(since), ["a".to_owned()].iter());
-        rows.map(|it| it.join(" "))
+        let (columns, mut room) = (["a".to_owned()], u64::MAX);
+        let rows = logs.changes_after((GROUP, 0), Lsn(since), columns.iter(), &mut room);
+        rows.map(|it| String::from_utf8(it).unwrap())
     }
 
     #[test]
@@ -208,8 +221,8 @@ mod tests {
         logs.abort(2);
         logs.commit(3, Lsn(20));
         logs.commit(1, Lsn(30));
-        assert_eq!(after(&logs, 10).as_deref(), Some("x,y z"));
-        assert_eq!(after(&logs, 20).as_deref(), Some("x,y"));
+        assert_eq!(after(&logs, 10).as_deref(), Some("zxy"));
+        assert_eq!(after(&logs, 20).as_deref(), Some("xy"));
         write(&mut logs, 4, 0, None);
         write(&mut logs, 4, 0, Some("known"));
         logs.commit(4, Lsn(40));
@@ -218,6 +231,8 @@ mod tests {
             (None, Some(""))
         );
         log_columns(&mut logs, 1, &["b"], 40);
+        write(&mut logs, 5, 0, Some("other columns"));
+        logs.commit(5, Lsn(50));
         assert_eq!(after(&logs, 40), None);
     }
 
@@ -245,7 +260,7 @@ mod tests {
             logs.commit(1, Lsn(position));
         }
         assert_eq!(after(&logs, 2), None);
-        assert_eq!(after(&logs, 3), Some(format!("{row} {row}")));
+        assert_eq!(after(&logs, 3), Some(format!("{row}{row}")));
         // Full logs make room for a small one.
         for (id, position) in (0..IDS).rev().zip(6..) {
             write(&mut logs, 1, id, Some(if id == 0 { "small" } else { &row }));

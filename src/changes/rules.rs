@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use crate::keys::KeyFormat;
+use crate::statements::key_plan::KeyColumns;
 pub(crate) use crate::statements::keys::DependencyId;
 
 /// How the changes of one table affect one group.
@@ -50,6 +51,8 @@ pub(crate) enum RuleAction {
         read: Option<BTreeSet<String>>,
         /// Set if its changes go to the row log, with these columns. Without any, each is an unknown change.
         logged: Option<BTreeSet<String>>,
+        /// The keys whose values go to the key log.
+        logged_keys: BTreeSet<KeyColumns>,
     },
     /// Runs the group's mapping with this index. The input is encoded like a key: several columns are escaped and
     /// joined.
@@ -74,6 +77,14 @@ impl RuleAction {
     pub(crate) fn logged_columns(&self) -> Option<&BTreeSet<String>> {
         match self {
             Self::Version { logged, .. } => logged.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// The keys for the key log, if the rule has one.
+    pub(crate) fn logged_keys(&self) -> Option<&BTreeSet<KeyColumns>> {
+        match self {
+            Self::Version { logged_keys, .. } if !logged_keys.is_empty() => Some(logged_keys),
             _ => None,
         }
     }

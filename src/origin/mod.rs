@@ -307,6 +307,17 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         None
     }
 
+    /// Loads a result key with `sql` in place of its statement, which has the same parameters and columns.
+    fn load_rewritten<'a>(
+        &'a self,
+        _group: &'a CacheGroup,
+        _key: &'a Bytes,
+        _sql: &'a str,
+        _on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        Box::pin(async { Err(incomplete_load(0, 1)) })
+    }
+
     /// Whether `test` returns no row for the arguments of a result key. False if it is slow.
     ///
     /// # Errors

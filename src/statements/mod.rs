@@ -15,11 +15,13 @@ mod derivation;
 pub(crate) mod derive;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+pub(crate) mod key_plan;
 pub(crate) mod keys;
 pub(crate) mod learning;
 mod list;
 mod long_requests;
 mod matching;
+mod outer_joins;
 pub(crate) mod request;
 pub(crate) mod revalidation;
 pub(crate) mod roster;

@@ -271,6 +271,27 @@ impl<'a> Request<'a> {
         })
     }
 
+    /// The values that these parameters have together: one tuple, or one for each element if one of them is a list.
+    pub(crate) fn tuples<'s>(
+        &'s self,
+        parameters: &'s [usize],
+    ) -> impl ExactSizeIterator<Item = impl Iterator<Item = &'s str>> {
+        static SCALAR: [String; 1] = [String::new()];
+        let arguments = move || parameters.iter().map(move |index| &self.arguments[*index]);
+        // No row equals NULL.
+        let elements: &[String] = if arguments().any(|it| it.text.is_none()) {
+            &[]
+        } else {
+            (arguments().find_map(|it| it.elements.as_deref())).unwrap_or(&SCALAR)
+        };
+        elements.iter().map(move |element| {
+            arguments().filter_map(move |it| match it.elements {
+                Some(_) => Some(&**element),
+                None => it.text.as_deref(),
+            })
+        })
+    }
+
     /// Adds the version keys of one binding. `None` if they are too many, or too long for the reader to invalidate.
     fn add_keys(
         &self,
@@ -278,26 +299,9 @@ impl<'a> Request<'a> {
         binding: &Binding,
         keys: &mut Vec<Bytes>,
     ) -> Option<()> {
-        let arguments = || {
-            binding
-                .parameters
-                .iter()
-                .map(|index| &self.arguments[*index])
-        };
-        // No row equals NULL.
-        if arguments().any(|it| it.text.is_none()) {
-            return Some(());
-        }
-        let scalar = [String::new()];
-        let elements = arguments()
-            .find_map(|it| it.elements.as_deref())
-            .unwrap_or(&scalar);
-        (keys.len() + elements.len() <= MAX_VERSIONS || elements.len() <= 1).then_some(())?;
-        for element in elements {
-            let values = arguments().filter_map(|it| match it.elements {
-                Some(_) => Some(&**element),
-                None => it.text.as_deref(),
-            });
+        let tuples = self.tuples(&binding.parameters);
+        (keys.len() + tuples.len() <= MAX_VERSIONS || tuples.len() <= 1).then_some(())?;
+        for values in tuples {
             let key = version_key(dependency, values);
             (key.len() <= MAX_KEY_BYTES).then(|| keys.push(key.into()))?;
         }

@@ -1,11 +1,15 @@
-//! What a node remembers about its slow results, and when it tries to revalidate one. Pure.
+//! What a node remembers about its slow and its joined results, and when it tries to revalidate one. Pure.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::key_plan::SharedPlan;
+use super::outer_joins::OuterJoinCosts;
 use crate::hash::KeyHash;
+use crate::ids::Millis;
 
-/// A faster load costs little more than a revalidation.
+/// A faster load costs little more than a revalidation by a query.
 const MIN_LOAD_TIME: Duration = Duration::from_millis(10);
 
 /// A statement's failed attempts may take as long as this many loads, and then a part of each further load's time.
@@ -20,10 +24,14 @@ const STEP_TIMEOUTS: (Duration, Duration) = (Duration::from_millis(20), Duration
 const BYTES_PER_MS: u64 = 2_048;
 
 /// Between this many and twice as many results are remembered.
-const MAX_RECORDS: usize = 32_768;
+const MAX_RECORDS: usize = 65_536;
 
-/// Beyond this many statements with failed attempts, all are forgotten.
-const MAX_DEBTS: usize = 4_096;
+/// Beyond this many statements with failed attempts, or with a plan, all are forgotten.
+const MAX_STATEMENTS: usize = 4_096;
+
+/// How long a node keeps a statement's plan, and how long it waits after a failure to get one.
+const PLAN_LIFETIME_MS: u64 = 60_000;
+const PLAN_RETRY_MS: u64 = 1_000;
 
 /// A position that a barrier of this term's reader has covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +50,8 @@ pub(crate) struct Record {
     /// The value reflects all commits up to here.
     pub(crate) checkpoint: Checkpoint,
     pub(crate) load_time: Duration,
+    /// The ID of the key plan that holds for the value.
+    pub(crate) key_plan: Option<u64>,
 }
 
 impl Record {
@@ -65,11 +75,16 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// The record of a request, unless attempts for its statement have cost too much.
+    /// The record of a request, if it has a key plan or [allows a query](Self::allows_query).
     pub(crate) fn candidate(&self, statement: u64, hash: KeyHash) -> Option<Record> {
         let record = self.recent.get(&hash).or_else(|| self.older.get(&hash))?;
+        (record.key_plan.is_some() || self.allows_query(statement, record)).then_some(*record)
+    }
+
+    /// Whether the result is slow, and attempts for its statement have not cost too much.
+    pub(crate) fn allows_query(&self, statement: u64, record: &Record) -> bool {
         let debt = self.debts.get(&statement).copied().unwrap_or_default();
-        (debt < record.load_time * FAILURE_BURST).then_some(*record)
+        record.load_time >= MIN_LOAD_TIME && debt < record.load_time * FAILURE_BURST
     }
 
     pub(crate) fn loaded(&mut self, statement: u64, hash: KeyHash, record: Record) {
@@ -84,7 +99,7 @@ impl Records {
 
     /// Counts an attempt that took this long, and was followed by a load.
     pub(crate) fn failed(&mut self, statement: u64, time: Duration) {
-        if self.debts.len() >= MAX_DEBTS {
+        if self.debts.len() >= MAX_STATEMENTS {
             self.debts.clear();
         }
         *self.debts.entry(statement).or_default() += time;
@@ -98,7 +113,7 @@ impl Records {
 
     fn insert(&mut self, hash: KeyHash, record: Record) {
         self.older.remove(&hash);
-        if record.load_time < MIN_LOAD_TIME {
+        if record.load_time < MIN_LOAD_TIME && record.key_plan.is_none() {
             self.recent.remove(&hash);
             return;
         }
@@ -106,6 +121,44 @@ impl Records {
             self.older = std::mem::take(&mut self.recent);
         }
         self.recent.insert(hash, record);
+    }
+}
+
+/// The key plans that a node has fetched from the reader, by the ID of their statement.
+#[derive(Default)]
+pub(crate) struct KeyPlans(HashMap<u64, KnownPlan>);
+
+#[derive(Default)]
+struct KnownPlan {
+    plan: Option<Arc<SharedPlan>>,
+    expires_at: Millis,
+    costs: OuterJoinCosts,
+}
+
+impl KeyPlans {
+    pub(crate) fn get(&self, statement: u64) -> Option<Arc<SharedPlan>> {
+        self.0.get(&statement)?.plan.clone()
+    }
+
+    /// Whether the plan must be fetched. A new analysis can change it without changing the ID.
+    pub(crate) fn is_due(&self, statement: u64, now: Millis) -> bool {
+        self.0.get(&statement).is_none_or(|it| now >= it.expires_at)
+    }
+
+    /// Stores what the reader has responded, if it has.
+    pub(crate) fn update(&mut self, statement: u64, plan: Option<Option<SharedPlan>>, now: Millis) {
+        if self.0.len() >= MAX_STATEMENTS {
+            self.0.clear();
+        }
+        let known = self.0.entry(statement).or_default();
+        known.expires_at = now.plus(PLAN_RETRY_MS);
+        if let Some(plan) = plan {
+            (known.plan, known.expires_at) = (plan.map(Arc::new), now.plus(PLAN_LIFETIME_MS));
+        }
+    }
+
+    pub(crate) fn costs(&mut self, statement: u64) -> Option<&mut OuterJoinCosts> {
+        Some(&mut self.0.get_mut(&statement)?.costs)
     }
 }
 
@@ -119,6 +172,7 @@ mod tests {
             content: 0,
             checkpoint: Checkpoint { term: 1, lsn: 1 },
             load_time: Duration::from_millis(load_ms),
+            key_plan: None,
         }
     }
 
@@ -147,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_recent_slow_results_are_remembered() {
+    fn only_recent_results_that_are_slow_or_joined_are_remembered() {
         let mut records = Records::default();
         for hash in 0..=2 * MAX_RECORDS as u64 {
             records.loaded(1, KeyHash(hash), record(10));
@@ -156,5 +210,11 @@ mod tests {
         assert!(records.candidate(1, KeyHash(0)).is_none() && records.candidate(1, slow).is_some());
         records.loaded(1, slow, record(9));
         assert!(records.candidate(1, slow).is_none());
+        let joined = Record {
+            key_plan: Some(7),
+            ..record(1)
+        };
+        records.loaded(1, slow, joined);
+        assert!(records.candidate(1, slow).is_some() && !records.allows_query(1, &joined));
     }
 }

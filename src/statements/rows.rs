@@ -1,8 +1,11 @@
-//! Writes and compares the JSON of a statement's result. Pure.
+//! Writes and reads the JSON of a statement's result. Pure.
 
+use std::borrow::Cow;
+use std::fmt;
 use std::ops::Range;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::keys::Format;
@@ -125,21 +128,75 @@ pub(crate) fn rows_range(table: &[u8]) -> Option<Range<usize>> {
         .then(|| at + ROWS_FIELD.len()..table.len() - 1)
 }
 
-/// The rows of a cached result, for a comparison in any order.
-pub(crate) fn sorted_rows(format: Format, result: &[u8]) -> Option<Vec<&str>> {
+/// The rows of a cached result.
+pub(crate) fn parse_rows<'a, R: Deserialize<'a>>(
+    format: Format,
+    result: &'a [u8],
+) -> Option<Vec<R>> {
     #[derive(Deserialize)]
-    struct Table<'a> {
-        #[serde(borrow)]
-        rows: Vec<&'a RawValue>,
+    struct Table<R> {
+        rows: Vec<R>,
     }
     let json = result.get(RESULT_HEADER_BYTES..)?;
-    let rows: Vec<&RawValue> = match format {
-        Format::Objects => serde_json::from_slice(json).ok()?,
-        Format::Table => serde_json::from_slice::<Table<'_>>(json).ok()?.rows,
-    };
+    match format {
+        Format::Objects => serde_json::from_slice(json).ok(),
+        Format::Table => Some(serde_json::from_slice::<Table<R>>(json).ok()?.rows),
+    }
+}
+
+/// The rows of a cached result, for a comparison in any order.
+pub(crate) fn sorted_rows(format: Format, result: &[u8]) -> Option<Vec<&str>> {
+    let rows: Vec<&RawValue> = parse_rows(format, result)?;
     let mut rows: Vec<&str> = rows.into_iter().map(RawValue::get).collect();
     rows.sort_unstable();
     Some(rows)
+}
+
+/// A row of either format by position, because column names can repeat.
+pub(crate) struct Row<'a>(Vec<&'a RawValue>);
+
+impl<'a> Row<'a> {
+    pub(crate) fn width(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The text output of an integer, UUID or text column. `None` for NULL.
+    pub(crate) fn text(&self, column: usize) -> Option<Cow<'a, str>> {
+        let value: &'a RawValue = self.0.get(column)?;
+        match value.get() {
+            "null" => None,
+            json if json.contains('\\') => serde_json::from_str(json).ok().map(Cow::Owned),
+            json => Some(json.trim_matches('"').into()),
+        }
+    }
+}
+
+impl<'a> Deserialize<'a> for Row<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Row(Vec::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Row<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a row")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut values: A) -> Result<Self, A::Error> {
+        while let Some(value) = values.next_element()? {
+            self.0.push(value);
+        }
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut fields: A) -> Result<Self, A::Error> {
+        while let Some((IgnoredAny, value)) = fields.next_entry()? {
+            self.0.push(value);
+        }
+        Ok(self)
+    }
 }
 
 #[cfg(test)]
@@ -184,6 +241,29 @@ mod tests {
         let size = objects(&["{}"; 9], 100).unwrap().len() as u64;
         assert_eq!(objects(&["{}"; 9], 8), Err(size));
         assert!(objects(&["{}"; 9], size).is_ok());
+    }
+
+    #[test]
+    fn columns_are_read_by_position_in_both_formats() {
+        let by_name = objects(&[r#"{"id":-7,"id":"a\"é","id":null,"id":"null"}"#], 999).unwrap();
+        let columns = vec![
+            Column {
+                name: "id".into(),
+                type_oid: 25,
+            };
+            4
+        ];
+        let mut writer = ResultWriter::new(Generation(1), Some(&columns), 999);
+        writer.push(r#"(-7,"a""é",,null)"#).unwrap();
+        let by_text = writer.finish().unwrap();
+        for (format, result) in [(Format::Objects, by_name), (Format::Table, by_text)] {
+            let rows: Vec<Row<'_>> = parse_rows(format, &result).unwrap();
+            let texts = [0, 1, 2, 3].map(|it| rows[0].text(it));
+            assert_eq!(
+                texts.each_ref().map(|it| it.as_deref()),
+                [Some("-7"), Some("a\"é"), None, Some("null")]
+            );
+        }
     }
 
     #[test]

@@ -209,6 +209,7 @@ impl Default for ChangeReader {
                     ["id", "author_id", "title"].map(str::to_owned),
                 )),
                 logged: None,
+                logged_keys: BTreeSet::new(),
             },
             partition_shape: None,
         };

@@ -77,6 +77,7 @@ fn extractor() -> Extractor {
                 columns: Vec::new(),
                 read: Some(["a".to_owned()].into()),
                 logged: Some(["a".to_owned()].into()),
+                logged_keys: [Vec::new(), vec!["a".to_owned()]].into(),
             },
         ),
         rule(2, RuleAction::Key { columns: number }),

@@ -1,7 +1,7 @@
 //! Turns PostgreSQL's logical replication stream (`pgoutput`, protocol 2 with streaming) into events. Pure.
 //!
 //! `decoder` splits the bytes into messages, `relations` matches tables with the groups' rules, and `keys` builds the
-//! keys of a row. `logged` writes its values for the row log.
+//! keys of a row. `logged` writes its values for the logs of rows and of keys.
 
 mod decoder;
 mod encoding;
@@ -27,10 +27,11 @@ use bytes::Bytes;
 use self::decoder::Decoder;
 pub(crate) use self::encoding::Encoding;
 pub(crate) use self::error::DecodeError;
+use self::logged::Change;
 pub(crate) use self::message::MIGRATION_PREFIX;
 use self::message::Message;
 use self::relations::{Plan, Relations, ResetScope, Target};
-use super::row_log::RowLogs;
+use super::row_log::{KeyLogs, RowLogs};
 use super::rules::TableRule;
 use super::{Event, Lsn, Work};
 use crate::ids::GroupId;
@@ -41,13 +42,14 @@ use crate::topology::model::follow::ResetReason;
 /// because the server describes each table only once.
 ///
 /// Memory use does not depend on the size of rows or transactions: only some short columns of one row are buffered,
-/// apart from the limited row logs.
+/// apart from the limited logs.
 #[derive(Default)]
 pub(crate) struct Extractor {
     decoder: Decoder,
     encoding: Encoding,
     relations: Relations,
     row_logs: RowLogs,
+    key_logs: KeyLogs,
     /// The top-level transaction whose changes are arriving.
     xid: Option<u32>,
     /// Whether it has had only logical decoding messages that gcache ignores, such as a flush.
@@ -81,8 +83,10 @@ impl Extractor {
     pub(crate) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
         self.relations.set_group(group, rules);
         let actions = rules.iter().map(|rule| &rule.action);
-        let logged = actions.filter_map(|it| it.admitted().zip(it.logged_columns()));
+        let logged = (actions.clone()).filter_map(|it| it.admitted().zip(it.logged_columns()));
         (self.row_logs).set_group(group, &logged.collect(), self.position);
+        let keys = actions.filter_map(|it| it.admitted().zip(it.logged_keys()));
+        (self.key_logs).set_group(group, &keys.collect(), self.position);
         self.reset.retain(|scope| scope.group != group);
         self.widened.retain(|scope| scope.group != group);
     }
@@ -95,6 +99,16 @@ impl Extractor {
     /// Has the rows of every commit whose event was returned.
     pub(crate) fn row_logs(&self) -> &RowLogs {
         &self.row_logs
+    }
+
+    /// Has the keys of every commit whose event was returned.
+    pub(crate) fn key_logs(&self) -> &KeyLogs {
+        &self.key_logs
+    }
+
+    /// The position up to which the events of all commits were returned.
+    pub(crate) fn position(&self) -> Lsn {
+        self.position
     }
 
     /// Whether the server has accepted `START_REPLICATION`.
@@ -155,6 +169,7 @@ impl Extractor {
                 self.expect_no_transaction()?;
                 (self.xid, self.is_empty) = (Some(xid), true);
                 self.row_logs.begin(xid);
+                self.key_logs.begin(xid);
                 self.reset.clear();
                 self.widened.clear();
             }
@@ -172,6 +187,7 @@ impl Extractor {
             Message::StreamAbort { xid, .. } => {
                 self.expect_no_transaction()?;
                 self.row_logs.abort(xid);
+                self.key_logs.abort(xid);
                 events.push(Event::Abort { xid });
             }
             Message::Relation(mut relation) => {
@@ -215,6 +231,7 @@ impl Extractor {
     fn commit(&mut self, xid: u32, end: Lsn) -> Event {
         self.advance(end);
         self.row_logs.commit(xid, end);
+        self.key_logs.commit(xid, end);
         Event::Commit { xid, end }
     }
 
@@ -245,9 +262,15 @@ impl Extractor {
                 }
                 Target::Columns(columns) => {
                     if let Some(id) = scope.dependency {
-                        let (row, logged) = (self.decoder.row(), columns.logged.as_ref());
-                        let versions = || logged::versions(row, plan, logged?, &self.encoding);
+                        let change = Change {
+                            row: self.decoder.row(),
+                            plan,
+                            encoding: &self.encoding,
+                        };
+                        let versions = || change.versions(columns.logged.as_ref()?);
                         self.row_logs.record(xid, (group, id), versions);
+                        let hashes = || Some(change.key_hashes(&columns.logged_keys));
+                        self.key_logs.record(xid, (group, id), hashes);
                     }
                     keys::from_row(self.decoder.row(), plan, columns, &self.encoding)
                         .map(|keys| (keys, columns.mapping))
@@ -280,6 +303,7 @@ impl Extractor {
         let group = scope.group;
         if let Some(id) = scope.dependency {
             self.row_logs.record(xid, (group, id), || None);
+            self.key_logs.record(xid, (group, id), || None);
         }
         let work = match scope.dependency {
             Some(id) => work(

@@ -7,6 +7,7 @@ use super::error::DecodeError;
 use super::message::{Column, Relation};
 use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, Shape, TableRule};
 use crate::ids::GroupId;
+use crate::statements::key_plan::KeyDigest;
 use crate::topology::model::follow::ResetReason;
 
 /// Memory limit for table descriptions: enough for 50,000 partitions of 25 columns.
@@ -58,6 +59,17 @@ pub(super) struct Columns {
     pub(super) compared: Option<Vec<u16>>,
     /// `None` unless the rule logs columns, and the stream has them.
     pub(super) logged: Option<Logged>,
+    pub(super) logged_keys: Vec<LoggedKey>,
+}
+
+/// A key for the key log.
+#[derive(Debug)]
+pub(super) struct LoggedKey {
+    pub(super) digest: KeyDigest,
+    /// The index of each column. `None` if the stream lacks one.
+    pub(super) columns: Option<Vec<u16>>,
+    /// Whether all are in the replica identity.
+    pub(super) is_identity: bool,
 }
 
 /// The columns for the row log.
@@ -159,6 +171,8 @@ impl Relations {
                 captured.extend(columns.compared.iter().flatten());
                 let logged = columns.logged.iter().flat_map(|it| &it.columns);
                 captured.extend(logged.map(|(index, _)| index));
+                let keys = columns.logged_keys.iter().flat_map(|it| &it.columns);
+                captured.extend(keys.flatten());
             }
         }
         captured.sort_unstable();
@@ -215,11 +229,7 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         may_lose_default,
     } in columns
     {
-        let mut described = (0..=u16::MAX).zip(description);
-        // The column was renamed or dropped, or is generated and not published.
-        let Some((column, described_column)) =
-            described.find(|(_, described_column)| *described_column.name == *name.as_bytes())
-        else {
+        let Some((column, described_column)) = find(description, name) else {
             return Target::Reset(ResetReason::UndecodableKey);
         };
         is_identity &= described_column.is_identity;
@@ -236,14 +246,31 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         is_identity,
         compared: compared(action, description),
         logged: logged(action, description),
+        logged_keys: (action.logged_keys().into_iter().flatten())
+            .map(|names| logged_key(names, description))
+            .collect(),
     })
+}
+
+/// A column with its index. `None` if it was renamed or dropped, or is generated and not published.
+fn find<'a>(description: &'a [Column], name: &str) -> Option<(u16, &'a Column)> {
+    let mut described = (0..=u16::MAX).zip(description);
+    described.find(|(_, column)| *column.name == *name.as_bytes())
+}
+
+fn logged_key(names: &[String], description: &[Column]) -> LoggedKey {
+    let columns = || names.iter().map(|name| find(description, name));
+    LoggedKey {
+        digest: KeyDigest::new(names),
+        columns: columns().map(|it| Some(it?.0)).collect(),
+        is_identity: columns().all(|it| it.is_some_and(|(_, column)| column.is_identity)),
+    }
 }
 
 fn logged(action: &RuleAction, description: &[Column]) -> Option<Logged> {
     let (mut columns, mut is_identity) = (Vec::new(), true);
     for name in action.logged_columns().filter(|it| !it.is_empty())? {
-        let mut described = (0..=u16::MAX).zip(description);
-        let (index, column) = described.find(|(_, column)| *column.name == *name.as_bytes())?;
+        let (index, column) = find(description, name)?;
         is_identity &= column.is_identity;
         columns.push((index, serde_json::to_string(name).ok()?));
     }
@@ -257,8 +284,7 @@ fn logged(action: &RuleAction, description: &[Column]) -> Option<Logged> {
 /// generated column, whose inputs are unknown.
 fn compared(action: &RuleAction, description: &[Column]) -> Option<Vec<u16>> {
     let indexes = action.read_columns()?.iter().map(|name| {
-        let mut described = (0..=u16::MAX).zip(description);
-        let (index, column) = described.find(|(_, column)| *column.name == *name.as_bytes())?;
+        let (index, column) = find(description, name)?;
         column.is_identity.then_some(index)
     });
     indexes.collect()

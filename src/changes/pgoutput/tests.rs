@@ -111,6 +111,7 @@ fn an_update_is_ignored_only_if_the_read_columns_are_provably_unchanged() {
             columns: Vec::new(),
             read: Some(["a".to_owned()].into()),
             logged: None,
+            logged_keys: [].into(),
         };
         !row_events(action, columns, tag, tuples).is_empty()
     };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::enter::{submit_command, submit_encoded};
 use super::{ActiveMember, MemberContext};
+use crate::ids::Epoch;
 use crate::membership::Reason;
 use crate::membership::leave::Stage;
 use crate::membership::obstacle::Obstacle;
@@ -49,6 +50,11 @@ impl Proposer {
             report => submit_report(&self.0, &active_member, report).await.err(),
         };
         refusal.map_or(Ok(()), |refusal| Err(refusal.why))
+    }
+
+    /// Resolves once all members with a lease have applied `epoch`. Cancel-safe.
+    pub(in crate::node) async fn settled(&self, epoch: Epoch) {
+        self.0.renewer.until_settled(epoch).await;
     }
 
     /// Resolves once a graceful leave has been requested. Cancel-safe.

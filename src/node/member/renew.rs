@@ -120,6 +120,15 @@ impl Renewer {
         inner.lease.as_ref().map_or(Epoch(0), Lease::settled)
     }
 
+    /// Waits until all members with a lease have applied `epoch`. Cancel-safe.
+    pub(super) async fn until_settled(&self, epoch: Epoch) {
+        while self.settled() < epoch {
+            // Only a grant reports it.
+            self.renew_now();
+            tokio::time::sleep(MIN_SLEEP).await;
+        }
+    }
+
     /// The node's incarnation; 0 before it is a member.
     pub(in crate::node) fn incarnation(&self) -> Incarnation {
         let inner = self.inner.lock();

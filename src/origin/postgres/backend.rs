@@ -104,7 +104,22 @@ impl Backend for Postgres {
         if kind == EntryKind::Row {
             return self.load(group, keys, on_row);
         }
-        Box::pin(self.shared.load_results(group, keys, on_row).err_into())
+        Box::pin(
+            self.shared
+                .load_results(group, keys, None, on_row)
+                .err_into(),
+        )
+    }
+
+    fn load_rewritten<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        key: &'a Bytes,
+        sql: &'a str,
+        on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        let keys = std::slice::from_ref(key);
+        Box::pin((self.shared.load_results(group, keys, Some(sql), on_row)).err_into())
     }
 
     fn load_fenced<'a>(

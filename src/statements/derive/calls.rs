@@ -252,6 +252,7 @@ impl<'c> Walker<'c> {
             if self.symbols.mutable.contains(oid) {
                 return Err(format!("it uses {subject}, which is not immutable"));
             }
+            self.joins.has_set_call |= self.symbols.set_returning.contains(oid);
             self.functions
                 .extend(self.symbols.replaceable.get_key_value(oid));
         }

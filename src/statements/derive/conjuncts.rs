@@ -169,10 +169,8 @@ mod tests {
             name: name.into(),
             is_visible: true,
             columns: columns.map(|it| (it.into(), ValueType::Integer)).into(),
-            masked_types: [].into(),
             types: columns.map(|it| (it.into(), 23)).into(),
-            unique_keys: Vec::new(),
-            definition: None,
+            ..Relation::default()
         };
         let tables = [table("t", ["a", "b"]), table("u", ["c", "d"])];
         let parameters = [ParameterType {

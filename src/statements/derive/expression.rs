@@ -218,6 +218,7 @@ impl Walker<'_> {
     ) -> Result<Categories, Refusal> {
         let (parts, name) = (names(&reference.fields), last_name(&reference.fields));
         self.note_reference(&parts, scope);
+        (self.joins.mentions).push(parts.iter().map(|it| (*it).to_owned()).collect());
         let found = scope.lookup(&parts);
         found.types.iter().try_for_each(|oid| self.use_type(*oid))?;
         let mut result = found.categories;

@@ -3,13 +3,15 @@
 //! Each *occurrence* of a table starts with a table-wide dependency, which is always sound. It is narrowed to
 //! `column = $n` only if removing all other rows from that occurrence cannot change the result. `select` and
 //! `condition` collect such facts, and `narrow` chooses among them. `expression` refuses unknown syntax, and `calls`
-//! refuses code that is not immutable. `conjuncts` collects the conditions with which a result can be revalidated.
+//! refuses code that is not immutable. `conjuncts` and `lookups` collect the conditions and the joins with which a result
+//! can be revalidated.
 
 mod calls;
 mod condition;
 mod conjuncts;
 mod expression;
 mod fields;
+mod lookups;
 mod narrow;
 mod scope;
 mod select;
@@ -22,6 +24,7 @@ use pg_query::protobuf::{Node, SelectStmt};
 
 pub(crate) use self::conjuncts::Conjunct;
 use self::conjuncts::Reference;
+use self::lookups::{Joins, Lookups};
 use self::narrow::Fact;
 pub(crate) use self::narrow::Narrowed;
 use self::scope::{Operand, Scope};
@@ -50,7 +53,7 @@ const TOO_COMPLEX: &str = "it is too large or too deeply nested to analyze, with
 pub(crate) type Refusal = String;
 
 /// A table or view.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Relation {
     pub(crate) schema: String,
     pub(crate) name: String,
@@ -64,6 +67,10 @@ pub(crate) struct Relation {
     pub(crate) types: Vec<(String, u32)>,
     /// The column names of each unique key, the primary key first.
     pub(crate) unique_keys: Vec<Vec<String>>,
+    /// The unique key that is its replica identity, and holds for all its rows. Empty if there is none.
+    pub(crate) identity_key: Vec<String>,
+    /// The columns of each foreign key that allows no NULL, with the name of its target.
+    pub(crate) required_references: Vec<(Vec<String>, String)>,
     /// The query of a view.
     pub(crate) definition: Option<String>,
 }
@@ -74,6 +81,7 @@ pub(crate) struct Analysis {
     /// One for each occurrence of a table.
     pub(crate) reads: Vec<Narrowed>,
     pub(crate) conjuncts: Vec<Conjunct>,
+    pub(crate) lookups: Lookups,
     /// The indexes of the relation and the column that the first output column has, if it is a plain column.
     pub(crate) first_column: Option<(usize, usize)>,
     /// The unqualified names that may denote functions, operators or types.
@@ -104,7 +112,8 @@ pub(crate) fn derive(
         ..Walker::default()
     };
     let tree = walker.parse(sql)?;
-    let first_column = match walker.select(&tree, &Scope::default())?.columns.as_deref() {
+    let outputs = walker.select(&tree, &Scope::default())?.columns;
+    let first_column = match outputs.as_deref() {
         Some(
             [
                 (
@@ -120,6 +129,7 @@ pub(crate) fn derive(
     };
     Ok(Analysis {
         first_column,
+        lookups: walker.lookups(sql, &tree, &outputs.unwrap_or_default()),
         reads: narrow::solve(&walker.occurrences, &walker.facts, parameters, relations),
         conjuncts: walker.conjuncts,
         names: walker.names,
@@ -158,6 +168,7 @@ struct Walker<'c> {
     depths: Vec<Option<usize>>,
     /// The visited column references. `None` stands for a subquery, or for anything else that no conjunct may read.
     references: Vec<Option<Reference>>,
+    joins: Joins,
     names: BTreeSet<String>,
     functions: BTreeMap<u32, bool>,
     parses_dates: bool,

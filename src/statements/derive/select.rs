@@ -63,7 +63,9 @@ impl Walker<'_> {
         self.keep(clause, &own);
         let barriers = self.barriers;
         self.visit_all(&query.distinct_clause, &scope)?;
+        let first_mention = self.joins.mentions.len();
         let targets = self.fields(&query.target_list, &scope)?;
+        self.note_select_list(first_mention);
         for row in &query.values_lists {
             if let Some(NodeEnum::List(row)) = &row.node {
                 terms.push(self.fields(&row.items, &scope)?);
@@ -323,7 +325,9 @@ impl Walker<'_> {
         let right = self.range(child(&join.rarg), &[&lateral[..], &left].concat(), scope)?;
         let end = self.occurrences.len();
         let mut ranges = [&left[..], &right].concat();
-        let mut clause = self.clause(child(&join.quals), &scope.with_level(&ranges))?;
+        let (joined, first_mention) = (scope.with_level(&ranges), self.joins.mentions.len());
+        let mut clause = self.clause(child(&join.quals), &joined)?;
+        self.note_join(join, middle..end, first_mention, &joined);
         for name in names(&join.using_clause) {
             let [first, second] =
                 [&left, &right].map(|side| Scope::default().with_level(side).column(&[name]));

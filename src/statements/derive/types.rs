@@ -34,6 +34,7 @@ pub(crate) struct Symbols {
     pub(super) casts: Vec<Cast>,
     /// The functions whose results can change without a row change.
     pub(super) mutable: BTreeSet<u32>,
+    pub(super) set_returning: BTreeSet<u32>,
     /// The functions whose bodies a user can replace, each with whether it returns a set.
     pub(super) replaceable: BTreeMap<u32, bool>,
 }
@@ -106,6 +107,7 @@ impl Symbols {
             types,
             casts: self.casts.clone(),
             mutable: self.mutable.clone(),
+            set_returning: self.set_returning.clone(),
             replaceable: self.replaceable.clone(),
         }
     }

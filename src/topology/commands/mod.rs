@@ -59,7 +59,7 @@ pub use self::shared_settings::SharedSettings as Agreed;
 /// - 19: statements that are admitted one by one.
 /// - 20: group tokens; statements with long or NULL arguments, time zones and widened dependencies.
 /// - 21: groups that learn statements.
-/// - 22: the text lists of a statement.
+/// - 22: the text lists of a statement; a new reader waits until its term is settled.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
 /// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::compat::Mirror;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
+use crate::statements::key_plan::SETTLED_TERMS_VERSION;
 use crate::topology::model::identity::DatabaseIdentity;
 
 use crate::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
@@ -50,6 +51,7 @@ pub struct View {
     groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
     allows_any_arguments: bool,
+    has_settled_terms: bool,
     has_group_tokens: bool,
     /// The database that the cluster has adopted.
     pub(crate) database: Option<DatabaseIdentity>,
@@ -182,6 +184,7 @@ impl View {
             groups,
             normalizes_uuids: false,
             allows_any_arguments: false,
+            has_settled_terms: false,
             database: None,
             changes: ChangesState::default(),
             following: Box::default(),
@@ -193,6 +196,7 @@ impl View {
     pub(crate) fn at_version(mut self, version: u32) -> Self {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
         self.allows_any_arguments = version >= crate::statements::ARGUMENTS_VERSION;
+        self.has_settled_terms = version >= SETTLED_TERMS_VERSION;
         self
     }
 
@@ -246,6 +250,11 @@ impl View {
     /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::statements::ARGUMENTS_VERSION).
     pub(crate) fn allows_any_arguments(&self) -> bool {
         self.allows_any_arguments
+    }
+
+    /// Whether the cluster has reached [`SETTLED_TERMS_VERSION`].
+    pub(crate) fn has_settled_terms(&self) -> bool {
+        self.has_settled_terms
     }
 
     /// Whether any group requires its own token.

@@ -40,6 +40,10 @@ pub(super) enum ReaderError {
     Stuck(String),
     #[error("the database server is shutting down or restarting")]
     ShuttingDown,
+    #[error(
+        "the other nodes have not confirmed the new reader; check that the cluster has a quorum"
+    )]
+    Unsettled,
 }
 
 impl ReaderError {

@@ -54,6 +54,9 @@ const MAX_SLOT_TIMEOUT: Duration = Duration::from_hours(24);
 /// zone.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a reader waits for its term to settle. Meanwhile, its slot retains WAL without a limit.
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// Minimum term duration, which limits the rate of reader changes when every stream fails immediately.
 const MIN_TERM: Duration = Duration::from_secs(1);
 
@@ -118,8 +121,8 @@ impl Term<'_> {
 
     /// Opens the stream, and runs it until it fails.
     async fn stream(&self, copy: &mut Option<HeldCopy>) -> ReaderError {
-        let opened = match self.open(copy.take()).await {
-            Ok(opened) => opened,
+        let opened = match tokio::try_join!(self.open(copy.take()), self.settle()) {
+            Ok((opened, ())) => opened,
             Err(error) => return error,
         };
         let stream = opened.session.stream;
@@ -139,6 +142,17 @@ impl Term<'_> {
             self.committer.stop_all(stream).await;
         }
         error
+    }
+
+    /// Waits until no owner can still revalidate a result by the logs of an earlier reader, which would lack the
+    /// commits that this one is about to invalidate. Cancel-safe.
+    async fn settle(&self) -> Result<(), ReaderError> {
+        let view = self.context.view();
+        if view.has_settled_terms() && view.cache_groups().any(|it| it.statements().is_some()) {
+            let settled = timeout(SETTLE_TIMEOUT, self.context.proposer.settled(view.epoch()));
+            settled.await.map_err(|_| ReaderError::Unsettled)?;
+        }
+        Ok(())
     }
 
     /// Retries until the stream is open. Fails only if another node should take over.

@@ -41,11 +41,14 @@ pub(super) async fn run(
         .collect();
     // A statement's result is alone in its batch.
     let mut result = (batch.first()).and_then(|it| ResultLoad::of(&shared, &group, it, &keys[0]));
-    if let Some(result) = result.as_mut().filter(|_| class == Class::Miss)
-        && let Some((entry, record)) = result.predecessor(&batch[0].lead)
-        && boxed(result.revalidate(&keys[0], record)).await
-    {
-        return shared.finish_revalidated(batch.remove(0).lead, &entry);
+    if let Some(result) = &mut result {
+        result.find_plan().await;
+        if class == Class::Miss
+            && let Some((entry, record)) = result.predecessor(&batch[0].lead)
+            && boxed(result.revalidate(&keys[0], entry.value(), record)).await
+        {
+            return shared.finish_revalidated(batch.remove(0).lead, &entry);
+        }
     }
     call_origin(&shared, (&group, class), &keys, batch, result).await;
 }
@@ -82,9 +85,6 @@ async fn call_origin(
         };
         let row = check_size(row, limit);
         failed = failed.or(row.as_ref().err().map(|error| error.kind));
-        if let (Some(result), Ok(Some(value)), Fallback::None) = (&result, &row, fallback) {
-            result.record(value, call_start.elapsed());
-        }
         shared.complete((group, class), pending, &row, started, fallback);
     };
     let origin = &shared.origin;
@@ -99,6 +99,9 @@ async fn call_origin(
             return origin.load_with_fallback(load, &mut complete).await;
         }
         let mut complete = |index: usize, row: Row| complete(index, row, Fallback::None);
+        if let Some(result) = &result {
+            return result.load(keys, &mut complete).await;
+        }
         let load = match &needs {
             Some(needs) => origin.load_fenced(group, keys, needs, &mut complete),
             None => origin.load_entries(kind, group, keys, &mut complete),

@@ -1,28 +1,34 @@
-//! Keeps a statement's slow result across commits that changed no row which it can depend on.
+//! Keeps a statement's result across commits that changed no row which it can depend on.
 //!
 //! docs/internals/change-stream.md has the argument. Any failure here leads to an ordinary load.
+
+mod keys;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{LoaderState, PendingLoad};
-use crate::cache::{Cache, Entry, Kind, LoadPermit, Phase, Role};
+use crate::cache::{Cache, Entry, Kind, LoadError, LoadPermit, Phase, Role};
 use crate::changes::KeyScope;
 use crate::entry_key::EntryKind;
 use crate::hash::KeyHash;
 use crate::net::Caller;
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::control_state::ControlState;
+use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
+use crate::origin::Row;
 use crate::rpc::changes::statements::get_changed_rows;
 use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::pipeline::Target;
+use crate::statements::key_plan::SharedPlan;
 use crate::statements::keys::{ResultKey, Stamp};
-use crate::statements::revalidation::{Checkpoint, Record, Records};
+use crate::statements::revalidation::{Checkpoint, KeyPlans, Record, Records};
 use crate::statements::row_filter::RowTest;
 use crate::topology::model::group::CacheGroup;
 
@@ -30,9 +36,11 @@ use crate::topology::model::group::CacheGroup;
 pub(in crate::node) struct Revalidator {
     me: LocalId,
     from: Caller,
+    lease: SharedLease,
     cache: Cache,
     tracker: ChangeTracker,
     records: Mutex<Records>,
+    plans: Mutex<KeyPlans>,
 }
 
 impl Revalidator {
@@ -44,9 +52,11 @@ impl Revalidator {
         Self {
             me: control.me.clone(),
             from: control.from.clone(),
+            lease: control.node_lease.clone(),
             cache: cache.clone(),
             tracker: tracker.clone(),
             records: Mutex::default(),
+            plans: Mutex::default(),
         }
     }
 }
@@ -61,6 +71,7 @@ pub(super) struct ResultLoad<'a> {
     stamp: Stamp,
     /// The latest checkpoint before the load's query.
     checkpoint: Checkpoint,
+    plan: Option<Arc<SharedPlan>>,
 }
 
 impl<'a> ResultLoad<'a> {
@@ -86,16 +97,51 @@ impl<'a> ResultLoad<'a> {
             key,
             stamp: key.stamp?,
             checkpoint: parts.tracker.coverage().checkpoint(&scope, 0)?,
+            plan: None,
         })
     }
 
-    /// Remembers the loaded value, so that it can be revalidated.
-    pub(super) fn record(&self, value: &[u8], load_time: Duration) {
+    /// Loads the result, whose key is the only one in `keys`, and remembers it so that it can be revalidated.
+    pub(super) async fn load(
+        &self,
+        keys: &[Bytes],
+        mut on_row: impl FnMut(usize, Row) + Send,
+    ) -> Result<(), LoadError> {
+        let mut started_at = Instant::now();
+        let joined = self.load_with_outer_joins(&keys[0]).await;
+        let has_outer_joins = joined.is_some();
+        if !has_outer_joins {
+            started_at = Instant::now();
+        }
+        let mut on_row = |index: usize, row: Row| {
+            if let Ok(Some(value)) = &row {
+                self.record(value, started_at.elapsed(), has_outer_joins);
+            }
+            on_row(index, row);
+        };
+        let Some(row) = joined else {
+            let origin = &self.shared.origin;
+            return (origin.load_entries(EntryKind::Result, self.group, keys, &mut on_row)).await;
+        };
+        on_row(0, row);
+        Ok(())
+    }
+
+    fn record(&self, value: &[u8], load_time: Duration, has_outer_joins: bool) {
+        let plan = self.plan.as_ref();
+        if !has_outer_joins
+            && plan.is_some()
+            && let Some(costs) = self.parts.plans.lock().costs(self.stamp.derivation)
+        {
+            costs.record_original(load_time);
+        }
+        let plan = plan.filter(|it| it.plan.outer_joins.is_some() == has_outer_joins);
         let record = Record {
             digest: self.stamp.digest,
             content: xxh3_128(value),
             checkpoint: self.checkpoint,
             load_time,
+            key_plan: plan.map(|it| it.id),
         };
         (self.parts.records.lock()).loaded(self.stamp.derivation, self.hash, record);
     }
@@ -127,74 +173,109 @@ impl<'a> ResultLoad<'a> {
         is_usable.then_some((entry, record))
     }
 
-    /// Whether the predecessor equals the result of a query that starts now. Cancel-safe.
-    pub(super) async fn revalidate(&mut self, key: &[u8], record: Record) -> bool {
-        let started_at = Instant::now();
-        let is_unaffected = match self.row_test(&record).await {
-            Some(test) if test.sql.is_empty() => true,
-            Some(test) => {
-                let query = self.shared.origin.is_unaffected(self.group, key, &test);
-                matches!(
-                    timeout(self.shared.settings.timeout, query).await,
-                    Ok(Ok(true))
-                )
-            }
-            None => false,
+    /// Whether the predecessor reflects every commit that has invalidated its versions. Cancel-safe.
+    pub(super) async fn revalidate(&mut self, key: &[u8], value: &[u8], record: Record) -> bool {
+        let position = self.unaffected_until(key, value, &record).await;
+        (self.shared.metrics).add_revalidations(self.group, position.is_some(), 1);
+        let Some(position) = position else {
+            return false;
         };
-        (self.shared.metrics).add_revalidations(self.group, is_unaffected, 1);
-        let (mut records, statement) = (self.parts.records.lock(), self.stamp.derivation);
-        if is_unaffected {
-            let record = Record {
-                digest: self.stamp.digest,
-                checkpoint: self.checkpoint,
-                ..record
-            };
-            records.revalidated(statement, self.hash, record);
-        } else {
-            records.failed(statement, started_at.elapsed());
-        }
-        is_unaffected
+        let record = Record {
+            digest: self.stamp.digest,
+            checkpoint: Checkpoint {
+                // A reader before cluster version 22 reports no position.
+                lsn: position.max(self.checkpoint.lsn),
+                ..record.checkpoint
+            },
+            ..record
+        };
+        (self.parts.records.lock()).revalidated(self.stamp.derivation, self.hash, record);
+        true
     }
 
-    /// Advances the checkpoint to a new barrier, and returns the test for at least the changes up to it.
-    async fn row_test(&mut self, record: &Record) -> Option<RowTest> {
+    /// The reader's position, if no commit up to there has affected the value.
+    async fn unaffected_until(&mut self, key: &[u8], value: &[u8], record: &Record) -> Option<u64> {
+        let (started_at, statement) = (Instant::now(), self.stamp.derivation);
+        self.confirm_reader(record).await?;
+        let compared = self.compare_keys(value, record).await;
+        if let Some(compared) = compared.as_ref().filter(|it| it.is_unaffected) {
+            return Some(compared.position);
+        }
+        (self.parts.records.lock().allows_query(statement, record)).then_some(())?;
+        let (limit, unaffected_tables) =
+            compared.map_or((u64::MAX, Vec::new()), |it| (it.position, it.tables));
+        let position = self.test_rows(key, record, unaffected_tables).await;
+        if position.is_none() {
+            (self.parts.records.lock()).failed(statement, started_at.elapsed());
+        }
+        Some(position?.min(limit))
+    }
+
+    /// Checks that the record's reader has decoded every commit that has invalidated a version so far.
+    async fn confirm_reader(&mut self, record: &Record) -> Option<()> {
         let (tracker, view) = (&self.parts.tracker, &self.shared.view);
         let (group, partition) = (self.group.id, self.hash.partition());
         let scope = || KeyScope::of(&view.borrow(), group, partition);
-        if !tracker
-            .coverage()
-            .is_group_current(&scope()?, self.shared.clock.now())
-        {
-            return None;
+        let now = self.shared.clock.now();
+        // The lease comes before the view: while it lasts, no reader of a term after the view's begins.
+        (self.parts.lease.is_valid(now) && tracker.coverage().is_group_current(&scope()?, now))
+            .then_some(())?;
+        let has_settled_terms = view.borrow().has_settled_terms();
+        if !has_settled_terms {
+            let request = tracker.request_barrier();
+            let covered = || tracker.coverage().checkpoint(&scope()?, request);
+            let deadline = Instant::now() + record.step_timeout();
+            tracker.wait_until(deadline, |_| covered().is_some()).await;
+            self.checkpoint = covered()?;
         }
-        let request = tracker.request_barrier();
-        let covered = || tracker.coverage().checkpoint(&scope()?, request);
-        let deadline = Instant::now() + record.step_timeout();
-        tracker.wait_until(deadline, |_| covered().is_some()).await;
-        self.checkpoint = covered()?;
-        // The barrier may be that of a later start, whose reader need not have all changes since the predecessor.
-        let generation = view.borrow().cache_group(group)?.generation;
-        if self.checkpoint.term != record.checkpoint.term || generation != self.group.generation {
-            return None;
-        }
-        let request = ChangedRowsRequest {
-            group: group.0,
-            statement: self.key.request.split('/').next()?.to_owned(),
-            id: self.stamp.derivation,
-            term: record.checkpoint.term,
-            since: record.checkpoint.lsn,
-            max_bytes: record.max_bytes(),
-        };
-        let limit = record.step_timeout();
-        let response = timeout(limit, self.ask_reader(request, limit)).await;
-        let ChangedRowsResponse {
-            is_complete,
-            sql,
-            rows,
-        } = response.ok()??;
-        is_complete.then_some(RowTest { sql, rows })
+        let view = view.borrow();
+        // The reader of a later start need not have all changes since the predecessor.
+        let is_same_start = view.cache_group(group)?.generation == self.group.generation;
+        let terms = [view.changes().term, self.checkpoint.term];
+        (is_same_start && terms == [record.checkpoint.term; 2]).then_some(())
     }
 
+    /// The reader's position, if the changed rows of the other tables all fail the statement's conditions.
+    async fn test_rows(
+        &self,
+        key: &[u8],
+        record: &Record,
+        unaffected_tables: Vec<u32>,
+    ) -> Option<u64> {
+        let request = ChangedRowsRequest {
+            max_bytes: record.max_bytes(),
+            unaffected_tables,
+            ..self.request(record.checkpoint)
+        };
+        let response = self.ask_reader(request, record.step_timeout()).await?;
+        let test = RowTest {
+            sql: response.sql,
+            rows: response.rows,
+        };
+        if !test.sql.is_empty() {
+            let query = self.shared.origin.is_unaffected(self.group, key, &test);
+            let outcome = timeout(self.shared.settings.timeout, query).await;
+            matches!(outcome, Ok(Ok(true))).then_some(())?;
+        }
+        Some(response.position)
+    }
+
+    fn statement_name(&self) -> &str {
+        self.key.request.split('/').next().unwrap_or_default()
+    }
+
+    fn request(&self, since: Checkpoint) -> ChangedRowsRequest {
+        ChangedRowsRequest {
+            group: self.group.id.0,
+            statement: self.statement_name().to_owned(),
+            id: self.stamp.derivation,
+            term: since.term,
+            since: since.lsn,
+            ..ChangedRowsRequest::default()
+        }
+    }
+
+    /// `None` unless the response is complete.
     async fn ask_reader(
         &self,
         request: ChangedRowsRequest,
@@ -202,10 +283,14 @@ impl<'a> ResultLoad<'a> {
     ) -> Option<ChangedRowsResponse> {
         let view = Arc::clone(&self.shared.view.borrow());
         let reader = view.member(view.changes().reader?.node)?;
-        if reader.id == self.parts.me.get() {
-            return Some(self.parts.tracker.changed_rows(request).await);
-        }
-        let target = Target::of(reader, &self.parts.from);
-        get_changed_rows(&target, request, limit).await.ok()
+        let call = async {
+            if reader.id == self.parts.me.get() {
+                return Some(self.parts.tracker.changed_rows(request).await);
+            }
+            let target = Target::of(reader, &self.parts.from);
+            get_changed_rows(&target, request, limit).await.ok()
+        };
+        let response = timeout(limit, call).await.ok()?;
+        response.filter(|it| it.is_complete)
     }
 }

@@ -66,11 +66,13 @@ struct ResultLoad<'a> {
 }
 
 impl OriginState {
-    /// Loads result keys. An error affects only its own key, unless the server is unavailable.
+    /// Loads result keys, with `rewritten` in place of their statement if it is set. An error affects only its own key,
+    /// unless the server is unavailable.
     pub(in crate::origin::postgres) async fn load_results(
         &self,
         group: &CacheGroup,
         keys: &[Bytes],
+        rewritten: Option<&str>,
         on_row: &mut RowCallback<'_>,
     ) -> Result<(), PgError> {
         let sink = &RowSink::new(keys, on_row);
@@ -79,7 +81,11 @@ impl OriginState {
         self.count_requested(Route::Primary, numbers.len());
         let load = |number| async move {
             let key = key_set.keys(&[number]).remove(0);
-            let result = async { ResultLoad::new(self, group, &key)?.run(&key).await };
+            let result = async {
+                let mut load = ResultLoad::new(self, group, &key)?;
+                load.read.sql = rewritten.unwrap_or(load.read.sql);
+                load.run(&key, rewritten.is_some()).await
+            };
             (number, result.await)
         };
         let concurrency = CONCURRENCY.min(Speed::Slow.limit(self.execution_slots()));
@@ -153,7 +159,7 @@ impl<'a> ResultLoad<'a> {
         })
     }
 
-    async fn run(&self, key: &[u8]) -> Result<Bytes, PgError> {
+    async fn run(&self, key: &[u8], is_rewritten: bool) -> Result<Bytes, PgError> {
         let failed = |kind, message: String| {
             PgError::new(kind, format!("statement {}: {message}", self.read.name))
         };
@@ -188,7 +194,7 @@ impl<'a> ResultLoad<'a> {
         if let Some(zone) = zone {
             self.with_cache(|cache| cache.record_zone(zone));
         }
-        if output.size() > limit && self.key.stamp.is_some() {
+        if output.size() > limit && self.key.stamp.is_some() && !is_rewritten {
             self.with_cache(|cache| cache.record_oversize(key, output.size(), Instant::now()));
         }
         output.value.map_err(|_| too_large(self.max_bytes))

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
+use crate::statements::key_plan::KeyColumns;
 use crate::statements::roster::{Analysis, ColumnSet, Roster};
 use crate::statements::sharing::Budget;
 use crate::statements::{Derivation, Statements};
@@ -24,6 +25,9 @@ const ADMISSION_BURST: u64 = 16;
 
 /// How long the statements of an overloaded table stay withdrawn, while the stream catches up.
 const OVERLOAD_PAUSE_MS: u64 = 5_000;
+
+/// A dependency logs at most this many keys, so that a changed row costs little however many statements there are.
+const MAX_LOGGED_KEYS: usize = 8;
 
 /// The analyses or refusals of some statements, by name. One whose table is locked is absent.
 pub(super) type Outcomes = BTreeMap<String, Result<ResolvedGroup, String>>;
@@ -342,6 +346,7 @@ impl State {
         let (mut distinct, mut partitions) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<u32>>::new());
         let (mut read_by_id, mut live_ids) = (self.read_by_id.lock(), BTreeSet::new());
         let mut logged_by_id = BTreeMap::<u64, BTreeSet<String>>::new();
+        let mut keys_by_id = BTreeMap::<u64, BTreeSet<&KeyColumns>>::new();
         for (resolved, ids) in self.roster.extracted() {
             for (index, id) in bound_rules(resolved).zip(ids) {
                 let rule = &resolved.rules[index];
@@ -356,6 +361,9 @@ impl State {
                 if let Some(own) = rule.action.logged_columns() {
                     logged_by_id.entry(*id).or_default().extend(own.clone());
                 }
+                if let Some(own) = rule.action.logged_keys() {
+                    keys_by_id.entry(*id).or_default().extend(own);
+                }
             }
         }
         read_by_id.0.retain(|id, _| live_ids.contains(id));
@@ -364,7 +372,11 @@ impl State {
             // The extractor no longer recognizes a new partition by its shape once any rule names it.
             rule.relations = partitions[&table].iter().copied().collect();
             if let RuleAction::Version {
-                of, read, logged, ..
+                of,
+                read,
+                logged,
+                logged_keys,
+                ..
             } = &mut rule.action
             {
                 *of = DependencyId::Admitted(id);
@@ -372,6 +384,9 @@ impl State {
                     .clone()
                     .filter(|_| !self.reads_all_columns);
                 *logged = logged_by_id.get(&id).cloned();
+                let mut keys = Vec::from_iter(keys_by_id.get(&id).into_iter().flatten().copied());
+                keys.sort_by_key(|it| it.len());
+                *logged_keys = keys.into_iter().take(MAX_LOGGED_KEYS).cloned().collect();
             }
             rule
         });

@@ -24,6 +24,7 @@ use crate::origin::postgres::analysis::validate::sql_text::replace_parameters;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::sql_names::TableName;
 use crate::statements::derive::Refusal;
+use crate::statements::key_plan::KeyPlan;
 use crate::statements::syntax::references::References;
 use crate::statements::{Derivation, MAX_REASON_BYTES, Statements};
 use crate::task::boxed;
@@ -42,6 +43,7 @@ pub(super) struct Analysis {
     pub(super) derivation: Option<Arc<Derivation>>,
     /// Empty unless it is a single statement.
     pub(super) filters: Vec<TableFilter>,
+    pub(super) key_plan: Option<KeyPlan>,
 }
 
 /// Analyzes a group without running its queries. With `server`, a statement group omits the statements whose tables
@@ -111,6 +113,7 @@ pub(super) async fn analyze(
         objects,
         derivation,
         filters: Vec::new(),
+        key_plan: None,
     })
 }
 
@@ -177,6 +180,7 @@ fn analyze_statement(
         relations: derived.relations,
         derivation: Some(derived.derivation),
         filters: derived.filters,
+        key_plan: derived.key_plan,
     })
 }
 

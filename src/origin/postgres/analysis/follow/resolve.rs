@@ -28,6 +28,7 @@ use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::comparison::Comparison;
+use crate::statements::key_plan::SharedPlan;
 use crate::statements::row_filter::RowFilter;
 use crate::statements::sharing::Selectivity;
 use crate::statements::{Derivation, Statements};
@@ -51,6 +52,8 @@ pub(crate) struct ResolvedGroup {
     pub(crate) derivation: Option<Arc<Derivation>>,
     /// Empty unless it is a statement that can be revalidated.
     pub(crate) filters: RuleFilters,
+    /// Set for a statement with lookups. Its tables are in the order of `filters`.
+    pub(crate) key_plan: Option<Arc<SharedPlan>>,
     /// For each dependency of a single statement, with the columns that it had before it was [widened](Self::fit).
     selectivities: Vec<Selectivity>,
     mappings: Vec<Mapping>,
@@ -91,6 +94,8 @@ impl ResolvedGroup {
             problem: None,
             fingerprint: fingerprint::of(&catalog) ^ hash(analysis.derivation.as_deref()),
             derivation: analysis.derivation,
+            key_plan: (analysis.key_plan.filter(|_| !filters.is_empty()))
+                .map(|it| Arc::new(SharedPlan::new(it))),
             filters,
             selectivities: Vec::new(),
             mappings: analysis.rules.mappings,
@@ -211,15 +216,24 @@ fn set_read_columns(analysis: &mut Analysis) {
     }
 }
 
-/// Makes one rule of each table log its changes, if the statement has a selective filter. Returns their filters.
+/// Makes one rule of each table log its changes, if the statement has a selective filter or a key plan. Returns their
+/// filters.
 fn set_logged_columns(analysis: &mut Analysis) -> Option<RuleFilters> {
-    analysis.filters.iter().find(|it| it.is_selective)?;
-    let rules = &mut analysis.rules;
-    let filters = analysis.filters.drain(..).map(|filter| {
+    let is_selective = analysis.filters.iter().any(|it| it.is_selective);
+    let (rules, plan) = (&mut analysis.rules, analysis.key_plan.as_ref());
+    (is_selective || plan.is_some()).then_some(())?;
+    let filters = (analysis.filters.drain(..).enumerate()).map(|(table, filter)| {
         let index = rules.needs.iter().position(|it| it.table == filter.table)?;
-        if let RuleAction::Version { logged, .. } = &mut rules.rules[index].action {
+        if let RuleAction::Version {
+            logged,
+            logged_keys,
+            ..
+        } = &mut rules.rules[index].action
+        {
             let columns = filter.rows.iter().flat_map(|it| it.columns.keys().cloned());
-            *logged = Some(columns.collect());
+            *logged = is_selective.then(|| columns.collect());
+            let keys = plan.iter().flat_map(|it| &it.tables[table]);
+            *logged_keys = keys.map(|it| it.columns.clone()).collect();
         }
         Some((index, filter.rows))
     });

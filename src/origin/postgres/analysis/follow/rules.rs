@@ -271,6 +271,7 @@ fn version_action(derivation: &Derivation, index: usize, columns: &[String]) -> 
         columns: columns.iter().map(column).collect(),
         read: None,
         logged: None,
+        logged_keys: BTreeSet::new(),
     }
 }
 

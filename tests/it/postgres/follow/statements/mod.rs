@@ -7,6 +7,7 @@ mod degraded;
 mod generic_plans;
 mod init;
 mod isolation;
+mod joins;
 mod large;
 mod learning;
 mod literals;

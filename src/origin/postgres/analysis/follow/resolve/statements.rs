@@ -81,6 +81,7 @@ pub(crate) async fn resolve_statements(
         problem: None,
         derivation: Some(Arc::new(derivation)),
         filters: Arc::default(),
+        key_plan: None,
         selectivities: Vec::new(),
         mappings: Vec::new(),
         trees: Vec::new(),

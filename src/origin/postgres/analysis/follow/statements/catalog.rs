@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::ByName;
 use crate::origin::postgres::analysis::follow::catalog::{
-    Column, Generated, Kind, Relation, Relations,
+    Column, Generated, IdentityKind, Kind, Relation, Relations,
 };
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::error::{PgError, unavailable};
@@ -27,10 +27,16 @@ const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws d
     websearch_to_tsquery = <> < <= > >= + - || @@";
 
 /// The third column is whether a user has defined `=` for domains or built-in types. It might replace the built-in one.
+/// The last has the foreign keys that allow no NULL, as JSON.
 const DETAILS: &str = "SELECT c.oid, pg_catalog.pg_table_is_visible(c.oid), \
       EXISTS (SELECT FROM pg_catalog.pg_operator o WHERE o.oprname = '=' AND o.oid >= 16384 AND NOT EXISTS ( \
         SELECT FROM pg_catalog.pg_type t WHERE t.oid IN (o.oprleft, o.oprright) AND t.oid >= 16384 AND t.typtype <> 'd')), \
-      coalesce(a.names, '{}'), coalesce(a.types, '{}'), coalesce(a.declarations, '{}') \
+      coalesce(a.names, '{}'), coalesce(a.types, '{}'), coalesce(a.declarations, '{}'), \
+      pg_catalog.to_json(ARRAY(SELECT pg_catalog.json_build_array(r.names, \
+          (SELECT relname FROM pg_catalog.pg_class WHERE oid = k.confrelid)) \
+        FROM pg_catalog.pg_constraint k, LATERAL (SELECT pg_catalog.array_agg(attname), pg_catalog.bool_and(attnotnull) \
+          FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum = ANY(k.conkey)) AS r (names, is_required) \
+        WHERE k.conrelid = c.oid AND k.contype = 'f' AND k.convalidated AND r.is_required))::text \
     FROM pg_catalog.pg_class c, LATERAL ( \
       SELECT pg_catalog.array_agg(attname::text ORDER BY attnum), pg_catalog.array_agg(atttypid ORDER BY attnum), \
         pg_catalog.array_agg(pg_catalog.concat_ws(' COLLATE ', pg_catalog.format_type(atttypid, atttypmod), \
@@ -88,6 +94,8 @@ impl Catalog {
                     types: std::iter::zip(row.get::<_, Vec<String>>(3), row.get::<_, Vec<u32>>(4))
                         .collect(),
                     unique_keys: unique_keys(relation),
+                    identity_key: identity_key(relation),
+                    required_references: serde_json::from_str(row.get(6)).unwrap_or_default(),
                     definition: match definitions.get(&relation.oid) {
                         Some(text) => Some(text.clone()?),
                         None => None,
@@ -201,6 +209,18 @@ fn unique_keys(relation: &Relation) -> Vec<Vec<String>> {
         .collect();
     indexes.sort_by_key(|index| (!index.is_primary, &index.columns));
     indexes.iter().map(|index| index.columns.clone()).collect()
+}
+
+/// The fingerprint covers only this key. It does not extend to inheritance children.
+fn identity_key(relation: &Relation) -> Vec<String> {
+    let is_inherited = relation.kind == Kind::Table && !relation.children.is_empty();
+    let index = relation.indexes.iter().find(|it| match relation.identity {
+        IdentityKind::Default => it.is_primary,
+        IdentityKind::Index => it.is_identity,
+        IdentityKind::Full | IdentityKind::Nothing => false,
+    });
+    let index = index.filter(|it| it.is_usable && !is_inherited);
+    index.map(|it| it.columns.clone()).unwrap_or_default()
 }
 
 /// Applies parser code to each statement that is not refused, on a thread of its own. If the future is dropped, the

@@ -4,6 +4,7 @@ pub(super) mod advice;
 mod catalog;
 mod describe;
 pub(super) mod filters;
+mod key_plans;
 pub(super) mod learned;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use super::session::{OnLock, Session};
 use super::widening::{LoggedColumns, Planner, Stage, Widening};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::statements::derive::{self, Analysis, Refusal, Symbols};
+use crate::statements::key_plan::KeyPlan;
 use crate::statements::syntax::references::References;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS, Statements,
@@ -47,6 +49,8 @@ pub(super) struct DerivedGroup {
     pub(super) functions: Vec<u32>,
     /// One for each table of each accepted statement.
     pub(super) filters: Vec<TableFilter>,
+    /// Set only for a group of one statement. Its tables are in the order of `filters`.
+    pub(super) key_plan: Option<KeyPlan>,
 }
 
 impl DerivedGroup {
@@ -218,7 +222,7 @@ impl Batch {
     ) -> DerivedGroup {
         let (mut dependencies, mut read_oids, mut functions) =
             (Vec::new(), BTreeSet::new(), Vec::new());
-        let mut filters = Vec::new();
+        let (mut filters, mut key_plan) = (Vec::new(), None);
         let statements = names.iter().map(|name| {
             let checked = self.statements[*name].as_ref();
             let (described, analysis) =
@@ -233,6 +237,10 @@ impl Batch {
             for own in used.chunk_by(|left, right| left.0 == right.0) {
                 let columns = own.iter().flat_map(|(_, it, _)| &it.columns).collect();
                 filters.push(self.filter(analysis, own[0].0, &columns));
+            }
+            if names.len() == 1 {
+                let tables: Vec<u32> = filters.iter().map(|it| it.table).collect();
+                key_plan = self.key_plan(analysis, &tables);
             }
             let bindings = used
                 .into_iter()
@@ -266,6 +274,7 @@ impl Batch {
             read_oids,
             functions,
             filters,
+            key_plan,
         }
     }
 }

@@ -75,5 +75,6 @@ SELECT pg_catalog.json_build_object(
   'types', (SELECT pg_catalog.json_object_agg(oid, types.*) FROM types),
   'casts', (SELECT pg_catalog.json_agg(casts.*) FROM casts),
   'mutable', ARRAY(SELECT oid FROM functions WHERE NOT is_allowed),
+  'set_returning', ARRAY(SELECT oid FROM functions WHERE proretset),
   'replaceable', (SELECT coalesce(pg_catalog.json_object_agg(oid, proretset), '{}') FROM functions WHERE is_replaceable)
 )::text
