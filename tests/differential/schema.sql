@@ -20,6 +20,13 @@ CREATE TABLE typed (
     nick text COLLATE caseless, token uuid, born date, seen timestamp
 );
 
+-- For joins.py. The columns without a foreign key often refer to no row.
+CREATE TABLE person (id int PRIMARY KEY, score int);
+CREATE TABLE draft (id text PRIMARY KEY, score int, author smallint);
+CREATE TABLE document (id bigint PRIMARY KEY, score int, owner int NOT NULL REFERENCES person, draft text, parent int);
+CREATE TABLE caption (document int, folder int, score int, PRIMARY KEY (folder, document));
+CREATE TABLE entry (id int PRIMARY KEY, folder int, document int NOT NULL REFERENCES document, draft varchar(9));
+
 -- Makes only gcache's loads slow. Its argument keeps the planner from evaluating it.
 CREATE FUNCTION delay(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
     PERFORM pg_sleep(0.012) WHERE current_setting('application_name') LIKE 'gcache%';
