@@ -285,7 +285,7 @@ bench-follow *ARGS: dist-binary
 bench-isolation: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- isolation
 
-# Measure statement groups under three applications; ARGS select parts: oscar, machina, vendure, obsolete, hits, learning, setup or unfavorable
+# Measure statement groups under three applications; ARGS select parts: oscar, machina, vendure, obsolete, joins, hits, learning, setup or unfavorable
 [group("benchmarks")]
 bench-statements *ARGS: dist-binary
     bench/statements/run "{{ dist_executable }}" "$@"

@@ -79,3 +79,5 @@ class Application:
     show: Callable[[int], Request]
     writes: list[Write]
     supports_cachalot: bool
+    # Whether the background writer pauses until the checks, so that only the trace's requests write.
+    writes_only_in_checks: bool = False

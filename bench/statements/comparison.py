@@ -17,6 +17,11 @@ CHECKS = {
     "different": "Responses that differ from those without a cache",
     "stale": "Responses that miss an earlier commit",
 }
+# By the counters of `joins.reloads`.
+IDENTICAL = {
+    "identical_reloads": "Reloads with identical rows, share of reads",
+    "identical_uncached": "Uncached reads with identical rows, share of reads",
+}
 
 
 def database_ms(result: Result) -> float:
@@ -36,6 +41,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         return 1 - database_ms(result) / database_ms(results[baseline]) if is_comparable else None
 
     saved, counters = saving("direct"), result.hook_counters
+    reads = max(1, sum(counters.get(counter, 0) for counter in ("hits", "misses", "uncached")))
     has_ceiling = "ceiling" in results and side.cache and not side.is_prepared and side.hook_mode == "serve"
     limit = ceiling(results["ceiling"]) if has_ceiling else None
     shares = {
@@ -61,6 +67,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
             f"Hook's `{counter}`": f"{counters[counter] / count:.2f}" if counters else ""
             for counter in ("hits", "misses", "uncached", "errors")
         },
+        **{row: f"{counters[key] / reads:.1%}" if key in counters else "" for key, row in IDENTICAL.items()},
         "Measured round trip, ms": f"{result.round_trip_ms:.2f}" if result.round_trip_ms else "",
         "Requests per second": f"{count / result.seconds:.1f}",
         **{row: f"{result.wrong[check]} of {result.checked[check]}" for check, row in CHECKS.items()},

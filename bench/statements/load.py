@@ -27,6 +27,7 @@ class Writer:
         self, application: Application, commit: Callable[[str], object], seed: int, first_number: int = FIRST_NUMBER
     ) -> None:
         self._application, self._commit = application, commit
+        self.is_concurrent = not application.writes_only_in_checks
         self._rng, self._numbers = random.Random(f"writer {seed}"), itertools.count(first_number)
         # By subject and pattern. The inner dictionaries are replaced, never changed, because clients read them.
         self.committed: dict[int | None, dict[str, int]] = {}
@@ -107,7 +108,7 @@ class Load:
                 sent.append(clients.submit(send, free.get(), request))
                 latest[visitor] = sent[-1]
                 self._played += 1
-                if self._played % REQUESTS_PER_BACKGROUND_WRITE == 0:
+                if self.writer.is_concurrent and self._played % REQUESTS_PER_BACKGROUND_WRITE == 0:
                     writes.append(background.submit(self.writer.write_next))
         for write in writes:
             write.result()

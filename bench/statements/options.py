@@ -36,6 +36,8 @@ SIDES = {
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
 }
+# The defaults when `joins` is the only part. Its requests are short, so it needs more of them.
+JOINS_DEFAULTS = {"sides": "direct,ceiling,prepared,cachalot,learn", "warmup": 3000, "requests": 2000}
 
 
 @dataclass(frozen=True)
@@ -60,13 +62,14 @@ class Options:
 
 
 def parse(default_parts: list[str]) -> Options:
-    all_parts = [*default_parts, "hits"]
+    all_parts = [*default_parts, "joins", "hits"]
     description = "Measures statement groups under unmodified applications, and with a cache full of obsolete results."
     parser = argparse.ArgumentParser("bench/statements/run", description=description)
     parser.epilog = "More parts run only when named, with their own options: GCACHE learning|setup|unfavorable --help"
+    parser.epilog += f". Alone, joins defaults to {' '.join(f'--{name} {it}' for name, it in JOINS_DEFAULTS.items())}"
     add = parser.add_argument
     add("gcache", type=Path, help="gcache executable")
-    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all but hits)")
+    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all but joins and hits)")
     add("--sides", default=",".join(SIDES), help="comma-separated sides (%(default)s)")
     add("--requests", type=int, default=1000, help="measured requests per side (%(default)s)")
     add("--warmup", type=int, help="requests before the measurement (until the hit ratio is steady)")
@@ -83,6 +86,8 @@ def parse(default_parts: list[str]) -> Options:
     add("--live", type=float, default=0.5, help="obsolete: share of the small cache with live values (%(default)s)")
     add("--details", type=Path, help="directory for per-statement tables and logs (target/bench-statements)")
     add("--out", type=Path, help="report file (report.md in that directory)")
+    if parser.parse_intermixed_args().parts == ["joins"]:
+        parser.set_defaults(**JOINS_DEFAULTS)
     given = parser.parse_intermixed_args()
     if (pages := vars(given).pop("pages")) is not None:
         given.warmup, given.requests, given.record = pages // 2, pages - pages // 2, pages // 4
