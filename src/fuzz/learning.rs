@@ -71,7 +71,7 @@ fn assert_confined(sql: &str, schema: &Schema) {
             .map(|(name, _)| (name.clone(), 0))
             .collect(),
         unique_keys: Vec::new(),
-        identity_key: Vec::new(),
+        primary_key: Vec::new(),
         required_references: Vec::new(),
         definition: None,
     });

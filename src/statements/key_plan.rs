@@ -17,8 +17,21 @@ pub(crate) const SETTLED_TERMS_VERSION: u32 = 22;
 /// The size of a hash in the log.
 const HASH_BYTES: usize = size_of::<u64>();
 
-/// The names of the columns of a key, in ascending order. Every change of a table has the key without columns.
-pub(crate) type KeyColumns = Vec<String>;
+/// The columns of a key, and the changes for which it is logged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyColumns {
+    /// In ascending order. Every row has the key without columns.
+    pub(crate) names: Vec<String>,
+    /// If set, an update that provably keeps these columns is not logged.
+    pub(crate) guard: Option<Vec<String>>,
+}
+
+impl KeyColumns {
+    pub(crate) fn new(names: Vec<String>) -> Self {
+        Self { names, guard: None }
+    }
+}
 
 /// What the log records about a key besides its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +40,8 @@ pub(crate) enum KeyEvent {
     Added,
     /// A row has lost some value.
     Removed,
+    /// A row that had NULL in the key was updated or deleted.
+    Null,
     /// The stream lacks the old or the new value.
     Unknown,
 }
@@ -36,8 +51,11 @@ pub(crate) enum KeyEvent {
 pub(crate) struct KeyDigest(pub(crate) u64);
 
 impl KeyDigest {
-    pub(crate) fn new(columns: &[String]) -> Self {
-        (columns.iter()).fold(Self(0), |digest, name| digest.with(name))
+    pub(crate) fn new(columns: &KeyColumns) -> Self {
+        let guard = columns.guard.iter().flatten().map(String::as_str);
+        let separator = columns.guard.as_ref().map(|_| "\0guard");
+        let names = columns.names.iter().map(String::as_str);
+        (names.chain(separator).chain(guard)).fold(Self(0), Self::with)
     }
 
     /// Adds the text output of the next column.

@@ -57,11 +57,6 @@ BUGS = {
     "ignoring a filter on a joined table": (f"{LEFT} WHERE r.score = $1 ORDER BY e.id", "draft", "ref"),
     "ignoring a filter in an inner join": (f"{INNER} AND r.score = $1 ORDER BY e.id", "draft", "ref"),
     "ignoring the order by a joined column": (f"{LEFT} ORDER BY 4, 1 LIMIT $1", "draft", "ref"),
-    "ignoring the order by a whole row": (
-        f"{LEFT} ORDER BY 5, 1 LIMIT $1".replace("score", "score, r"),
-        "draft",
-        "ref",
-    ),
     "ignoring a window": (
         f"sum(r.score) OVER (), {LEFT} ORDER BY e.id LIMIT $1",
         "draft",
@@ -90,13 +85,16 @@ BUGS = {
         "person",
         "key",
     ),
+    "ignoring an update that moves a row into a result": (f"e.id AS row, {LEFT} {LIST}", "entry", "row"),
     "ignoring the old key of an update": (f"{LEFT} {LIST}", "draft", "ref"),
     "ignoring the new key of an update": (f"{LEFT} {LIST}", "draft", "ref"),
 }
 # These expose no bug, but must stay correct.
 OTHERS = [
+    f"{LEFT} ORDER BY 5, 1 LIMIT $1".replace("score", "score, r"),
     f"DISTINCT e.document, d.* {DOCUMENT} WHERE e.folder = $1 ORDER BY 1 LIMIT 3",
     "* FROM document x LEFT JOIN document u ON u.id = x.parent WHERE x.owner = $1 ORDER BY x.id",
+    "* FROM document x LEFT JOIN person p ON p.id = x.owner WHERE x.score >= $1 ORDER BY x.parent, 1 LIMIT 3 OFFSET 1",
     "* FROM (SELECT * FROM entry ORDER BY id LIMIT $1) e LEFT JOIN draft r ON r.id = e.draft ORDER BY 1",
     f"e.id, d.id, (SELECT count(*) FROM person WHERE score = d.score) AS n {DOCUMENT} {LIST}",
 ]
@@ -144,7 +142,7 @@ class Writer:
                 return self.apply("person", owner, None)
         if number % 12 == 2 and (owner := self.deleted_owner) and (owner["id"],) not in self.rows["person"]:
             return self.apply("person", None, owner)
-        tables = self.random.choices(list(TABLES), [3, 6, 3, 1, 1], k=self.random.choice([1, 1, 1, 1, 2, 3]))
+        tables = self.random.choices(list(TABLES), [3, 6, 4, 1, 2], k=self.random.choice([1, 1, 1, 1, 2, 3]))
         return "; ".join(self.change(it, keeps_constraints=number < FIRST_VIOLATION) for it in tables)
 
     def change(self, table, *, keeps_constraints, may_replace=True):
@@ -156,7 +154,9 @@ class Writer:
             if old and random.random() < 0.2:
                 new = None
             elif old:
-                names = random.sample(list(columns), 2)
+                names = random.sample(list(columns), random.choice([1, 1, 2]))
+                # Only these keys can change without a violation.
+                names += ["id"] * (table == "draft" and random.random() < 0.5)
                 new = old | {name: random.choice(columns[name]) for name in names}
             changed = {it: row for it, row in rows.items() if it != key}
             changed |= {tuple(new.values())[:width]: new} if new else {}
@@ -206,6 +206,9 @@ def check(site, seed):
     writer = Writer(random)
     database.execute("SET session_replication_role = replica")
     database.execute(writer.populate())
+    for table in TABLES:
+        identity = random.choice(["DEFAULT", "FULL"])
+        database.execute(f"ALTER TABLE {table} REPLICA IDENTITY {identity}")
     reads = list(prepare(site, group, listed))
     counts, results = Counter(joined=len(reads)), compare(site, group, listed, reads, "now")
     with ThreadPoolExecutor(1) as pool:

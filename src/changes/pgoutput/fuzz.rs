@@ -10,6 +10,7 @@ use crate::hash::MAX_KEY_BYTES;
 use crate::ids::GroupId;
 use crate::keys::{KeyFormat, check_formats, parts};
 use crate::property::{Property, take, texts};
+use crate::statements::key_plan::KeyColumns;
 
 pub(crate) const PROPERTIES: &[Property] = &[
     Property {
@@ -77,7 +78,14 @@ fn extractor() -> Extractor {
                 columns: Vec::new(),
                 read: Some(["a".to_owned()].into()),
                 logged: Some(["a".to_owned()].into()),
-                logged_keys: [Vec::new(), vec!["a".to_owned()]].into(),
+                logged_keys: [
+                    KeyColumns::new(vec!["a".to_owned()]),
+                    KeyColumns {
+                        names: Vec::new(),
+                        guard: Some(vec!["b".to_owned()]),
+                    },
+                ]
+                .into(),
             },
         ),
         rule(2, RuleAction::Key { columns: number }),

@@ -49,12 +49,8 @@ pub(super) fn from_row(
 }
 
 /// Whether the row is an update that provably keeps the values of all compared columns.
-pub(super) fn is_unaffected(row: &Row, plan: &Plan, columns: &Columns) -> bool {
-    let Some(compared) = columns
-        .compared
-        .as_ref()
-        .filter(|_| row.operation == Operation::Update)
-    else {
+pub(super) fn is_unaffected(row: &Row, plan: &Plan, compared: Option<&[u16]>) -> bool {
+    let Some(compared) = compared.filter(|_| row.operation == Operation::Update) else {
         return false;
     };
     let is_whole = |tuple: &Tuple| tuple.column_count.map(usize::from) == Some(plan.column_count);

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::encoding::Encoding;
+use super::keys::is_unaffected;
 use super::relations::{Logged, LoggedKey, Plan};
 use super::row::{Operation, Row, Tuple, Value};
 use crate::statements::key_plan::{KeyDigest, KeyEvent};
@@ -44,7 +45,14 @@ impl<'a> Change<'a> {
         let mut hashes = Vec::new();
         let mut add = |digest: KeyDigest| hashes.extend(digest.0.to_le_bytes());
         for key in keys {
-            match self.key_versions(key) {
+            if is_unaffected(self.row, self.plan, key.guard.as_deref()) {
+                continue;
+            }
+            let versions = self.key_versions(key);
+            if matches!(versions, Ok([None, _])) && self.row.operation != Operation::Insert {
+                add(key.digest.of_event(KeyEvent::Null));
+            }
+            match versions {
                 Ok([old, new]) if old == new => new.into_iter().for_each(&mut add),
                 Ok([old, new]) => {
                     for (version, event) in [(old, KeyEvent::Removed), (new, KeyEvent::Added)] {

@@ -255,7 +255,11 @@ impl Extractor {
             let (scope, group) = (*scope, scope.group);
             let keys = match target {
                 Target::Columns(columns)
-                    if keys::is_unaffected(self.decoder.row(), plan, columns) =>
+                    if keys::is_unaffected(
+                        self.decoder.row(),
+                        plan,
+                        columns.compared.as_deref(),
+                    ) =>
                 {
                     is_ignored = true;
                     continue;

@@ -7,7 +7,7 @@ use super::error::DecodeError;
 use super::message::{Column, Relation};
 use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, Shape, TableRule};
 use crate::ids::GroupId;
-use crate::statements::key_plan::KeyDigest;
+use crate::statements::key_plan::{KeyColumns, KeyDigest};
 use crate::topology::model::follow::ResetReason;
 
 /// Memory limit for table descriptions: enough for 50,000 partitions of 25 columns.
@@ -68,6 +68,8 @@ pub(super) struct LoggedKey {
     pub(super) digest: KeyDigest,
     /// The index of each column. `None` if the stream lacks one.
     pub(super) columns: Option<Vec<u16>>,
+    /// As [`Columns::compared`].
+    pub(super) guard: Option<Vec<u16>>,
     /// Whether all are in the replica identity.
     pub(super) is_identity: bool,
 }
@@ -171,8 +173,9 @@ impl Relations {
                 captured.extend(columns.compared.iter().flatten());
                 let logged = columns.logged.iter().flat_map(|it| &it.columns);
                 captured.extend(logged.map(|(index, _)| index));
-                let keys = columns.logged_keys.iter().flat_map(|it| &it.columns);
-                captured.extend(keys.flatten());
+                for key in &columns.logged_keys {
+                    captured.extend(key.columns.iter().chain(&key.guard).flatten());
+                }
             }
         }
         captured.sort_unstable();
@@ -244,10 +247,10 @@ fn target(action: &RuleAction, description: &[Column]) -> Target {
         mapping,
         dependency,
         is_identity,
-        compared: compared(action, description),
+        compared: (action.read_columns()).and_then(|it| compared(it, description)),
         logged: logged(action, description),
         logged_keys: (action.logged_keys().into_iter().flatten())
-            .map(|names| logged_key(names, description))
+            .map(|key| logged_key(key, description))
             .collect(),
     })
 }
@@ -258,10 +261,11 @@ fn find<'a>(description: &'a [Column], name: &str) -> Option<(u16, &'a Column)> 
     described.find(|(_, column)| *column.name == *name.as_bytes())
 }
 
-fn logged_key(names: &[String], description: &[Column]) -> LoggedKey {
-    let columns = || names.iter().map(|name| find(description, name));
+fn logged_key(key: &KeyColumns, description: &[Column]) -> LoggedKey {
+    let columns = || key.names.iter().map(|name| find(description, name));
     LoggedKey {
-        digest: KeyDigest::new(names),
+        digest: KeyDigest::new(key),
+        guard: (key.guard.as_ref()).and_then(|it| compared(it, description)),
         columns: columns().map(|it| Some(it?.0)).collect(),
         is_identity: columns().all(|it| it.is_some_and(|(_, column)| column.is_identity)),
     }
@@ -282,8 +286,11 @@ fn logged(action: &RuleAction, description: &[Column]) -> Option<Logged> {
 
 /// The stream shows whether an update has changed a column only if that is in the replica identity. It omits a
 /// generated column, whose inputs are unknown.
-fn compared(action: &RuleAction, description: &[Column]) -> Option<Vec<u16>> {
-    let indexes = action.read_columns()?.iter().map(|name| {
+fn compared<'a>(
+    names: impl IntoIterator<Item = &'a String>,
+    description: &[Column],
+) -> Option<Vec<u16>> {
+    let indexes = names.into_iter().map(|name| {
         let (index, column) = find(description, name)?;
         column.is_identity.then_some(index)
     });

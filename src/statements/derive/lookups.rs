@@ -3,18 +3,20 @@
 //!
 //! docs/internals/change-stream.md has the rule and its argument.
 
+mod uses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops;
 
 use pg_query::NodeEnum;
-use pg_query::protobuf::a_const::Val;
 use pg_query::protobuf::{AExprKind, BoolExprType, JoinExpr, JoinType, SelectStmt};
 
+use self::uses::OwnTable;
 use super::scope::{Operand, Scope};
 use super::{Walker, child, names};
 use crate::sql_lexer::tokenize;
 use crate::statements::ValueType;
-use crate::statements::key_plan::{KeyEvent, KeyValues, OuterJoins, WatchedKey};
+use crate::statements::key_plan::{KeyColumns, KeyEvent, KeyValues, OuterJoins, WatchedKey};
 
 /// The depth of a statement's outermost query.
 const TOP_LEVEL: usize = 1;
@@ -32,7 +34,19 @@ pub(crate) struct Lookups {
     pub(crate) width: usize,
     /// By occurrence.
     pub(crate) keys: BTreeMap<usize, WatchedKey>,
+    /// By occurrence, the other tables whose key is in the output.
+    pub(crate) guards: BTreeMap<usize, Guard>,
+    /// The occurrences whose primary key must remain unique.
+    pub(crate) unique: Vec<usize>,
     pub(crate) outer_joins: Option<OuterJoins>,
+}
+
+/// An update that keeps some columns of a row affects only the results that contain the row.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    /// Those that decide whether the row qualifies, and its position.
+    pub(crate) columns: Vec<String>,
+    pub(crate) row: WatchedKey,
 }
 
 /// What the walk has seen of the outermost query's joins.
@@ -46,13 +60,13 @@ pub(super) struct Joins {
     pub(super) has_set_call: bool,
     /// Whether the joins are anything but a chain of inner and left joins with `ON`.
     is_irregular: bool,
+    tables: Vec<OwnTable>,
     candidates: Vec<Candidate>,
 }
 
 /// A table that is joined by all columns of a unique key.
 struct Candidate {
-    occurrence: usize,
-    name: String,
+    table: OwnTable,
     /// The offset of the table's name in the SQL.
     location: usize,
     is_inner: bool,
@@ -61,8 +75,7 @@ struct Candidate {
     has_other_conditions: bool,
     /// Whether constraints promise a match for every row. That is only a hint, because a superuser can bypass them.
     expects_match: bool,
-    /// Whether the statement would be withdrawn if the key ceased to be unique.
-    is_watched: bool,
+    is_primary_key: bool,
     /// The mentions of its `ON`.
     mentions: ops::Range<usize>,
 }
@@ -72,6 +85,17 @@ impl Walker<'_> {
     pub(super) fn note_select_list(&mut self, first_mention: usize) {
         if self.depth == TOP_LEVEL {
             self.joins.selected = first_mention..self.joins.mentions.len();
+        }
+    }
+
+    /// Records an item of `FROM` that has this name and these occurrences.
+    pub(super) fn note_range(&mut self, name: Option<&String>, occurrences: ops::Range<usize>) {
+        if let Some(name) = name.cloned()
+            && occurrences.len() == 1
+            && self.is_own_table(occurrences.start)
+        {
+            let occurrence = occurrences.start;
+            self.joins.tables.push(OwnTable { occurrence, name });
         }
     }
 
@@ -132,15 +156,14 @@ impl Walker<'_> {
         let is_required = (referrer.required_references.iter()).any(|(columns, target)| {
             *target == relation.name && referring == Some(columns.iter().collect())
         });
-        let alias = table.alias.as_ref().map(|it| &it.aliasname);
+        let mut tables = self.joins.tables.iter();
         Some(Candidate {
-            occurrence,
-            name: alias.unwrap_or(&table.relname).clone(),
+            table: tables.find(|it| it.occurrence == occurrence)?.clone(),
             location: usize::try_from(table.location).ok()?,
             is_inner: join.jointype() == JoinType::JoinInner,
             has_other_conditions: terms.len() > key.len(),
             expects_match: is_required && self.is_own_table(source),
-            is_watched: unique == relation.identity_key.iter().collect(),
+            is_primary_key: unique == relation.primary_key.iter().collect(),
             key,
             mentions: first_mention..self.joins.mentions.len(),
         })
@@ -161,8 +184,7 @@ impl Walker<'_> {
         let is_equality = it.kind() == AExprKind::AexprOp
             && names(&it.name) == ["="]
             && self.type_of(left).compares_by_text(self.type_of(right))
-            // A result has dates in the session's style.
-            && self.type_of(left) != ValueType::Date;
+            && is_key_type(self.type_of(left));
         let mut sides = [source_of(left)?, source_of(right)?];
         sides.sort_by_key(|it| it.0 != occurrence);
         let [own, other] = sides;
@@ -182,24 +204,24 @@ impl Walker<'_> {
             width: outputs.len(),
             ..Lookups::default()
         };
-        // The mentions in the conditions of the joins that can neither add nor remove a row that matters.
-        let (mut neutral, mut rewritten) = (BTreeSet::new(), Vec::new());
+        if !is_plain {
+            return lookups;
+        }
+        // By mention, the occurrence whose join has it, if that join can neither add nor remove a row that matters.
+        let (mut neutral, mut rewritten) = (BTreeMap::new(), Vec::new());
         // Only a later join can refer to an earlier one.
-        for join in joins.candidates.iter().rev().filter(|_| is_plain) {
-            let mut mentions = joins.mentions.iter().enumerate().skip(join.mentions.end);
-            let is_used = mentions.any(|(index, parts)| {
-                self.may_refer_to(join, parts)
-                    && !(joins.selected.contains(&index) || neutral.contains(&index))
-            });
-            if is_used || self.is_sorted_by(join, query, outputs) {
+        for join in joins.candidates.iter().rev() {
+            let occurrence = join.table.occurrence;
+            let ignored = |index| index < join.mentions.end || neutral.contains_key(&index);
+            if self.qualifying_columns(&join.table, query, outputs, ignored) != Some([].into()) {
                 continue;
             }
-            let matches = positions(outputs, join.key.iter().map(|it| (join.occurrence, it.0)));
+            let matches = positions(outputs, join.key.iter().map(|it| (occurrence, it.0)));
             let key_output = matches.as_ref().map(|it| it[0]).filter(|_| {
                 join.is_inner && join.expects_match && !has_offset && !join.has_other_conditions
             });
             let is_outer = !join.is_inner || key_output.is_some();
-            let is_neutral = is_outer && (join.is_watched || !has_offset);
+            let is_neutral = is_outer && (join.is_primary_key || !has_offset);
             // Under another condition, an update can give a row its match.
             let values = match positions(outputs, join.key.iter().map(|it| it.1)) {
                 _ if join.has_other_conditions && !is_neutral => None,
@@ -207,14 +229,13 @@ impl Walker<'_> {
                 None => (matches.filter(|_| !join.has_other_conditions)).map(KeyValues::Matches),
             };
             if is_neutral {
-                neutral.extend(join.mentions.clone());
+                neutral.extend(join.mentions.clone().map(|it| (it, occurrence)));
+                lookups.unique.extend(has_offset.then_some(occurrence));
             }
             let Some(values) = values else { continue };
             rewritten.extend(key_output.map(|output| (join.location, output)));
-            let relation = &self.relations[self.occurrences[join.occurrence]];
-            let columns = join.key.iter().map(|it| relation.columns[it.0].0.clone());
             let key = WatchedKey {
-                columns: columns.collect(),
+                columns: KeyColumns::new(self.names_of(occurrence, join.key.iter().map(|it| it.0))),
                 values,
                 events: match (is_neutral, has_offset) {
                     (true, _) => Vec::new(),
@@ -222,7 +243,21 @@ impl Walker<'_> {
                     (false, true) => vec![KeyEvent::Added, KeyEvent::Removed],
                 },
             };
-            lookups.keys.insert(join.occurrence, key);
+            lookups.keys.insert(occurrence, key);
+        }
+        for table in &joins.tables {
+            let ignored = |index| {
+                neutral
+                    .get(&index)
+                    .is_some_and(|it| *it != table.occurrence)
+            };
+            if !lookups.keys.contains_key(&table.occurrence)
+                && let Some(row) = self.output_key(table.occurrence, outputs)
+                && let Some(columns) = self.qualifying_columns(table, query, outputs, ignored)
+            {
+                let columns = self.names_of(table.occurrence, columns.into_iter());
+                (lookups.guards).insert(table.occurrence, Guard { columns, row });
+            }
         }
         let (locations, key_outputs): (Vec<_>, Vec<_>) = rewritten.into_iter().unzip();
         lookups.outer_joins = (!locations.is_empty()).then(|| OuterJoins {
@@ -232,54 +267,33 @@ impl Walker<'_> {
         lookups
     }
 
-    /// Ignores scopes, so it can only be true too often. A lone `*` is not counted, because it only selects columns.
-    fn may_refer_to(&self, join: &Candidate, parts: &[String]) -> bool {
-        let columns = &self.relations[self.occurrences[join.occurrence]].columns;
-        match parts {
-            [name] => *name == join.name || columns.iter().any(|it| it.0 == *name),
-            [qualifiers @ .., _] => qualifiers.contains(&join.name),
-            [] => true,
-        }
-    }
-
-    /// Whether `ORDER BY` has the name or the position of an output column that may depend on the join.
-    fn is_sorted_by(&self, join: &Candidate, query: &SelectStmt, outputs: &Outputs) -> bool {
-        let targets = (query.target_list.iter()).filter_map(|it| match &it.node {
-            Some(NodeEnum::ResTarget(target)) => child(&target.val),
-            _ => None,
-        });
-        let columns = &self.relations[self.occurrences[join.occurrence]].columns;
-        // Any other reference may be a whole row, a call or an unresolved name, whose output has no operand.
-        let plain = targets.filter(|target| match target {
-            NodeEnum::ColumnRef(it) => match names(&it.fields)[..] {
-                [table, name] => {
-                    table == join.name && (name.is_empty() || columns.iter().any(|it| it.0 == name))
-                }
-                _ => false,
-            },
-            _ => false,
-        });
-        let selected = self.joins.mentions[self.joins.selected.clone()].iter();
-        let is_in_expression =
-            selected.filter(|it| self.may_refer_to(join, it)).count() > plain.count();
-        let mut dependent = (1..).zip(outputs).filter(|(_, (_, operand))| {
-            (operand.and_then(source_of)).map_or(is_in_expression, |it| it.0 == join.occurrence)
-        });
-        dependent.any(|(position, (name, _))| {
-            query.sort_clause.iter().any(|item| {
-                let Some(NodeEnum::SortBy(item)) = &item.node else {
-                    return true;
-                };
-                match child(&item.node) {
-                    Some(NodeEnum::AConst(it)) => {
-                        !matches!(&it.val, Some(Val::Ival(number)) if number.ival != position)
-                    }
-                    Some(NodeEnum::ColumnRef(it)) => names(&it.fields) == [name.as_str()],
-                    _ => false,
-                }
+    /// A unique key of the occurrence whose columns are all in the output.
+    fn output_key(&self, occurrence: usize, outputs: &Outputs) -> Option<WatchedKey> {
+        let relation = &self.relations[self.occurrences[occurrence]];
+        let index = |name: &String| {
+            (relation.columns.iter()).position(|it| it.0 == *name && is_key_type(it.1))
+        };
+        relation.unique_keys.iter().find_map(|key| {
+            let names = Vec::from_iter(BTreeSet::from_iter(key.iter().cloned()));
+            let columns: Vec<usize> = names.iter().map(index).collect::<Option<_>>()?;
+            let found = positions(outputs, columns.into_iter().map(|it| (occurrence, it)))?;
+            Some(WatchedKey {
+                columns: KeyColumns::new(names),
+                values: KeyValues::References(found),
+                events: vec![KeyEvent::Null],
             })
         })
     }
+
+    fn names_of(&self, occurrence: usize, columns: impl Iterator<Item = usize>) -> Vec<String> {
+        let relation = &self.relations[self.occurrences[occurrence]];
+        columns.map(|it| relation.columns[it].0.clone()).collect()
+    }
+}
+
+/// Whether a value has the same text in a result and in the WAL. A result has dates in the session's style.
+fn is_key_type(it: ValueType) -> bool {
+    it.compares_by_text(it) && it != ValueType::Date
 }
 
 /// The operands of a condition's outermost `AND`.

@@ -67,8 +67,8 @@ pub(crate) struct Relation {
     pub(crate) types: Vec<(String, u32)>,
     /// The column names of each unique key, the primary key first.
     pub(crate) unique_keys: Vec<Vec<String>>,
-    /// The unique key that is its replica identity, and holds for all its rows. Empty if there is none.
-    pub(crate) identity_key: Vec<String>,
+    /// Empty unless it has a primary key that holds for all its rows.
+    pub(crate) primary_key: Vec<String>,
     /// The columns of each foreign key that allows no NULL, with the name of its target.
     pub(crate) required_references: Vec<(Vec<String>, String)>,
     /// The query of a view.

@@ -226,6 +226,9 @@ impl Walker<'_> {
                 ..range.renamed(&names(colnames))
             };
         }
+        if matches!(item, Some(NodeEnum::RangeVar(_))) {
+            self.note_range(range.name.as_ref(), first..self.occurrences.len());
+        }
         Ok(vec![range.into()])
     }
 

@@ -4,7 +4,7 @@ use super::super::{Relation, Symbols, derive};
 use super::Lookups;
 use crate::statements::{ParameterType, ValueType};
 
-/// `e.d` and `d.p` are foreign keys without NULL. Only the replica identity of `f` is not its key.
+/// `e.d` and `d.p` are foreign keys without NULL. Only the key of `f` is not a primary key.
 fn lookups(sql: &str) -> Lookups {
     let table = |name: &str, columns: &[&str], reference: Option<&str>| Relation {
         schema: "public".into(),
@@ -13,7 +13,7 @@ fn lookups(sql: &str) -> Lookups {
         columns: (columns.iter().map(|it| ((*it).into(), ValueType::Integer))).collect(),
         types: columns.iter().map(|it| ((*it).into(), 23)).collect(),
         unique_keys: vec![vec!["id".into()]],
-        identity_key: Vec::from_iter((name != "f").then(|| "id".into())),
+        primary_key: Vec::from_iter((name != "f").then(|| "id".into())),
         required_references: Vec::from_iter(reference.map(|it| (vec![it.into()], it.into()))),
         ..Relation::default()
     };
@@ -126,6 +126,32 @@ fn a_table_that_can_affect_which_rows_qualify_or_their_order_is_no_lookup() {
         "SELECT * FROM e LEFT JOIN r (y, id) ON r.id = e.r".into(),
     ] {
         assert_eq!(summary(&sql), "", "{sql}");
+    }
+}
+
+#[test]
+fn any_other_table_is_guarded_by_the_columns_that_select_and_order_its_rows() {
+    for (sql, expected) in [
+        (format!("SELECT * {LEFT}"), "0 []"),
+        (
+            format!("SELECT * {LEFT} WHERE e.d > $1 ORDER BY 4 OFFSET 1"),
+            "0 [d, inner]",
+        ),
+        (format!("SELECT * {LEFT} WHERE y > 0"), "0 [r]; 1 [id, y]"),
+        (
+            format!("SELECT e.id, r.id {LEFT} AND y > 0"),
+            "0 []; 1 [id, y]",
+        ),
+        (format!("SELECT e.r, y {LEFT}"), ""),
+        (format!("SELECT * {LEFT} WHERE e IS NULL"), ""),
+        (
+            format!("SELECT e.id, e.r, e.d + 1 AS n {LEFT} ORDER BY n"),
+            "",
+        ),
+    ] {
+        let guards = lookups(&sql).guards.into_iter();
+        let guards = guards.map(|(at, it)| format!("{at} [{}]", it.columns.join(", ")));
+        assert_eq!(guards.collect::<Vec<_>>().join("; "), expected, "{sql}");
     }
 }
 

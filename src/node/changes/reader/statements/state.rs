@@ -27,7 +27,7 @@ const ADMISSION_BURST: u64 = 16;
 const OVERLOAD_PAUSE_MS: u64 = 5_000;
 
 /// A dependency logs at most this many keys, so that a changed row costs little however many statements there are.
-const MAX_LOGGED_KEYS: usize = 8;
+const MAX_LOGGED_KEYS: usize = 16;
 
 /// The analyses or refusals of some statements, by name. One whose table is locked is absent.
 pub(super) type Outcomes = BTreeMap<String, Result<ResolvedGroup, String>>;
@@ -385,7 +385,7 @@ impl State {
                     .filter(|_| !self.reads_all_columns);
                 *logged = logged_by_id.get(&id).cloned();
                 let mut keys = Vec::from_iter(keys_by_id.get(&id).into_iter().flatten().copied());
-                keys.sort_by_key(|it| it.len());
+                keys.sort_by_key(|it| (it.guard.is_some(), it.names.len()));
                 *logged_keys = keys.into_iter().take(MAX_LOGGED_KEYS).cloned().collect();
             }
             rule

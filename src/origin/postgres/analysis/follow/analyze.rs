@@ -173,7 +173,10 @@ fn analyze_statement(
         objects: Search::new(
             &definition,
             Usage::of(&definition, &[query]),
-            watched_relations(&definition),
+            (watched_relations(&definition)
+                .into_iter()
+                .chain(derived.indexes))
+            .collect(),
             derived.functions,
         ),
         is_deterministic: definition.is_deterministic(),

@@ -119,6 +119,45 @@ async fn a_result_is_kept_unless_it_contains_or_refers_to_a_changed_row() {
 }
 
 #[tokio::test]
+async fn a_page_outlasts_updates_that_cannot_move_a_row_while_its_keys_are_unique() {
+    let page = "SELECT d.id AS document, d.draft, r.body FROM documents d LEFT JOIN drafts r ON r.id = d.draft \
+        ORDER BY d.parent, d.id LIMIT 1 OFFSET $1";
+    let full =
+        "alter table documents replica identity full; alter table drafts replica identity full";
+    let f = start(
+        1,
+        &[WIKI, full].concat(),
+        &group("shop", "", &[("list", page)]),
+    )
+    .await;
+    for (write, name, expected) in [
+        (
+            "update documents set draft = '3' where id = 2",
+            "draft",
+            json!(["3"]),
+        ),
+        (
+            "update documents set parent = 1 where id = 5",
+            "document",
+            json!([1]),
+        ),
+    ] {
+        outlasts_unrelated(&f).await;
+        f.sql(write);
+        assert_eq!(column(&f, name).await, expected, "{write}");
+    }
+    outlasts_unrelated(&f).await;
+    // The skipped row now appears twice.
+    f.sql(
+        "alter table drafts drop constraint drafts_pkey; insert into drafts values ('5', 'copy')",
+    );
+    until_eq("the first row", json!([5]), async || {
+        column(&f, "document").await
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_read_by_text_is_kept_without_a_query() {
     let f = start_wiki(1).await;
     let read = async || match query(&f, &[LIST, "AFTER", "now", "ARGS", "1"]).await {

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::ByName;
 use crate::origin::postgres::analysis::follow::catalog::{
-    Column, Generated, IdentityKind, Kind, Relation, Relations,
+    Column, Generated, Index, Kind, Relation, Relations,
 };
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::error::{PgError, unavailable};
@@ -94,7 +94,9 @@ impl Catalog {
                     types: std::iter::zip(row.get::<_, Vec<String>>(3), row.get::<_, Vec<u32>>(4))
                         .collect(),
                     unique_keys: unique_keys(relation),
-                    identity_key: identity_key(relation),
+                    primary_key: primary_key(relation)
+                        .map(|it| it.columns.clone())
+                        .unwrap_or_default(),
                     required_references: serde_json::from_str(row.get(6)).unwrap_or_default(),
                     definition: match definitions.get(&relation.oid) {
                         Some(text) => Some(text.clone()?),
@@ -211,16 +213,11 @@ fn unique_keys(relation: &Relation) -> Vec<Vec<String>> {
     indexes.iter().map(|index| index.columns.clone()).collect()
 }
 
-/// The fingerprint covers only this key. It does not extend to inheritance children.
-fn identity_key(relation: &Relation) -> Vec<String> {
+/// A key does not extend to inheritance children.
+pub(super) fn primary_key(relation: &Relation) -> Option<&Index> {
     let is_inherited = relation.kind == Kind::Table && !relation.children.is_empty();
-    let index = relation.indexes.iter().find(|it| match relation.identity {
-        IdentityKind::Default => it.is_primary,
-        IdentityKind::Index => it.is_identity,
-        IdentityKind::Full | IdentityKind::Nothing => false,
-    });
-    let index = index.filter(|it| it.is_usable && !is_inherited);
-    index.map(|it| it.columns.clone()).unwrap_or_default()
+    let mut indexes = relation.indexes.iter();
+    indexes.find(|it| it.is_primary && it.is_usable && !is_inherited)
 }
 
 /// Applies parser code to each statement that is not refused, on a thread of its own. If the future is dropped, the

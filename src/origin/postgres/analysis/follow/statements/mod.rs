@@ -17,6 +17,7 @@ use self::catalog::{Catalog, with_large_stack};
 use self::describe::{Described, HAS_DOMAIN_CODE};
 use self::filters::TableFilter;
 use super::catalog::{Kind, Relation, Relations};
+use super::fingerprint::Watched;
 use super::identity::IdentityPreference;
 use super::publish::{Missing, RequiredTable};
 use super::server::Server;
@@ -51,6 +52,8 @@ pub(super) struct DerivedGroup {
     pub(super) filters: Vec<TableFilter>,
     /// Set only for a group of one statement. Its tables are in the order of `filters`.
     pub(super) key_plan: Option<KeyPlan>,
+    /// The indexes that the plan relies on.
+    pub(super) indexes: Vec<Watched>,
 }
 
 impl DerivedGroup {
@@ -222,7 +225,7 @@ impl Batch {
     ) -> DerivedGroup {
         let (mut dependencies, mut read_oids, mut functions) =
             (Vec::new(), BTreeSet::new(), Vec::new());
-        let (mut filters, mut key_plan) = (Vec::new(), None);
+        let (mut filters, mut key_plan, mut indexes) = (Vec::new(), None, Vec::new());
         let statements = names.iter().map(|name| {
             let checked = self.statements[*name].as_ref();
             let (described, analysis) =
@@ -241,6 +244,11 @@ impl Batch {
             if names.len() == 1 {
                 let tables: Vec<u32> = filters.iter().map(|it| it.table).collect();
                 key_plan = self.key_plan(analysis, &tables);
+                indexes.extend(
+                    key_plan
+                        .iter()
+                        .flat_map(|_| self.required_indexes(analysis)),
+                );
             }
             let bindings = used
                 .into_iter()
@@ -275,6 +283,7 @@ impl Batch {
             functions,
             filters,
             key_plan,
+            indexes,
         }
     }
 }
