@@ -123,7 +123,6 @@ class Writer:
 
     def __init__(self, random):
         self.random, self.rows, self.changes = random, {table: {} for table in TABLES}, []
-        self.deleted_owner = None
 
     def populate(self):
         inserts = []
@@ -132,16 +131,30 @@ class Writer:
                 inserts += [self.change(table, keeps_constraints=True, may_replace=False)]
         return "; ".join([*(f"DELETE FROM {it}" for it in TABLES), *inserts, f"ANALYZE {', '.join(TABLES)}"])
 
+    def directed(self, number):
+        """Yields the changes that fit this transaction. They expose the bugs that random ones rarely do."""
+        people, drafts, documents, entries = (self.rows[it] for it in ("person", "draft", "document", "entry"))
+        listed = [documents[key] for it in entries.values() if (key := (it["document"],)) in documents]
+        referred = {it["draft"] for it in entries.values()}
+        match number % 12:
+            case 0 if number >= FIRST_VIOLATION:
+                yield from (("person", people[key], None) for it in listed if (key := (it["owner"],)) in people)
+            case 2:
+                missing = [it["owner"] for it in listed if (it["owner"],) not in people]
+                yield from (("person", None, {"id": it, "score": 1}) for it in missing)
+            case 4 | 6:
+                for old in drafts.values():
+                    free = [it for it in DRAFTS if (it,) not in drafts and (it in referred) != (old["id"] in referred)]
+                    yield from (
+                        ("draft", old, old | {"id": it}) for it in free if (it in referred) == (number % 12 == 6)
+                    )
+            case 8:
+                unmatched = [it for it in listed if (it["draft"],) not in drafts]
+                yield from (("document", it, it | {"draft": key}) for it in unmatched for (key,) in drafts)
+
     def transaction(self, number):
-        """Some delete the owner of a listed document, and the second one after that restores it."""
-        if number >= FIRST_VIOLATION and number % 12 == 0:
-            listed = [self.rows["document"].get((it["document"],)) for it in self.rows["entry"].values()]
-            owners = [self.rows["person"].get((it["owner"],)) for it in listed if it]
-            if owner := next(filter(None, owners), None):
-                self.deleted_owner = owner
-                return self.apply("person", owner, None)
-        if number % 12 == 2 and (owner := self.deleted_owner) and (owner["id"],) not in self.rows["person"]:
-            return self.apply("person", None, owner)
+        if change := next(self.directed(number), None):
+            return self.apply(*change)
         tables = self.random.choices(list(TABLES), [3, 6, 4, 1, 2], k=self.random.choice([1, 1, 1, 1, 2, 3]))
         return "; ".join(self.change(it, keeps_constraints=number < FIRST_VIOLATION) for it in tables)
 
@@ -155,8 +168,6 @@ class Writer:
                 new = None
             elif old:
                 names = random.sample(list(columns), random.choice([1, 1, 2]))
-                # Only these keys can change without a violation.
-                names += ["id"] * (table == "draft" and random.random() < 0.5)
                 new = old | {name: random.choice(columns[name]) for name in names}
             changed = {it: row for it, row in rows.items() if it != key}
             changed |= {tuple(new.values())[:width]: new} if new else {}
