@@ -12,7 +12,7 @@ const ITEMS: &str = "create function prepared(int) returns bool immutable langua
     create function unique_value(int) returns uuid immutable language plpgsql as \
       'begin return gen_random_uuid(); end'; \
     create function slow_if_prepared(int) returns int immutable language plpgsql as $$ begin \
-      if prepared(0) then raise log 'attempted'; perform pg_sleep(600); end if; return $1; end $$; \
+      if prepared($1) then raise log 'attempted'; perform pg_sleep(600); end if; return $1; end $$; \
     create table items (id int primary key, ordr int, shop int, product int, code varchar(9)); \
     insert into items select n, n / 5, n % 20, n * (n % 2), n / 5 from generate_series(0, 49999) n; \
     create index on items (ordr); create index on items (shop); create index on items (product); \
