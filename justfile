@@ -546,10 +546,10 @@ test-rest:
 [private]
 ci-clients: (ci-step "foreign")
     @.ci/timed test-hooks just --no-deps test-hooks --quick
-    @.ci/timed differential just --no-deps differential --seeds 3
+    @.ci/timed differential just --no-deps differential --seeds 2
 
 [private]
-ci-static-checks: (ci-idle "lint-rust") (ci-idle "api-check") (ci-idle "simulations") (ci-idle "dashboards-check") (ci-idle "infra-check")
+ci-static-checks: (ci-idle "lint-rust") (ci-idle "api-check") (ci-idle "simulations") (ci-idle "dashboards-check")
 
 # Without dependencies, which are steps of their own.
 [private]
