@@ -2,8 +2,8 @@
 
 from django.core.management import call_command
 
-from ..django_rows import START, execute, insert, insert_users
-from .sizes import LINKS, PAGES, REVISIONS, REVISIONS_PER_DAY, SECTIONS, SPACES, USERS
+from ..django_rows import execute, insert, insert_users
+from .sizes import FIRST_DAY, LINKS, PAGES, REVISIONS, REVISIONS_PER_DAY, SECTIONS, SPACES, USERS
 
 CURRENT = """UPDATE joins_page SET current_id = last
 FROM (SELECT page_id, max(id) AS last FROM joins_revision GROUP BY 1) r WHERE id = page_id"""
@@ -16,7 +16,7 @@ def generate() -> None:
     insert_users(USERS)
     # A few users write most revisions.
     user = f"1 + pick('user' || n, 1 + pick('bound' || n, {USERS}))"
-    created = f"{START} + (n - 1) * interval '1 day' / {REVISIONS_PER_DAY}"
+    created = f"timestamptz '{FIRST_DAY}Z' + (n - 1) * interval '1 day' / {REVISIONS_PER_DAY}"
     insert("joins.Space", f"generate_series(1, {SPACES}) n", id="n", name="'Space ' || n")
     parent = f"CASE WHEN n > {SECTIONS} THEN 1 + pick('parent' || n, {SECTIONS}) END"
     insert(

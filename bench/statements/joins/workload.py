@@ -2,12 +2,12 @@
 
 import random
 from collections.abc import Iterator
-from datetime import date, timedelta
+from datetime import timedelta
 from itertools import pairwise
 
 from ..application import Write
 from ..trace import WORDS, Request, Visit, Zipf, page_number, shuffled, visits
-from .sizes import PAGES, REVISIONS, REVISIONS_PER_DAY, SECTIONS, SPACES, USERS
+from .sizes import FIRST_DAY, PAGES, REVISIONS, REVISIONS_PER_DAY, SECTIONS, SPACES, USERS
 
 # Requests of each kind per hundred: by a foreign key, by a range, the first rows in an order, and writes.
 MIX = {"page": 25, "children": 15, "history": 10, "space": 10, "contributions": 5}
@@ -35,7 +35,7 @@ def trace(seed: int) -> Iterator[Request]:
     spaces, sections = shuffled(range(1, SPACES + 1)), shuffled(range(1, SECTIONS + 1))
     ranges = shuffled([f"{first}/{last}" for first, last in pairwise(WORDS[::4])])
     # The latest days are the most popular.
-    days = Zipf([date(2024, 1, 1) + timedelta(days) for days in reversed(range(REVISIONS // REVISIONS_PER_DAY))])
+    days = Zipf([FIRST_DAY + timedelta(days) for days in reversed(range(REVISIONS // REVISIONS_PER_DAY))])
     for visit, kind in visits(rng, MIX, USERS, signed_in=0):
         page, user, number = POPULAR_PAGES.draw(rng), users.draw(rng), page_number(rng, 5)
         revision = {"author": user, "comment": " ".join(rng.choices(WORDS, k=4))}
