@@ -101,15 +101,20 @@ impl Shard {
         hint: usize,
         max_bytes: usize,
     ) -> Option<Entry> {
-        let is_hit = |entry: &Entry| {
-            entry.is_for(request.group, request.key)
-                && entry.kind() == Kind::Value
-                && entry.value().len() <= max_bytes
-                && entry.is_valid(&request.stamps, request.role)
-                && entry.phase(request.now) == Phase::Fresh
-        };
         self.now = request.now;
-        self.entries.get_near(request.hash, hint, is_hit).cloned()
+        let entry = self.entries.get_near(
+            request.hash,
+            hint,
+            #[inline(always)]
+            |entry| {
+                entry.is_for(request.group, request.key)
+                    && entry.kind() == Kind::Value
+                    && entry.value().len() <= max_bytes
+                    && entry.is_valid(&request.stamps, request.role)
+                    && entry.phase(request.now) == Phase::Fresh
+            },
+        );
+        entry.cloned()
     }
 
     /// Returns the key's entry, servable or not, without recording an access.

@@ -62,7 +62,7 @@ impl PartitionRole {
 impl View {
     /// Returns the role of `node` in `partition`, with its route; panics as [`route_of`](Self::route_of) does.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn standing(&self, node: NodeId, partition: Partition) -> PartitionRole {
         let route = self.route_of(partition);
         PartitionRole {
