@@ -84,8 +84,7 @@ pub(super) async fn choose(
         }
         if let Some(sql) = with_constant_limits(&listed.sql, &arguments) {
             // Each further text needs its own plan on each connection.
-            let hash = xxh3_64(sql.as_bytes());
-            if profile.lock().last_form.replace(hash) == Some(hash) {
+            if profile.lock().repeats_form(xxh3_64(sql.as_bytes())) {
                 listed.sql = sql.into();
             }
         }

@@ -58,14 +58,14 @@ pub(super) fn for_single_elements(sql: &str, parameters: &[ParameterType]) -> St
     text + &sql[copied..]
 }
 
-/// The form of a statement with its arguments of `LIMIT` as constants, or `None` if it has none. A generic plan assumes
-/// that it must return a tenth of the rows otherwise. The parameter stays in a branch that the planner removes.
+/// The form of a statement with its arguments of `LIMIT` and `OFFSET` as constants, or `None` if it has none. A generic
+/// plan assumes a tenth of the rows for each otherwise. The parameter stays in a branch that the planner removes.
 pub(super) fn with_constant_limits(sql: &str, arguments: &[Option<&str>]) -> Option<String> {
     let tokens = tokenize(sql);
     let (mut text, mut copied) = (String::new(), 0);
     for (index, [limit, parameter]) in tokens.array_windows().enumerate() {
-        if limit.is("limit")
-            && (tokens.get(index + 2)).is_none_or(|it| it.is_any(&[")", "offset"]))
+        if limit.is_any(&["limit", "offset"])
+            && (tokens.get(index + 2)).is_none_or(|it| it.is_any(&[")", "limit", "offset"]))
             && let Some(Some(argument)) =
                 parameter_index(parameter).and_then(|it| arguments.get(it))
             && let Ok(count) = argument.parse::<u16>()
@@ -94,14 +94,18 @@ mod tests {
     #[test]
     fn only_a_limit_that_is_a_small_number_becomes_a_constant() {
         let rewritten = |sql| with_constant_limits(sql, &[Some("20"), Some("1; x"), None]);
+        let constant = " CASE WHEN true THEN 20 ELSE $1::pg_catalog.int8 END";
         assert_eq!(
-            rewritten("LIMIT $1 OFFSET $1").as_deref(),
-            Some("LIMIT  CASE WHEN true THEN 20 ELSE $1::pg_catalog.int8 END OFFSET $1")
+            rewritten("OFFSET $1 LIMIT $1) LIMIT $1 OFFSET $2"),
+            Some(format!(
+                "OFFSET {constant} LIMIT {constant}) LIMIT {constant} OFFSET $2"
+            ))
         );
         for sql in [
             "LIMIT $2",
             "LIMIT $3",
             "LIMIT $1 + 1",
+            "OFFSET $1 * 2",
             "LIMIT 5",
             "'LIMIT $1'",
         ] {

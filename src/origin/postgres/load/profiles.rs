@@ -1,6 +1,6 @@
 //! What earlier loads have shown about a group's statements. No I/O.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,9 @@ const MAX_OVERSIZE: usize = 1_024;
 /// A result that is behind can shrink without getting a new key, so its size expires.
 const OVERSIZE_LIFETIME: Duration = Duration::from_mins(1);
 
+/// The number of a statement's recent forms, such as the pages of a list, that are remembered.
+const MAX_FORMS: usize = 16;
+
 /// The peak execution time loses one part in this many with each execution.
 const PEAK_DECAY: u32 = 64;
 
@@ -43,8 +46,8 @@ pub(super) struct Profile {
     pub(super) is_unique_lookup: Option<(bool, Instant)>,
     /// For any other statement: with lists of one element or without lists, and with other lists.
     plans: [PlanCosts; 2],
-    /// The hash of the SQL with the last load's limits.
-    pub(super) last_form: Option<u64>,
+    /// The hashes of the SQL with the limits of recent loads, the latest first.
+    forms: VecDeque<u64>,
     speed: Speed,
     /// When an execution was last fast.
     fast_at: Option<Instant>,
@@ -66,6 +69,15 @@ impl Profile {
 
     pub(super) fn plan_costs(&mut self, has_long_lists: bool) -> &mut PlanCosts {
         &mut self.plans[usize::from(has_long_lists)]
+    }
+
+    /// Remembers a form of the statement, and returns whether a recent load had it too.
+    pub(super) fn repeats_form(&mut self, hash: u64) -> bool {
+        let is_repeated = self.forms.contains(&hash);
+        self.forms.retain(|it| *it != hash);
+        self.forms.push_front(hash);
+        self.forms.truncate(MAX_FORMS);
+        is_repeated
     }
 
     pub(super) fn record_speed(&mut self, elapsed: Duration, now: Instant) {

@@ -82,19 +82,23 @@ async fn a_frequently_loaded_statement_is_prepared() {
 }
 
 #[tokio::test]
-async fn a_limit_does_not_prevent_a_generic_plan() {
+async fn a_limit_and_an_offset_do_not_prevent_a_generic_plan() {
     // Only a custom plan replaces the call with a constant.
     let sql = "SELECT min(token::text) <> max(token::text) AS is_generic, count(*) FROM \
-        (SELECT unique_value($1) AS token FROM items ORDER BY id LIMIT $2) s";
+        (SELECT unique_value($1) AS token FROM items ORDER BY id LIMIT $2 OFFSET $3) s";
     let f = start(1, ITEMS, &group("shop", "", &[("top", sql)])).await;
-    until_admitted(&f, "top/0/3").await;
+    until_admitted(&f, "top/0/3/0").await;
     until_loaded(
         &f,
-        |it| format!("top/{it}/3"),
+        |it| format!("top/{it}/3/{}", it % 4 * 3),
         |row| row["is_generic"] == true,
     )
     .await;
-    for (key, count) in [("top/9001/4", 4), ("top/9002/4", 4), ("top/9003/0", 0)] {
+    for (key, count) in [
+        ("top/9001/4/49997", 3),
+        ("top/9002/4/49997", 3),
+        ("top/9003/0/3", 0),
+    ] {
         assert_eq!(first_row(&f, key).await["count"], count, "{key}");
     }
 }
