@@ -25,6 +25,21 @@ pub(super) fn is_action(remedy: &str) -> bool {
     !["none", "wait"].iter().any(|it| remedy.starts_with(it))
 }
 
+fn invalidation_remedy(sql: &str, dependencies: &str) -> &'static str {
+    if dependencies.contains("any change") && tokenize(sql).iter().any(|it| it.is("join")) {
+        "give the first table of FROM REPLICA IDENTITY FULL unless it has that; a table that is only joined by its key \
+         needs nothing, because results without the changed row are kept; for any other busy table that has \
+         `any change`, compare one of its columns with a parameter"
+    } else if dependencies.contains("any change") {
+        "compare a column of the busiest table that has `any change` with a parameter; if the statement does, \
+         `gcache group plan` says which replica identity that needs; REPLICA IDENTITY FULL also keeps slow results whose \
+         conditions reject the changed rows"
+    } else {
+        "if the writes change only columns that it does not read, or it is slow and rejects their rows, give the table \
+         REPLICA IDENTITY FULL unless it has that; otherwise none"
+    }
+}
+
 /// Returns the cause and the remedy. `analysis` is `None` if the statement is not listed.
 pub(super) fn explain(
     outcome: Outcome,
@@ -37,14 +52,7 @@ pub(super) fn explain(
         .as_ref()
         .map(|it| format!("; it depends on {it}"))
         .unwrap_or_default();
-    let narrow = if on.contains("any change") {
-        "compare a column of the busiest table that has `any change` with a parameter; if the statement does, \
-         `gcache group plan` says which replica identity that needs; REPLICA IDENTITY FULL also keeps slow results whose \
-         conditions reject the changed rows"
-    } else {
-        "if the writes change only columns that it does not read, or it is slow and rejects their rows, give the table \
-         REPLICA IDENTITY FULL unless it has that; otherwise none"
-    };
+    let narrow = invalidation_remedy(sql, &on);
     let (cause, remedy) = match outcome {
         Outcome::Unmatched => return unmatched(sql, analysis),
         Outcome::Invalidated => return (format!("writes invalidated its results{on}"), narrow),
