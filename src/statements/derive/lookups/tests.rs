@@ -107,6 +107,7 @@ fn a_table_that_can_affect_which_rows_qualify_or_their_order_is_no_lookup() {
         format!("SELECT * {LEFT} WHERE EXISTS (SELECT r.* FROM p WHERE r.* IS NULL)"),
         format!("SELECT e.r, r.y AS n {LEFT} ORDER BY n"),
         format!("SELECT e.r, r.y + 1 AS n {LEFT} ORDER BY 2"),
+        format!("SELECT e.r, 1 / y AS n {LEFT} OFFSET 1"),
         format!("SELECT e.r, r.function {LEFT} ORDER BY 2"),
         "SELECT e.r, w AS n FROM e LEFT JOIN p w ON w.id = e.r ORDER BY n".into(),
         "SELECT e.r, y FROM (SELECT 1) s, e LEFT JOIN r ON r.id = e.r ORDER BY 2".into(),
@@ -143,6 +144,7 @@ fn any_other_table_is_guarded_by_the_columns_that_select_and_order_its_rows() {
             "0 []; 1 [id, y]",
         ),
         (format!("SELECT e.r, y {LEFT}"), ""),
+        (format!("SELECT e.id, e.r, 1 / e.d {LEFT} OFFSET 1"), ""),
         (format!("SELECT * {LEFT} WHERE e IS NULL"), ""),
         (
             format!("SELECT e.id, e.r, e.d + 1 AS n {LEFT} ORDER BY n"),

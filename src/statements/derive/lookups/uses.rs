@@ -36,6 +36,10 @@ impl Walker<'_> {
         outputs: &Outputs,
         ignored: impl Fn(usize) -> bool,
     ) -> Option<BTreeSet<usize>> {
+        // PostgreSQL also evaluates the select list for skipped rows, where it can fail.
+        if query.limit_offset.is_some() && self.is_in_expression(table, query) {
+            return None;
+        }
         let mut columns = BTreeSet::new();
         for (index, parts) in self.joins.mentions.iter().enumerate() {
             match self.use_of(table, parts) {
