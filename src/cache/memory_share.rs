@@ -34,6 +34,16 @@ impl Cache {
         self.inner.budget.limit_for(group)
     }
 
+    /// Whether the cache, or the group's share of it, is over three quarters full.
+    pub(crate) fn is_nearly_full(&self, group: GroupId) -> bool {
+        let budget = &self.inner.budget;
+        let usages = [
+            Some((budget.used(), budget.limit())),
+            budget.group_usage(group),
+        ];
+        (usages.into_iter().flatten()).any(|(used, limit)| used > limit / 4 * 3)
+    }
+
     /// Evicts entries of the same group until `entry` fits in its share. The caller must hold no shard lock.
     pub(super) fn evict_for_share(&self, hash: KeyHash, entry: &Entry) {
         let (budget, group, bytes) = (&self.inner.budget, entry.group(), charge(entry));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -14,6 +14,7 @@ use crate::changes::{Coverage, GroupStart, KeyScope, Lsn};
 use crate::clock::Clock;
 use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
+use crate::statements::revalidation::Records;
 
 /// Maximum changed keys retained for the checker.
 const MAX_RECENT_KEYS: usize = 256;
@@ -55,6 +56,7 @@ struct TrackerState {
     spare: watch::Sender<Option<SpareReport>>,
     recent: Mutex<VecDeque<ChangedKey>>,
     mismatches: Mutex<Mismatches>,
+    records: Mutex<Records>,
     /// Closed unless this node is the reader.
     row_requests: Mutex<mpsc::Sender<RowRequest>>,
 }
@@ -86,6 +88,7 @@ impl ChangeTracker {
             spare: watch::Sender::new(None),
             recent: Mutex::default(),
             mismatches: Mutex::default(),
+            records: Mutex::default(),
             row_requests: Mutex::new(mpsc::channel(1).0),
         }))
     }
@@ -93,6 +96,11 @@ impl ChangeTracker {
     #[inline]
     pub(super) fn coverage(&self) -> &Coverage {
         &self.0.coverage
+    }
+
+    /// Locks the records of the results that can be revalidated.
+    pub(super) fn records(&self) -> MutexGuard<'_, Records> {
+        self.0.records.lock()
     }
 
     /// Schedules a barrier request as soon as possible, and returns its number. The request is sent after this call,

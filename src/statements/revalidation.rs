@@ -26,6 +26,9 @@ const BYTES_PER_MS: u64 = 2_048;
 /// Between this many and twice as many results are remembered.
 const MAX_RECORDS: usize = 65_536;
 
+/// A nearly full cache keeps an invalidated joined result for this many sweeps, which is half of its turnover.
+const SPARED_SWEEPS: u8 = 4;
+
 /// Beyond this many statements with failed attempts, or with a plan, all are forgotten.
 const MAX_STATEMENTS: usize = 4_096;
 
@@ -52,6 +55,8 @@ pub(crate) struct Record {
     pub(crate) load_time: Duration,
     /// The ID of the key plan that holds for the value.
     pub(crate) key_plan: Option<u64>,
+    /// The sweeps of a nearly full cache that have found it invalidated.
+    pub(crate) sweeps: u8,
 }
 
 impl Record {
@@ -94,7 +99,17 @@ impl Records {
 
     pub(crate) fn revalidated(&mut self, statement: u64, hash: KeyHash, record: Record) {
         self.repay(statement, record.load_time);
-        self.insert(hash, record);
+        let sweeps = 0;
+        self.insert(hash, Record { sweeps, ..record });
+    }
+
+    /// Whether a sweep keeps an invalidated result. A joined one is invalidated by most writes, and affected by few.
+    pub(crate) fn survives_sweep(&mut self, hash: KeyHash, is_nearly_full: bool) -> bool {
+        let record = (self.recent.get_mut(&hash)).or_else(|| self.older.get_mut(&hash));
+        record.is_some_and(|record| {
+            record.sweeps = record.sweeps.saturating_add(is_nearly_full.into());
+            record.key_plan.is_some() && record.sweeps <= SPARED_SWEEPS
+        })
     }
 
     /// Counts an attempt that took this long, and was followed by a load.
@@ -173,6 +188,30 @@ mod tests {
             checkpoint: Checkpoint { term: 1, lsn: 1 },
             load_time: Duration::from_millis(load_ms),
             key_plan: None,
+            sweeps: 0,
+        }
+    }
+
+    #[test]
+    fn a_joined_result_survives_sweeps_until_it_stays_unread_in_a_nearly_full_cache() {
+        let (mut records, [joined, slow, unknown]) = (Records::default(), [1, 2, 3].map(KeyHash));
+        let key_plan = Some(7);
+        records.loaded(
+            1,
+            joined,
+            Record {
+                key_plan,
+                ..record(1)
+            },
+        );
+        records.loaded(1, slow, record(20));
+        assert!(!records.survives_sweep(slow, false) && !records.survives_sweep(unknown, false));
+        assert!((0..1_000).all(|_| records.survives_sweep(joined, false)));
+        for _ in 0..2 {
+            let survived = (0..1_000).filter(|_| records.survives_sweep(joined, true));
+            assert_eq!(survived.count(), usize::from(SPARED_SWEEPS));
+            let record = records.candidate(1, joined).unwrap();
+            records.revalidated(1, joined, record);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Removes the results of statement groups whose versions are gone.
+//! Removes the results of statement groups whose versions are gone, except joined ones that may be revalidated.
 //!
 //! A result that is read again replaces its predecessor. One that is not would keep its access history, and the
 //! eviction policy would prefer it to live entries.
@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::versions::VersionLookup;
 use crate::cache::{Entry, Scan};
 use crate::entry_key::EntryKind;
+use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
@@ -93,16 +94,18 @@ async fn sweep(versions: &VersionLookup, group: &CacheGroup) -> Result<(), Strin
     };
     let (cache, mut scan) = (&versions.cache, Scan::new(fastrand::usize(..)));
     let (mut batch, mut steps) = (Vec::new(), 0);
+    let is_nearly_full = cache.is_nearly_full(group.id);
     while !scan.is_finished() {
         batch.extend(cache.scan(&mut scan, is_result));
         steps += 1;
         if batch.len() >= BATCH_RESULTS || scan.is_finished() {
             let results = versions.classify(group, std::mem::take(&mut batch), false);
-            results
-                .await?
-                .obsolete
-                .iter()
-                .for_each(|it| cache.discard(it));
+            for entry in results.await?.obsolete {
+                let hash = KeyHash::of(group.id, entry.key());
+                if !(versions.tracker.records()).survives_sweep(hash, is_nearly_full) {
+                    cache.discard(&entry);
+                }
+            }
         }
         if steps % STEPS_PER_YIELD == 0 {
             yield_now().await;

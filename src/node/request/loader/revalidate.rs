@@ -28,7 +28,7 @@ use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::pipeline::Target;
 use crate::statements::key_plan::SharedPlan;
 use crate::statements::keys::{ResultKey, Stamp};
-use crate::statements::revalidation::{Checkpoint, KeyPlans, Record, Records};
+use crate::statements::revalidation::{Checkpoint, KeyPlans, Record};
 use crate::statements::row_filter::RowTest;
 use crate::topology::model::group::CacheGroup;
 
@@ -39,7 +39,6 @@ pub(in crate::node) struct Revalidator {
     lease: SharedLease,
     cache: Cache,
     tracker: ChangeTracker,
-    records: Mutex<Records>,
     plans: Mutex<KeyPlans>,
 }
 
@@ -55,7 +54,6 @@ impl Revalidator {
             lease: control.node_lease.clone(),
             cache: cache.clone(),
             tracker: tracker.clone(),
-            records: Mutex::default(),
             plans: Mutex::default(),
         }
     }
@@ -142,17 +140,17 @@ impl<'a> ResultLoad<'a> {
             checkpoint: self.checkpoint,
             load_time,
             key_plan: plan.map(|it| it.id),
+            sweeps: 0,
         };
-        (self.parts.records.lock()).loaded(self.stamp.derivation, self.hash, record);
+        self.parts
+            .tracker
+            .records()
+            .loaded(self.stamp.derivation, self.hash, record);
     }
 
     /// The cached result under earlier versions, if it is worth an attempt.
     pub(super) fn predecessor(&self, permit: &LoadPermit) -> Option<(Entry, Record)> {
-        let record = self
-            .parts
-            .records
-            .lock()
-            .candidate(self.stamp.derivation, self.hash);
+        let record = (self.parts.tracker.records()).candidate(self.stamp.derivation, self.hash);
         let record = record.filter(|it| it.digest != self.stamp.digest)?;
         let key = ResultKey {
             stamp: Some(Stamp {
@@ -189,7 +187,10 @@ impl<'a> ResultLoad<'a> {
             },
             ..record
         };
-        (self.parts.records.lock()).revalidated(self.stamp.derivation, self.hash, record);
+        self.parts
+            .tracker
+            .records()
+            .revalidated(self.stamp.derivation, self.hash, record);
         true
     }
 
@@ -201,12 +202,15 @@ impl<'a> ResultLoad<'a> {
         if let Some(compared) = compared.as_ref().filter(|it| it.is_unaffected) {
             return Some(compared.position);
         }
-        (self.parts.records.lock().allows_query(statement, record)).then_some(())?;
+        (self.parts.tracker.records().allows_query(statement, record)).then_some(())?;
         let (limit, unaffected_tables) =
             compared.map_or((u64::MAX, Vec::new()), |it| (it.position, it.tables));
         let position = self.test_rows(key, record, unaffected_tables).await;
         if position.is_none() {
-            (self.parts.records.lock()).failed(statement, started_at.elapsed());
+            self.parts
+                .tracker
+                .records()
+                .failed(statement, started_at.elapsed());
         }
         Some(position?.min(limit))
     }

@@ -1,9 +1,10 @@
 //! A joined result outlasts the changes of rows that it neither contains nor refers to.
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::{group, query, start};
-use crate::harness::followed::{Followed, is_hit};
+use crate::harness::followed::{Followed, Options, is_hit};
 use crate::testkit::resp::Reply;
 use crate::testkit::wait::until_eq;
 
@@ -220,4 +221,61 @@ async fn a_new_reader_keeps_no_earlier_result_but_later_ones() {
     f.current().await;
     assert_eq!(column(&f, "body").await, json!(["edited"]));
     outlasts_unrelated(&f).await;
+}
+
+#[tokio::test]
+async fn a_reader_that_was_frozen_keeps_no_result_by_its_old_log() {
+    let f = start_wiki(3).await;
+    outlasts_unrelated(&f).await;
+    f.spare().await;
+    let reader = f.reader().await;
+    f.cluster.process(reader).signal(Signal::SIGSTOP);
+    f.sql("update drafts set body = 'edited' where id = '1'");
+    until_eq("the reader is replaced", true, async || {
+        f.reader().await != reader
+    })
+    .await;
+    f.cluster.process(reader).signal(Signal::SIGCONT);
+    f.sql(UNRELATED);
+    f.current().await;
+    assert_eq!(column(&f, "body").await, json!(["edited"]));
+    outlasts_unrelated(&f).await;
+}
+
+#[tokio::test]
+async fn the_removal_of_obsolete_results_spares_a_joined_one() {
+    let wide = "SELECT repeat('x', 20000) AS t, count(*) + $1::int AS n FROM people";
+    let f = Followed::start(Options {
+        sql: WIKI,
+        groups: &group("shop", "", &[("list", LIST), ("wide", wide)]),
+        set: &["node.memory=8MiB", "changes.wait=1m"],
+        ..Options::default()
+    })
+    .await;
+    outlasts_unrelated(&f).await;
+    let removed = async || {
+        let name = "gcache_cache_removed_entries_total";
+        f.metric(name, &["cause=\"voided\""]).await
+    };
+    let mut arguments = 0..;
+    let mut load_wide = async || {
+        let key = format!("wide/{}", arguments.next().expect("endless"));
+        f.get_after("shop", &key, "now").await
+    };
+    until_eq("the result outlasts a sweep", true, async || {
+        f.get_after("shop", "list/1", "now").await;
+        load_wide().await;
+        f.sql(UNRELATED);
+        load_wide().await;
+        let before = removed().await;
+        until_eq("a sweep has removed results", true, async || {
+            for _ in 0..20 {
+                load_wide().await;
+            }
+            removed().await > before
+        })
+        .await;
+        is_hit(&f.get_after("shop", "list/1", "now").await)
+    })
+    .await;
 }
