@@ -12,7 +12,7 @@ TRANSACTIONS = 120
 # From this transaction on, rows can violate their foreign keys, as on a subscriber.
 FIRST_VIOLATION = 80
 RANDOM_STATEMENTS = 45
-MIN_KEPT_SHARE = 0.03
+MIN_KEPT_SHARE = 0.08
 SUMMARY = "{joined} reads of joins, {joins_kept} kept after an invalidation, none stale"
 
 SCORES = [None, 1, 2, 3, 4]
