@@ -24,6 +24,12 @@ def declining(skip):
     return b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status)
 
 
+def with_delay(reply):
+    """Makes gcache slower than the database. One slow load on a busy machine would make the statement costly."""
+    time.sleep(0.01)
+    return with_fast_load(reply)
+
+
 def lookups(app, count, *statements):
     app.relay.afters.clear()
     app.call("scoped", "repeat", count, *statements)
@@ -84,7 +90,7 @@ def a_request_stops_waiting_for_barriers_that_are_slow_but_succeed(app):
 
 @scenario()
 def cheap_reads_between_uncached_ones_stop_taking_tokens(app):
-    app.relay.tamper = queries_only(lambda reply: time.sleep(0.01) or reply)
+    app.relay.tamper = queries_only(with_delay)
 
     def tokens():
         before = database_statements(app, "%AS token%")
@@ -97,7 +103,7 @@ def cheap_reads_between_uncached_ones_stop_taking_tokens(app):
 @scenario()
 def a_cheap_statement_that_keeps_missing_loses_the_first_token_of_a_request(app):
     reads = [it for key in range(20) for it in ([UNLISTED], [NAME, key])]
-    app.relay.tamper = queries_only(lambda reply: time.sleep(0.01) or reply)
+    app.relay.tamper = queries_only(with_delay)
     until("most reads go to the database", lambda: lookups(app, 1, *reads) <= 3)
-    app.relay.tamper = queries_only(lambda reply: time.sleep(0.01) or reply.replace(b"; hit", b"; fwd"))
+    app.relay.tamper = queries_only(lambda reply: with_delay(reply).replace(b"; hit", b"; fwd"))
     until("a request asks for none", lambda: not lookups(app, 1, *reads))
