@@ -189,3 +189,17 @@ fn unmatched(sql: &str, analysis: Option<Analysis<'_>>) -> (String, &'static str
         },
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_join_with_an_unnarrowed_table_gets_the_remedy_for_joins() {
+        let is_for_joins = |sql, on| invalidation_remedy(sql, on).contains("joined by its key");
+        let join = "SELECT * FROM a LEFT JOIN b ON b.id = a.b WHERE a.id = $1";
+        assert!(is_for_joins(join, "a by id = $1; b: any change"));
+        assert!(!is_for_joins(join, "a by id = $1; b by id = $1"));
+        assert!(!is_for_joins("SELECT 'join' FROM a", "a: any change"));
+    }
+}
