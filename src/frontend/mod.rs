@@ -15,6 +15,7 @@ mod retry_budget;
 mod route;
 mod seeds;
 mod startup;
+mod statement_costs;
 mod topology_watcher;
 mod usage;
 
@@ -224,7 +225,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
     let (ready, ready_for_clients) = (probe(seeds), startup::gate(probe(None), startup, &routings));
     let isolations = isolation.onsets();
     let router = router(config, routings.last(), isolation, near_cache, &registry);
-    Arc::clone(&router.offers).start(routings.last(), caller.clone(), &shutdown);
+    router.start_tasks(&caller, &shutdown);
     let ports = Ports {
         config,
         registry: &registry,

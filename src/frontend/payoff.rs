@@ -239,6 +239,18 @@ impl Payoff {
         }
     }
 
+    /// Whether the load that was just recorded should be followed by [`set_cost`](Self::set_cost).
+    pub(super) fn needs_cost(&mut self, read: &Read, now: Millis) -> bool {
+        (self.statements.get_mut(&read.statement)).is_some_and(|it| it.reuse.take_cost_request(now))
+    }
+
+    /// Records what one execution costs the database, according to a node.
+    pub(super) fn set_cost(&mut self, statement: u64, cost: Duration) {
+        if let Some(statement) = self.statements.get_mut(&statement) {
+            statement.reuse.cost = Some(cost);
+        }
+    }
+
     fn has_failed(&self, read: &Read, now: Millis) -> bool {
         let backoff = self.failed.get(&read.request);
         backoff.is_some_and(|it| it.applies(read, now))

@@ -46,15 +46,18 @@ use super::offers::Offers;
 use super::payoff::{Advice, Payoff};
 use super::request::{ReadMode, RouteError};
 use super::retry_budget::RetryBudget;
+use super::statement_costs::CostRequests;
 use crate::clock::Clock;
 use crate::hash::{ContentHash, KeyHash};
 use crate::ids::{Epoch, Millis};
 use crate::metrics::Registry;
+use crate::net::Caller;
 use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::pipeline::CallError;
 use crate::rpc::pipeline::etag::{self, Validator};
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
+use crate::shutdown::Shutdown;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{MemberIndex, View};
 use crate::trace::Span;
@@ -117,6 +120,7 @@ pub(super) struct Router {
     budget: Arc<RetryBudget>,
     gate: Arc<Gate>,
     payoff: Arc<Mutex<Payoff>>,
+    cost_requests: Arc<CostRequests>,
     pub(super) offers: Arc<Offers>,
     clock: Clock,
     near_cache: Arc<NearCache>,
@@ -157,11 +161,19 @@ impl Router {
             budget: Arc::new(budget),
             gate: Arc::new(gate),
             payoff: Arc::default(),
+            cost_requests: Arc::default(),
             offers: Arc::default(),
             clock: near_cache.clock,
             near_cache,
             metrics,
         }
+    }
+
+    /// Starts the tasks that send what reads have queued for the nodes.
+    pub(super) fn start_tasks(&self, caller: &Caller, shutdown: &Shutdown) {
+        let (payoff, routing) = (Arc::clone(&self.payoff), self.routing.clone());
+        Arc::clone(&self.cost_requests).start(payoff, routing.clone(), caller.clone(), shutdown);
+        Arc::clone(&self.offers).start(routing, caller.clone(), shutdown);
     }
 
     /// Returns a router that shares this one's limits, and uses another core's routing.

@@ -32,15 +32,18 @@ const OVERHEAD_SECONDS_PER_BYTE: f64 = 20e-9;
 /// Any statement pays at this hit ratio.
 const MAX_BREAK_EVEN: f64 = 0.5;
 
-/// A statement that takes this long is costly, unless converting its result takes half as long. Every lost hit then
+/// A statement that takes the database this long is costly, unless converting its result takes half as long. Every lost hit then
 /// costs the database more than gcache's overhead.
 const COSTLY_SECONDS: f64 = 1e-3;
 
 /// A costly statement is declined only if it has practically no hit to lose.
 const COSTLY_BREAK_EVEN: f64 = 0.01;
 
-/// A node prepares later loads, which then cost less than the application's own query.
-const UNPREPARED_LOADS: u32 = 16;
+/// A window that may not pay asks for the statement's cost after this many loads, well before it ends.
+const COST_REQUEST_LOADS: u32 = WINDOW_READS / 2;
+
+/// How long a known cost is used before it is requested again.
+const COST_LIFETIME_MS: u64 = 60_000;
 
 /// One read.
 #[derive(Clone, Copy)]
@@ -67,6 +70,7 @@ struct Window {
     loads: u32,
     load_seconds: f64,
     overhead_seconds: f64,
+    has_requested_cost: bool,
 }
 
 /// Why a statement is being loaded again, until it pays.
@@ -81,10 +85,11 @@ enum Retry {
 #[derive(Default)]
 pub(super) struct Reuse {
     window: Window,
-    /// The hit ratio at which the statement pays.
-    break_even: f64,
-    /// The number of the first loads, and the time of the fastest. It is the least distorted by cold caches.
-    first_loads: (u32, Option<Duration>),
+    /// The mean time and overhead of a load in the last judged window with loads, in seconds.
+    means: Option<[f64; 2]>,
+    /// The database's time for the application's own query, once a node has reported it.
+    pub(super) cost: Option<Duration>,
+    cost_requested_at: Millis,
     previous_ratio: f64,
     /// Consecutive windows that did not pay.
     unpaid_windows: u32,
@@ -100,6 +105,19 @@ impl Reuse {
         self.retry_at.is_some()
     }
 
+    /// True at most once in a window, if its verdict may depend on [`cost`](Self::cost).
+    pub(super) fn take_cost_request(&mut self, now: Millis) -> bool {
+        let window = &mut self.window;
+        let is_due = window.loads >= COST_REQUEST_LOADS
+            && window.hit_ratio() < MAX_BREAK_EVEN
+            && !window.has_requested_cost
+            && (self.cost.is_none() || now.since(self.cost_requested_at) >= COST_LIFETIME_MS);
+        if is_due {
+            (window.has_requested_cost, self.cost_requested_at) = (true, now);
+        }
+        is_due
+    }
+
     pub(super) fn add(&mut self, sample: Sample, now: Millis) {
         let window = &mut self.window;
         let elapsed_ms = now.since(*window.started_at.get_or_insert(now));
@@ -112,9 +130,6 @@ impl Reuse {
                 bytes,
                 is_wasted,
             } => {
-                if let (count @ ..UNPREPARED_LOADS, fastest) = self.first_loads {
-                    self.first_loads = (count + 1, Some(fastest.map_or(time, |it| it.min(time))));
-                }
                 window.loads += 1;
                 window.wasted += u32::from(is_wasted);
                 window.load_seconds += time.as_secs_f64();
@@ -143,12 +158,13 @@ impl Reuse {
     fn judge(&mut self, is_wasteful: bool, now: Millis) {
         let window = std::mem::take(&mut self.window);
         if window.loads > 0 {
-            self.break_even = self.break_even_of(&window);
+            let sums = [window.load_seconds, window.overhead_seconds];
+            self.means = Some(sums.map(|it| it / f64::from(window.loads)));
         }
         let ratio = window.hit_ratio();
         let may_be_warming = self.unpaid_windows == 0 || ratio > self.previous_ratio * GROWTH;
         self.previous_ratio = ratio;
-        if ratio >= self.break_even {
+        if ratio >= self.break_even() {
             (self.unpaid_windows, self.declines, self.retry) = (0, 0, None);
         } else if may_be_warming && !is_wasteful && !matches!(self.retry, Some(Retry::Probation)) {
             self.unpaid_windows += 1;
@@ -159,10 +175,13 @@ impl Reuse {
         }
     }
 
-    fn break_even_of(&self, window: &Window) -> f64 {
-        let [load, overhead] =
-            [window.load_seconds, window.overhead_seconds].map(|it| it / f64::from(window.loads));
-        let cost = load.max(self.first_loads.1.unwrap_or_default().as_secs_f64());
+    /// The hit ratio at which the statement pays.
+    fn break_even(&self) -> f64 {
+        let Some([load, overhead]) = self.means else {
+            return 0.0;
+        };
+        // An older node reports none.
+        let cost = self.cost.map_or(load - overhead, |it| it.as_secs_f64());
         if cost >= COSTLY_SECONDS.max(2.0 * (overhead - OVERHEAD_SECONDS)) {
             COSTLY_BREAK_EVEN
         } else {
@@ -173,7 +192,7 @@ impl Reuse {
     /// Clients keep sending the arguments that hit, so hits overstate the hit ratio. Repeats do not.
     fn reconsider(&mut self, is_due: bool) {
         let window = std::mem::take(&mut self.window);
-        if is_due && window.hit_ratio() >= self.break_even {
+        if is_due && window.hit_ratio() >= self.break_even() {
             let misses = window.reads - window.hits - window.repeats;
             self.retry = Some(if 2 * window.repeats > misses {
                 Retry::Warming

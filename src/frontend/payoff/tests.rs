@@ -17,6 +17,9 @@ struct Trace {
     wait: Duration,
     takes_advice: bool,
     load: fn(u64) -> Outcome,
+    /// What a node reports.
+    cost: Option<Duration>,
+    cost_requests: u32,
 }
 
 /// Percentages of a run's reads.
@@ -42,6 +45,8 @@ impl Trace {
             wait: Duration::from_secs(1),
             takes_advice: true,
             load: |_| loaded(CHEAP),
+            cost: Some(CHEAP),
+            cost_requests: 0,
         }
     }
 
@@ -69,6 +74,12 @@ impl Trace {
                 self.cache.insert((key, self.version));
             }
             self.payoff.record(&read, outcome, self.now);
+            if self.payoff.needs_cost(&read, self.now)
+                && let Some(cost) = self.cost
+            {
+                self.cost_requests += 1;
+                self.payoff.set_cost(read.statement, cost);
+            }
         }
         shares
     }
@@ -150,15 +161,26 @@ fn a_modest_hit_ratio_pays_only_for_an_expensive_statement() {
 fn a_statement_of_a_millisecond_loses_no_hit_to_a_decline() {
     // One read in ten repeats the previous arguments.
     let paired = |trace: &mut Trace| trace.now.0 - 2 * u64::from(trace.now.0.is_multiple_of(20));
-    let prepared = |key: u64| loaded(if key < 100 { 3 * CHEAP } else { CHEAP });
-    for load in [|_| loaded(3 * CHEAP), prepared as fn(u64) -> Outcome] {
+    let (prepared, reported) = (|_| loaded(CHEAP), Some(Duration::from_millis(1)));
+    let planned: fn(u64) -> Outcome = |_| loaded(4 * CHEAP);
+    for (load, cost) in [(planned, reported), (prepared, reported), (planned, None)] {
         let mut trace = Trace::new(1);
-        trace.load = load;
+        (trace.load, trace.cost) = (load, cost);
         let shares = trace.run(60, paired);
         assert!(shares.declined < 0.01 && shares.hits > 9.9, "{shares:?}");
+        assert_eq!(trace.cost_requests, u32::from(cost.is_some()));
         trace.run(30, Trace::unique);
         assert!(trace.run(10, Trace::unique).declined > 99.9);
     }
+}
+
+#[test]
+fn round_trips_do_not_make_a_statement_costly() {
+    let mut trace = Trace::new(1);
+    trace.load = |_| loaded(5 * CHEAP);
+    trace.run(30, Trace::rarely_repeated);
+    let shares = trace.run(60, Trace::rarely_repeated);
+    assert!(shares.loads < 5.0, "{shares:?}");
 }
 
 #[test]

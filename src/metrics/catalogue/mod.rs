@@ -155,6 +155,7 @@ pub(crate) const GRPC_METHODS: &[&str] = &[
     "Get",
     "GetChangedRows",
     "GetRefusals",
+    "GetStatementCost",
     "GetStatus",
     "GetUsage",
     "HandOver",

@@ -212,6 +212,20 @@ impl Changes for Service {
         }))
     }
 
+    async fn get_statement_cost(
+        &self,
+        request: Request<wire::StatementCostRequest>,
+    ) -> Result<Response<wire::StatementCostResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Servers)?;
+        let (meter, request) = (
+            self.timelines.as_ref().map(Timelines::meter),
+            request.get_ref(),
+        );
+        let microseconds =
+            meter.and_then(|it| it.statement_cost(GroupId(request.group), &request.statement));
+        Ok(Response::new(wire::StatementCostResponse { microseconds }))
+    }
+
     async fn learn(
         &self,
         request: Request<wire::LearnRequest>,

@@ -47,6 +47,10 @@ impl Meter {
             .add_check(group, name, self.clock.now());
     }
 
+    pub(crate) fn statement_cost(&self, group: GroupId, name: &str) -> Option<u64> {
+        self.estimator.lock().statement_cost(group, name)
+    }
+
     pub(crate) fn costs(&self, group: GroupId, minutes: u64) -> Costs {
         self.estimator
             .lock()

@@ -1,9 +1,11 @@
-//! The clients of `AddUsage` and `GetUsage`, and their message.
+//! The clients of `AddUsage`, `GetUsage` and `GetStatementCost`, and their messages.
 
 use std::time::Duration;
 
 use super::wire::changes_client::ChangesClient;
-use super::wire::{GetUsageRequest, GroupUsage, NodeCosts, group_usage, node_costs};
+use super::wire::{
+    GetUsageRequest, GroupUsage, NodeCosts, StatementCostRequest, group_usage, node_costs,
+};
 use crate::ids::GroupId;
 use crate::rpc::connect::Target;
 use crate::rpc::control::{RequestFailure, call_node};
@@ -118,4 +120,21 @@ pub(crate) async fn get(
     };
     let send = async |connection| ChangesClient::new(connection).get_usage(request).await;
     call_node(target, TIMEOUT, send).await
+}
+
+/// Calls `GetStatementCost`.
+pub(crate) async fn statement_cost(
+    target: &Target,
+    group: GroupId,
+    statement: String,
+) -> Result<Option<Duration>, RequestFailure> {
+    let group = group.0;
+    let request = StatementCostRequest { group, statement };
+    let send = async |connection| {
+        ChangesClient::new(connection)
+            .get_statement_cost(request)
+            .await
+    };
+    let response = call_node(target, TIMEOUT, send).await?;
+    Ok(response.microseconds.map(Duration::from_micros))
 }

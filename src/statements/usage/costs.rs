@@ -19,6 +19,9 @@ const FASTEST_GROWTH_MICROS: u64 = CHEAPEST_MICROS / 20;
 /// The number of recent delays, and of each statement's recent loads, that are kept.
 const SAMPLES: usize = 128;
 
+/// PostgreSQL plans this many executions of a prepared statement.
+const PLANNED_EXECUTIONS: u64 = 5;
+
 /// One execution of a group's statement.
 pub(crate) struct Load<'a> {
     pub(crate) group: GroupId,
@@ -34,11 +37,23 @@ struct LoadTimes {
     /// The executions that PostgreSQL has planned, as it would for the application.
     planned: VecDeque<u64>,
     count: u64,
+    /// The fastest of the [first executions](PLANNED_EXECUTIONS).
+    fastest_early: Option<u64>,
     /// Set once it is prepared, which shows that no arguments make it slow.
     fastest_prepared: Option<u64>,
 }
 
 impl LoadTimes {
+    /// The median time of a planned execution without delays, but with the round trip.
+    fn median(&self, delay: u64) -> Option<u64> {
+        let mut planned = Vec::from(self.planned.clone());
+        planned.sort_unstable();
+        let Some(median) = planned.get(planned.len() / 2) else {
+            return self.fastest_early;
+        };
+        Some(planned[0].max(median.saturating_sub(delay)))
+    }
+
     /// The mean time without delays, but with the round trip.
     fn mean(&self, delay: u64) -> u64 {
         let Some(fastest) = self.planned.iter().copied().min() else {
@@ -125,6 +140,9 @@ impl CostEstimator {
             };
         }
         times.count += 1;
+        if times.count <= PLANNED_EXECUTIONS {
+            times.fastest_early = Some(times.fastest_early.map_or(micros, |it| it.min(micros)));
+        }
         if !load.is_prepared {
             push_sample(&mut times.planned, micros);
         }
@@ -132,6 +150,13 @@ impl CostEstimator {
         times.fastest_prepared = load
             .is_prepared
             .then(|| update_fastest(known, micros, &mut self.delays));
+    }
+
+    /// The database's time for a typical execution by the application, if this node has loaded the statement.
+    pub(crate) fn statement_cost(&self, group: GroupId, name: &str) -> Option<u64> {
+        let times = self.loads.get(&(group, name.to_owned()))?;
+        let round_trip = self.round_trip().unwrap_or_default();
+        Some(times.median(self.delay())?.saturating_sub(round_trip))
     }
 
     /// The own queries of the current minute and the `minutes` before it, and the loads of `group`.
@@ -176,7 +201,7 @@ impl CostEstimator {
     }
 
     /// From the last two minutes with queries, because a failover can move the database.
-    fn round_trip(&self) -> Option<u64> {
+    pub(crate) fn round_trip(&self) -> Option<u64> {
         let recent = self.minutes.iter().rev().take(2);
         let fastest = recent.map(|it| it.fastest).min()?;
         Some(fastest.saturating_sub(CHEAPEST_MICROS))
@@ -252,6 +277,20 @@ mod tests {
             node.add_own(0, probe, Millis(0));
         }
         node
+    }
+
+    #[test]
+    fn a_statement_costs_what_its_planned_executions_take_in_the_database() {
+        let mut node = busy_node();
+        load(&mut node, "list", false, &[9_000, 3_400, 400]);
+        assert_eq!(node.statement_cost(GROUP, "list"), Some(400));
+        load(&mut node, "list", false, &[5_000; 4]);
+        load(&mut node, "list", true, &[150]);
+        assert_eq!(node.statement_cost(GROUP, "list"), Some(2_000));
+        load(&mut node, "unique", true, &[1_500; 5]);
+        load(&mut node, "unique", true, &[150]);
+        assert_eq!(node.statement_cost(GROUP, "unique"), Some(1_500));
+        assert_eq!(node.statement_cost(GROUP, "other"), None);
     }
 
     fn load(node: &mut CostEstimator, name: &str, is_prepared: bool, times: &[u64]) {

@@ -57,10 +57,11 @@ impl StatementRead<'_> {
             result => self.outcome(result, &read, started_at),
         };
         if let Some(outcome) = outcome.filter(|_| !self.is_probe()) {
-            let advice = router
-                .payoff
-                .lock()
-                .record(&read, outcome, router.clock.now());
+            let (mut payoff, now) = (router.payoff.lock(), router.clock.now());
+            let advice = payoff.record(&read, outcome, now);
+            if matches!(outcome, Outcome::Loaded { .. }) && payoff.needs_cost(&read, now) {
+                router.cost_requests.add(self.group.id, request.name, &read);
+            }
             if let Ok(routed) = &mut result {
                 routed.advice = advice;
             }

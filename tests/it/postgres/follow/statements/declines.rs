@@ -138,6 +138,33 @@ async fn results_that_are_too_large_or_never_reused_are_declined_only_by_text() 
 }
 
 #[tokio::test]
+async fn a_costly_statement_is_loaded_despite_a_low_hit_ratio() {
+    let pause = "create function pause(text) returns text immutable language plpgsql as \
+        'begin perform pg_sleep(0.001); return $1; end'";
+    let sql = "SELECT pause(name) FROM users";
+    let f = super::start(1, pause, &group("shop", "", &[("costly", sql)])).await;
+    let writer = f.connect().await;
+    until_read(&f, sql, "STATUS", &["hit"]).await;
+    // One read in 50 is a hit. So many wasted loads end a window of the policy.
+    for number in 0..125 {
+        if number % 50 != 0 {
+            let write = writer.batch_execute("update users set name = md5(name)");
+            write.await.unwrap();
+        }
+        let reply = read(&f, sql, "AFTER now STATUS WAIT 60000").await;
+        assert!(
+            reply.starts_with("value") && !reply.contains("skip"),
+            "{reply}"
+        );
+    }
+    until_eq("the node has reported the cost", true, async || {
+        let labels = [r#"method="GetStatementCost""#, r#"result="ok""#];
+        f.metric("gcache_grpc_requests_total", &labels).await > 0.0
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_slow_failure_is_retried_without_its_client() {
     let f = start().await;
     until_read(&f, SLOW, "STATUS WAIT 60000 ARGS 2", &["hit"]).await;
