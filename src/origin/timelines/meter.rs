@@ -47,6 +47,11 @@ impl Meter {
             .add_check(group, name, self.clock.now());
     }
 
+    /// Zero until it has been measured.
+    pub(in crate::origin) fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.estimator.lock().round_trip().unwrap_or_default())
+    }
+
     pub(crate) fn statement_cost(&self, group: GroupId, name: &str) -> Option<u64> {
         self.estimator.lock().statement_cost(group, name)
     }

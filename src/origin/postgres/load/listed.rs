@@ -4,14 +4,15 @@
 //! other is unnamed, so that PostgreSQL plans it for its arguments, as it would for the application.
 
 use std::borrow::Cow;
+use std::fmt::Write;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join4;
-use tokio_postgres::RowStream;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::{RowStream, Statement};
 
 use super::OriginState;
 use super::row_budget::GroupBudget;
@@ -32,6 +33,12 @@ pub(super) const MAX_PREPARED_PER_GROUP: usize = 256;
 
 /// Beyond this many prepared statements, which include those of earlier generations, a connection closes them all.
 const MAX_PREPARED: usize = 2 * MAX_PREPARED_PER_GROUP;
+
+/// Begins a transaction that uses generic plans, unless the operator has chosen a mode. A plan with a high estimate would
+/// be compiled on each execution, which cannot be interrupted.
+const BEGIN_FORCED: &str = "BEGIN; SET LOCAL jit = off; \
+    SELECT pg_catalog.set_config('plan_cache_mode', 'force_generic_plan', true) \
+    WHERE pg_catalog.current_setting('plan_cache_mode') = 'auto'";
 
 /// A result needs no reservation up to this size, because the number of connections limits the total.
 const UNRESERVED_BYTES: u64 = 1 << 20;
@@ -76,6 +83,8 @@ pub(super) struct Listed<'a> {
     pub(super) columns: Option<Arc<Columns>>,
     /// Identifies the statement, if it is to be prepared. That requires a connection without `begin`.
     pub(super) prepared_id: Option<u64>,
+    /// Whether the prepared statement must use its generic plan.
+    pub(super) is_forced: bool,
     /// Set if the result may be cached under a comparison.
     pub(super) settings: Option<Arc<SettingsCheck>>,
     /// Whether it would be cheap to run again.
@@ -111,7 +120,13 @@ impl Listed<'_> {
         // A transaction may first wait for one of a pooler's sessions.
         let running = OnceLock::new();
         let on_start = || drop(running.set(self.shared.scheduler.track(self.hash)));
-        let begin = connection.begin.as_deref();
+        let mut begin = connection.begin.as_deref();
+        if let Some(id) = self.prepared_id.filter(|_| self.is_forced) {
+            // Within the pipelined transaction, the execution would follow its COMMIT.
+            let prepared = boxed(prepare(connection, &self.prepared_text(id))).await;
+            prepared.map_err(|error| classify(connection, self.group, &error))?;
+            begin = Some(BEGIN_FORCED);
+        }
         let output = if let Some(begin) = begin.or(self.zone.map(|_| "BEGIN")) {
             boxed(self.query_in_transaction(connection, begin, &on_start)).await?
         } else {
@@ -191,10 +206,10 @@ impl Listed<'_> {
     }
 
     async fn query(&self, connection: &Connection) -> Result<Output, Failure> {
-        let text = self.text();
         let rows = if let Some(id) = self.prepared_id {
-            self.execute_prepared(connection, &text, id).await
+            self.execute_prepared(connection, id).await
         } else {
+            let text = self.text();
             let parameters: Vec<_> = self.arguments.iter().map(Untyped::parameter).collect();
             connection.client().query_typed_raw(&text, parameters).await
         };
@@ -248,24 +263,22 @@ impl Listed<'_> {
         )
     }
 
+    /// A prepared statement keeps its parameter types, so a schema change must lead to another text.
+    fn prepared_text(&self, id: u64) -> String {
+        let (group, generation) = (self.group.id.0, self.group.generation.0);
+        let mut text = self.text();
+        let _infallible = write!(text, " -- {group}.{generation}.{id}");
+        text
+    }
+
     async fn execute_prepared(
         &self,
         connection: &Connection,
-        text: &str,
         id: u64,
     ) -> Result<RowStream, tokio_postgres::Error> {
-        // A prepared statement keeps its parameter types, so a schema change must lead to another text.
-        let text = format!(
-            "{text} -- {}.{}.{id}",
-            self.group.id.0, self.group.generation.0
-        );
-        let client = connection.client();
+        let (text, client) = (self.prepared_text(id), connection.client());
         let execute = || async {
-            let known = client.statement_cache.size();
-            let statement = client.prepare_cached(&text).await?;
-            if client.statement_cache.size() > known.max(MAX_PREPARED) {
-                client.statement_cache.clear();
-            }
+            let statement = prepare(connection, &text).await?;
             client.query_raw(&statement, &self.arguments).await
         };
         match execute().await {
@@ -276,6 +289,17 @@ impl Listed<'_> {
             result => result,
         }
     }
+}
+
+/// Needs no round trip if the connection has the statement.
+async fn prepare(connection: &Connection, text: &str) -> Result<Statement, tokio_postgres::Error> {
+    let client = connection.client();
+    let known = client.statement_cache.size();
+    let statement = client.prepare_cached(text).await?;
+    if client.statement_cache.size() > known.max(MAX_PREPARED) {
+        client.statement_cache.clear();
+    }
+    Ok(statement)
 }
 
 /// PostgreSQL's message for an invalid argument quotes it, so only the SQLSTATE is kept.

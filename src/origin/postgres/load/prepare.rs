@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::generic_plans::Attempt;
 use super::listed::{Listed, MAX_PREPARED_PER_GROUP};
 use super::prepared_forms::{for_single_elements, list_length, with_constant_limits};
 use super::profiles::Profile;
@@ -21,24 +22,30 @@ const MAX_LIST_LENGTH: usize = 128;
 #[derive(Clone, Copy)]
 pub(super) struct Trial {
     has_long_lists: bool,
-    /// Set if it is prepared: the time after which it is repeated unprepared.
-    pub(super) limit: Option<Duration>,
+    /// Set if it is prepared.
+    attempt: Option<Attempt>,
 }
 
 impl Trial {
-    /// `elapsed` is `None` if it was cancelled.
+    /// The time after which a prepared execution is repeated unprepared.
+    pub(super) fn limit(self) -> Option<Duration> {
+        self.attempt.map(|it| it.limit)
+    }
+
+    /// `elapsed` is `None` if it was cancelled, or has failed with a forced plan.
     pub(super) fn record(self, profile: &mut Profile, elapsed: Option<Duration>) {
         let costs = profile.plan_costs(self.has_long_lists);
-        match (elapsed, self.limit) {
-            (None, _) => costs.record_cancellation(Instant::now()),
-            (Some(elapsed), Some(_)) => costs.record_prepared(elapsed, Instant::now()),
-            (Some(elapsed), None) => costs.record_unprepared(elapsed),
+        match (self.attempt, elapsed) {
+            (Some(attempt), Some(it)) => costs.record_prepared(attempt, it, Instant::now()),
+            (Some(attempt), None) => costs.record_cancellation(attempt, Instant::now()),
+            (None, Some(it)) => costs.record_unprepared(it),
+            (None, None) => {}
         }
     }
 }
 
-/// Sets the SQL and the ID under which `listed` is prepared, or leaves it unchanged. `None` if the decision does not
-/// depend on measurements.
+/// Sets the SQL and the ID under which `listed` is prepared, or leaves it unchanged. `None` if its time does not
+/// count.
 pub(super) async fn choose(
     connection: &Connection,
     read: &Request<'_>,
@@ -76,21 +83,26 @@ pub(super) async fn choose(
     let length = list_length(&derived.parameters, read.arguments());
     (length <= MAX_LIST_LENGTH).then_some(())?;
     let has_long_lists = length > 1;
-    let limit = profile.lock().plan_costs(has_long_lists).choose(now);
-    if limit.is_some() {
-        listed.prepared_id = Some(id);
+    let attempt = profile.lock().plan_costs(has_long_lists).choose(now);
+    if let Some(attempt) = attempt {
+        let mut sql = listed.sql.clone();
         if !has_long_lists && derived.parameters.iter().any(|it| it.is_array) {
-            listed.sql = for_single_elements(&listed.sql, &derived.parameters).into();
+            sql = for_single_elements(&sql, &derived.parameters).into();
         }
-        if let Some(sql) = with_constant_limits(&listed.sql, &arguments) {
+        match with_constant_limits(&sql, &arguments) {
             // Each further text needs its own plan on each connection.
-            if profile.lock().repeats_form(xxh3_64(sql.as_bytes())) {
-                listed.sql = sql.into();
+            Some(form) if profile.lock().repeats_form(xxh3_64(form.as_bytes())) => {
+                sql = form.into()
             }
+            // Its generic plan would be for another number of rows. As a sample, a deep page would distort the mean.
+            Some(_) if attempt.is_forced => return None,
+            _ => {}
         }
+        (listed.sql, listed.prepared_id) = (sql, Some(id));
+        listed.is_forced = attempt.is_forced;
     }
     Some(Trial {
         has_long_lists,
-        limit,
+        attempt,
     })
 }

@@ -259,7 +259,7 @@ impl<'a> ResultLoad<'a> {
         }
     }
 
-    /// `None` if it was prepared, and has reached its time limit.
+    /// `None` if it was prepared and has reached its time limit, or if a forced plan has failed.
     async fn attempt(
         &self,
         mut slot: ExecutionSlot<'_>,
@@ -272,28 +272,37 @@ impl<'a> ResultLoad<'a> {
             .await;
         let lane = lane.map_err(Failure::from_connect_error)?;
         let guard = primary.close_on_drop(&lane);
+        let mut is_cancelled = false;
         let result = async {
             let listed = self.listed(&lane, may_prepare).await;
             let (listed, trial) = listed.map_err(Failure::for_server)?;
-            let (started_at, limit) = (Instant::now(), trial.and_then(|it| it.limit));
+            let (started_at, limit) = (Instant::now(), trial.and_then(Trial::limit));
             let output = tokio::select! {
                 biased;
-                output = self.measure(&mut slot, &listed, &lane) => Some(output?),
-                () = sleep(limit.unwrap_or_default()), if limit.is_some() => None,
+                result = self.measure(&mut slot, &listed, &lane) => match result {
+                    // A generic plan locks every partition, and can exceed the server's limits.
+                    Err(it) if listed.is_forced && !it.is_lost && it.error.kind != LoadErrorKind::BadKey => None,
+                    result => Some(result?),
+                },
+                () = sleep(limit.unwrap_or_default()), if limit.is_some() => {
+                    is_cancelled = true;
+                    None
+                }
             };
             let elapsed = started_at.elapsed();
-            if output.is_none() {
+            if is_cancelled {
                 shared.count_statement(elapsed);
             }
             if let Some(trial) = trial {
-                trial.record(&mut self.profile.lock(), output.as_ref().map(|_| elapsed));
+                let work = elapsed.saturating_sub(primary.timelines().meter().round_trip());
+                trial.record(&mut self.profile.lock(), output.as_ref().map(|_| work));
             }
             Ok::<_, Failure>(output)
         };
         let result = result.await;
         let is_reusable = match &result {
-            Ok(output) => (output.as_ref())
-                .is_some_and(|it| it.is_complete && it.max_row_bytes <= MAX_RETAINED_ROW_BYTES),
+            Ok(Some(it)) => it.is_complete && it.max_row_bytes <= MAX_RETAINED_ROW_BYTES,
+            Ok(None) => !is_cancelled,
             Err(failure) => !failure.is_lost,
         };
         if is_reusable {
@@ -379,6 +388,7 @@ impl<'a> ResultLoad<'a> {
                 .collect(),
             columns,
             prepared_id: None,
+            is_forced: false,
             settings: self.settings_check(),
             is_fast: self.speed() == Speed::Fast,
             max_value_bytes: self.max_bytes,

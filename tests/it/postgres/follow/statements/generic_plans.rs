@@ -13,10 +13,22 @@ const ITEMS: &str = "create function prepared(int) returns bool immutable langua
       'begin return gen_random_uuid(); end'; \
     create function slow_if_prepared(int) returns int immutable language plpgsql as $$ begin \
       if prepared($1) then raise log 'attempted'; perform pg_sleep(600); end if; return $1; end $$; \
+    create function slow_to_plan() returns int immutable language plpgsql as \
+      'begin perform pg_sleep(0.005); return 1; end'; \
+    create function costly(int) returns bool immutable cost 1000 language plpgsql as 'begin return true; end'; \
+    create function settings(int) returns text immutable language plpgsql as $$ begin \
+      return current_setting('plan_cache_mode') || ' ' || current_setting('jit'); end $$; \
+    create function slow_if_forced(int) returns int immutable language plpgsql as $$ begin \
+      if settings($1) ~ 'generic' then raise log 'attempted'; perform pg_sleep(600); end if; return $1; end $$; \
+    create function fails_if_forced(int) returns int immutable language plpgsql as $$ begin \
+      if settings($1) ~ 'generic' then raise log 'attempted'; raise 'too large'; end if; return $1; end $$; \
     create table items (id int primary key, ordr int, shop int, product int, code varchar(9)); \
     insert into items select n, n / 5, n % 20, n * (n % 2), n / 5 from generate_series(0, 49999) n; \
     create index on items (ordr); create index on items (shop); create index on items (product); \
     create index on items (code); alter table items replica identity full; analyze items";
+
+/// PostgreSQL expects a range to have many rows, and would never choose the generic plan.
+const RANGE: &str = "FROM items WHERE ordr BETWEEN $1 AND $1 + slow_to_plan() AND costly(id)";
 
 /// Fewer than the items' orders.
 const MAX_LOADS: usize = 5_000;
@@ -119,6 +131,54 @@ async fn a_slow_prepared_execution_is_cancelled_and_rarely_tried_again() {
         f.sql(running).trim().parse().unwrap_or(-1)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_generic_plan_is_forced_for_one_load_at_a_time_unless_the_role_forbids_it() {
+    let range = format!("SELECT settings(count(*)::int), count(*), 1 / $1 AS q {RANGE}");
+    let other = "SELECT settings(count(*)::int) FROM items WHERE ordr = $1";
+    let groups = group("shop", "", &[("range", &range), ("other", other)]);
+    for (mode, forced) in [
+        ("auto", "force_generic_plan off"),
+        ("force_custom_plan", "force_custom_plan off"),
+    ] {
+        let sql = format!("{ITEMS}; alter role all set plan_cache_mode = {mode}");
+        let f = start(1, &sql, &groups).await;
+        until_admitted(&f, "range/9000").await;
+        let is_forced = |row: &Value| {
+            assert_eq!(row["count"], 10, "{row}");
+            row["settings"] == forced
+        };
+        until_loaded(&f, |it| format!("range/{it}"), is_forced).await;
+        // Neither a success nor an error leaves the setting or the transaction behind.
+        assert_ne!(f.get("shop", "range/0").await.status, 200);
+        for argument in 0..3 {
+            let row = first_row(&f, &format!("other/{argument}")).await;
+            assert_eq!(row["settings"], format!("{mode} on"));
+            first_row(&f, &format!("range/{}", 9001 + argument)).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_forced_plan_that_is_slow_or_fails_is_given_up_and_the_statement_stays_prepared() {
+    let names = ["slow_if_forced", "fails_if_forced"];
+    let texts =
+        names.map(|it| format!("SELECT {it}(count(*)::int) AS n, prepared(count(*)::int) {RANGE}"));
+    let listed = [(names[0], &*texts[0]), (names[1], &*texts[1])];
+    let f = start(1, ITEMS, &group("shop", "", &listed)).await;
+    let logged = || f.postgres.log().matches("attempted\n").count();
+    for name in names {
+        let (before, key) = (logged(), |it| format!("{name}/{it}"));
+        until_admitted(&f, &key(0)).await;
+        until_loaded(&f, key, |_| logged() > before).await;
+        for argument in MAX_LOADS..MAX_LOADS + 100 {
+            assert_eq!(first_row(&f, &key(argument)).await["n"], 10);
+        }
+        let later = |it| key((MAX_LOADS + 100 + it) % 9_999);
+        until_loaded(&f, later, |row| row["prepared"] == true).await;
+        assert!(logged() - before <= 2, "{name}: {}", logged() - before);
+    }
 }
 
 #[tokio::test]
