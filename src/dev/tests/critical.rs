@@ -12,7 +12,7 @@ use crate::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved. There is no load probe, because the nodes share their workers and must never be drained.
-const CRITICAL: [&str; 34] = [
+const CRITICAL: [&str; 35] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -47,6 +47,7 @@ const CRITICAL: [&str; 34] = [
     "worker scaler",
     "usage forwarder",
     "offer forwarder",
+    "statement cost requests",
 ];
 
 /// The number of test cases that run concurrently.
