@@ -32,8 +32,8 @@ const OVERHEAD_SECONDS_PER_BYTE: f64 = 20e-9;
 /// Any statement pays at this hit ratio.
 const MAX_BREAK_EVEN: f64 = 0.5;
 
-/// A statement that takes the database this long is costly, unless converting its result takes half as long. Every lost hit then
-/// costs the database more than gcache's overhead.
+/// A statement that takes the database this long is costly, unless converting its result takes half as long. Every lost
+/// hit then costs the database more than gcache's overhead.
 const COSTLY_SECONDS: f64 = 1e-3;
 
 /// A costly statement is declined only if it has practically no hit to lose.

@@ -34,8 +34,8 @@ pub(super) const MAX_PREPARED_PER_GROUP: usize = 256;
 /// Beyond this many prepared statements, which include those of earlier generations, a connection closes them all.
 const MAX_PREPARED: usize = 2 * MAX_PREPARED_PER_GROUP;
 
-/// Begins a transaction that uses generic plans, unless the operator has chosen a mode. A plan with a high estimate would
-/// be compiled on each execution, which cannot be interrupted.
+/// Begins a transaction that uses generic plans, unless the operator has chosen a mode. A plan with a high estimate
+/// would be compiled on each execution, which cannot be interrupted.
 const BEGIN_FORCED: &str = "BEGIN; SET LOCAL jit = off; \
     SELECT pg_catalog.set_config('plan_cache_mode', 'force_generic_plan', true) \
     WHERE pg_catalog.current_setting('plan_cache_mode') = 'auto'";
