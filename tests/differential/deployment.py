@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import psycopg
+import redis
 from testkit import Gcache, Postgres, fetch, until
 
 INITIAL_GROUPS = '[groups.initial]\ntable = "t1"\nkey_column = "id"\nvalue = "row"\nttl = "1h"'
@@ -25,6 +26,18 @@ def groups_file(group, statements):
     options = 'ttl = "1h"\nfollow = true\nmax_staleness = "1h"\nnear_cache = true'
     header = f"[groups.{group}]\n{options}\n[groups.{group}.statements]\n"
     return header + "".join(f"{name} = {json.dumps(sql)}\n" for name, sql in statements.items())
+
+
+def pipelined(client, commands):
+    """Returns the replies and errors. A burst of misses can exceed the load slots, so those are repeated singly."""
+    pipeline = client.pipeline(transaction=False)
+    for command in commands:
+        pipeline.execute_command(*command)
+    replies = pipeline.execute(raise_on_error=False)
+    for index, reply in enumerate(replies):
+        if isinstance(reply, redis.ResponseError) and str(reply).startswith("overloaded:"):
+            replies[index] = pipeline.execute_command(*commands[index]).execute(raise_on_error=False)[0]
+    return replies
 
 
 class Deployment:

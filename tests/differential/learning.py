@@ -7,6 +7,7 @@ from random import Random
 
 import redis
 import workload
+from deployment import pipelined
 from testkit import HOST, until
 
 TOKEN = "token-of-the-differential-test"
@@ -28,10 +29,10 @@ learn_secrets = true
 
 def compare(site, client, reads, counts):
     """gcache goes first, so that its reads race with the invalidations."""
-    pipeline, after = client.pipeline(transaction=False), site.token()
-    for _, sql, arguments in reads:
-        pipeline.execute_command("GCACHE.QUERY", "learning", sql, "AFTER", after, "STATUS", "ARGS", *arguments)
-    for (name, sql, arguments), reply in zip(reads, pipeline.execute(), strict=True):
+    options = ["AFTER", site.token(), "STATUS", "ARGS"]
+    commands = [("GCACHE.QUERY", "learning", sql, *options, *arguments) for _, sql, arguments in reads]
+    for (name, sql, arguments), reply in zip(reads, pipelined(client, commands), strict=True):
+        assert not isinstance(reply, Exception), (sql, arguments, str(reply))
         if reply and reply[0]:
             execute = f"EXECUTE {name}({', '.join(map(workload.literal, arguments))})".removesuffix("()")
             result = site.database.pgconn.exec_(execute.encode())

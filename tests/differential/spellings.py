@@ -8,6 +8,7 @@ import json
 from collections import Counter
 
 import redis
+from deployment import pipelined
 from psycopg.pq import ExecStatus
 from testkit import HOST, TIMEOUT_SECONDS, until
 from workload import literal
@@ -226,12 +227,12 @@ def compare(site, zone, cases):
     with redis.Redis(HOST, site.gcache.resp_port, socket_timeout=TIMEOUT_SECONDS) as client:
         until("the frontend serves", lambda: client.execute_command("GCACHE.QUERY", "spellings", f"{WHERE}id = 1"))
         for start in range(0, len(cases), 100):
-            pipeline = client.pipeline(transaction=False)
+            commands = []
             for _, sql, *arguments in cases[start : start + 100]:
                 nulls = ",".join(str(index) for index, it in enumerate(arguments, 1) if it == "\0")
                 options = ["AFTER", token, "ZONE", zone, *(["NULLS", nulls] if nulls else [])]
-                pipeline.execute_command("GCACHE.QUERY", "spellings", sql, *options, "ARGS", *arguments)
-            replies += pipeline.execute(raise_on_error=False)
+                commands.append(("GCACHE.QUERY", "spellings", sql, *options, "ARGS", *arguments))
+            replies += pipelined(client, commands)
     for (need, sql, *arguments), reply in zip(cases, replies, strict=True):
         outcome = "served" if isinstance(reply, bytes) else "declined"
         counts[outcome] += 1
