@@ -55,6 +55,8 @@ def record(site):
                 app.call("refresh")
                 for statement in LISTED + transfers.LISTED:
                     app.sql(*statement)
+                if language == "django":
+                    arguments.grouped(app, "month")
 
 
 def tests(site, options):

@@ -28,6 +28,18 @@ def a_null_argument_is_served_and_is_no_empty_string(app):
             assert from_cache(app, lambda values=values: app.sql(OPTIONAL, *values)) == [row]
 
 
+def grouped(app, unit):
+    period = "date_trunc(%(unit)s, moment)"
+    text = f"SELECT {period}::text, count(*) FROM samples WHERE id = 1 GROUP BY {period}"
+    return app.call("scoped", "sql", "main", text, {"unit": unit})["rows"]
+
+
+@scenario(only="django")
+def a_named_placeholder_that_group_by_repeats_is_one_parameter(app):
+    month, second = (from_cache(app, lambda unit=unit: grouped(app, unit)) for unit in ("month", "second"))
+    assert month != second
+
+
 @scenario()
 def long_lists_are_served_up_to_the_limit(app):
     assert from_cache(app, lambda: among(app, 1000)) == [[1]]
