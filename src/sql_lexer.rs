@@ -102,7 +102,7 @@ fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii()
 }
 
-fn is_operator_char(c: char) -> bool {
+pub(crate) fn is_operator_char(c: char) -> bool {
     "+-*/<>=~!@#%^&|`?".contains(c)
 }
 

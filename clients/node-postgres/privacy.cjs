@@ -11,6 +11,12 @@ const COMPARISONS = "= < > <= >= <> != between in";
 const BEFORE_OPERAND = "( [ , select distinct where on having by case when then else and or not";
 const PUNCTUATION = /^[eE]?'[\t-\r -/:-@[-`{-~]*'$/;
 const WORD = /^'[a-z_]+'$/;
+const UNIT = "[+-]?\\d{1,3} (?:microsecond|millisecond|second|sec|minute|min|hour|day|week|month|mon|year)s?";
+const INTERVAL = new RegExp(`^'(?:[+-]?\\d{1,3}|${UNIT}(?: ${UNIT})*)'$`, "i");
+// The patterns of to_char() and its relatives.
+const FORMAT_PATTERN =
+  /"[tz]"|month|mon|m[mis]|hh24|hh12|hh|[su]s|yyyy|yy|iyyy|i[wd]|ddd|dd|day|dy|d|ww|w|q|[ap]m|tz[hm]?|of|[ft]m|ff[36]|[gl09 /:.,-]/gi;
+const UTC = /^'(?:utc|gmt)'$/i;
 
 /**
  * @typedef {object} Bracket The innermost bracket around a token.
@@ -69,7 +75,23 @@ class Outline {
     if (isKey || isIn("-> ->> #> #>> ?", last)) return text.replace(/\D/g, "").length <= MAX_PUBLIC_DIGITS;
     const isArgument = isIn(", from", next) && last === "(" && TAKES_NAME.test(owner);
     const isName = isArgument || (next === "::" && this.#symbols[index + 2] === "regconfig");
-    return (isName && WORD.test(text)) || PUNCTUATION.test(text);
+    return (isName && WORD.test(text)) || PUNCTUATION.test(text) || this.#isConstant(index, text);
+  }
+
+  /**
+   * Whether a string is a short interval that is not compared, a format, or the time zone UTC.
+   * @type {(index: number, text: string) => boolean}
+   */
+  #isConstant(index, text) {
+    const [symbols, last, { owner, commas }] = [this.#symbols, this.#symbols[index - 1], this.#brackets[index]];
+    const isInterval = last === "interval" || (symbols[index + 1] === "::" && symbols[index + 2] === "interval");
+    const hasFewDigits = text.replace(/\D/g, "").length <= MAX_PUBLIC_DIGITS;
+    const takesFormat = isIn("to_char to_date to_timestamp", owner) && commas === 1 && last === ",";
+    return (
+      (isInterval && hasFewDigits && INTERVAL.test(text) && !this.#isCompared(index)) ||
+      (takesFormat && text.replace(FORMAT_PATTERN, "") === "''") ||
+      ((last === "zone" || isIn("timezone date_trunc", owner)) && UTC.test(text))
+    );
   }
 
   /** @type {(index: number, text: string) => boolean} */
@@ -94,7 +116,7 @@ class Outline {
       const [last, next, { open, owner }] = [this.#symbols[start - 1], this.#symbols[end], this.#brackets[start]];
       const [starts, ends] = owner === "select" ? ["select", ")"] : ["( ,", ") , as"];
       if (isIn(`${COMPARISONS} limit offset`, last) || owner === "in") break;
-      if (isIn("+ - cast row", last)) start--;
+      if (isIn("+ - cast row interval", last)) start--;
       else if (isIn(":: .", next)) end += 2;
       else if (isIn("precision varying", next)) end++;
       else if (next === "(") end = this.#ends[end];

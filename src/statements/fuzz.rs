@@ -55,6 +55,7 @@ pub(crate) fn shop() -> (Learning, Schema) {
         name: name.into(),
         is_visible: schema != "other",
         is_table: schema != "pg_catalog",
+        is_view: false,
         columns: columns.split(' ').map(|it| (it.to_owned(), 'S')).collect(),
     });
     let tables = ["users", "public.orders", "api_keys"]
@@ -120,6 +121,7 @@ fn shape(input: &[u8]) {
         sql: &sql,
         arguments: &[Some("z")],
         zone: None,
+        interval_style: None,
     };
     if let Some(matched) = statements.key_of(&derivation, read) {
         key(matched.as_bytes());

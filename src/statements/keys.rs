@@ -6,7 +6,7 @@
 //! | A result | `\0result/DIGEST/FORMAT/STATEMENT/REQUEST` |
 //! | A result that is never stored | `u/FORMAT//REQUEST` |
 //!
-//! A `REQUEST` is `NAME[/~zZONE][/ARGUMENT...]`, with `~n` for NULL. If that is too long, a frontend still sends it, and
+//! A `REQUEST` is `NAME[/~zZONE][/~iSTYLE][/ARGUMENT...]`, with `~n` for NULL. If that is too long, a frontend still sends it, and
 //! the node replaces it with `NAME/~hSHA256`. A version without values changes with any row of its table.
 //!
 //! `DEPENDENCY` and `STATEMENT` are the IDs of an admission. Before cluster version 19, both are the derivation's hash,
@@ -33,6 +33,7 @@ pub(crate) const MAX_LONG_REQUEST_BYTES: usize = 60 << 10;
 
 const NULL: &str = "~n";
 const ZONE: &str = "~z";
+const INTERVAL_STYLE: &str = "~i";
 const SHORTENED: &str = "/~h";
 
 /// Identifies a dependency in version keys.
@@ -53,6 +54,29 @@ pub(crate) enum Format {
     Objects,
     /// The column types, and the rows in PostgreSQL's text output.
     Table,
+}
+
+/// A value of `IntervalStyle` other than `postgres`, which gcache's sessions have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IntervalStyle {
+    Iso8601,
+    PostgresVerbose,
+    SqlStandard,
+}
+
+impl IntervalStyle {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Iso8601 => "iso_8601",
+            Self::PostgresVerbose => "postgres_verbose",
+            Self::SqlStandard => "sql_standard",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let mut all = [Self::Iso8601, Self::PostgresVerbose, Self::SqlStandard].into_iter();
+        all.find(|it| it.name() == name)
+    }
 }
 
 /// The versions for which a result is cached.
@@ -137,6 +161,7 @@ impl ResultKey<'_> {
 pub(crate) fn request_key<'a>(
     name: &str,
     zone: Option<&str>,
+    interval_style: Option<IntervalStyle>,
     arguments: impl IntoIterator<Item = Option<&'a str>>,
 ) -> String {
     let mut key = name.as_bytes().to_vec();
@@ -144,6 +169,9 @@ pub(crate) fn request_key<'a>(
         push_part(&mut key, zone);
         let start = name.len() + 1;
         key.splice(start..start, ZONE.bytes());
+    }
+    if let Some(style) = interval_style {
+        key.extend(["/", INTERVAL_STYLE, style.name()].concat().bytes());
     }
     for argument in arguments {
         match argument {
@@ -158,6 +186,7 @@ pub(crate) fn request_key<'a>(
 pub(super) struct RequestParts<'a> {
     pub(super) name: &'a str,
     pub(super) zone: Option<Cow<'a, str>>,
+    pub(super) interval_style: Option<IntervalStyle>,
     pub(super) arguments: Vec<Option<Cow<'a, str>>>,
 }
 
@@ -171,6 +200,10 @@ impl<'a> RequestParts<'a> {
             Some(text) => Some(unescaped(&text[ZONE.len()..])?),
             None => None,
         };
+        let interval_style = match texts.next_if(|it| it.starts_with(INTERVAL_STYLE)) {
+            Some(text) => Some(IntervalStyle::named(&text[INTERVAL_STYLE.len()..])?),
+            None => None,
+        };
         let arguments = texts.map(|text| {
             if text == NULL {
                 Some(None)
@@ -181,6 +214,7 @@ impl<'a> RequestParts<'a> {
         Some(Self {
             name,
             zone,
+            interval_style,
             arguments: arguments.collect::<Option<_>>()?,
         })
     }
@@ -320,7 +354,7 @@ mod tests {
             Some(""),
             Some(&*long),
         ];
-        let request = request_key("s", Some("Asia/Tokyo"), arguments);
+        let request = request_key("s", Some("Asia/Tokyo"), None, arguments);
         let parts = RequestParts::parse(&request).unwrap();
         assert_eq!(
             (parts.name, parts.zone.as_deref()),

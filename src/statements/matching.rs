@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 
 use super::arguments::array_literal;
 use super::derivation::{Derivation, Derived, ParameterType, ValueType};
-use super::keys::{MAX_LONG_REQUEST_BYTES, request_key};
+use super::keys::{IntervalStyle, MAX_LONG_REQUEST_BYTES, request_key};
 use super::shape::{Form, Hole, Item, NumberType, Shape, Value, repeats_parameter};
 
 /// An integer of up to this many digits is exact in every numeric type, including `real`.
@@ -25,6 +25,7 @@ pub(crate) struct TextRead<'a> {
     pub(crate) arguments: &'a [Option<&'a str>],
     /// The session's `TimeZone`, unless it is UTC.
     pub(crate) zone: Option<&'a str>,
+    pub(crate) interval_style: Option<IntervalStyle>,
 }
 
 /// The names and holes of a group's statements, by shape.
@@ -133,7 +134,7 @@ impl ShapeIndex {
             let arguments: Vec<Option<&str>> = arguments.collect::<Option<_>>()?;
             // PostgreSQL rejects an argument that the statement does not use.
             let is_complete = unifier.targets.iter().all(Option::is_some);
-            is_complete.then(|| request_key(name, read.zone, arguments))
+            is_complete.then(|| request_key(name, read.zone, read.interval_style, arguments))
         };
         // A statement with the client's own types goes first.
         let exact = candidates
@@ -319,6 +320,7 @@ mod tests {
             sql,
             arguments: &[Some(argument)],
             zone: None,
+            interval_style: None,
         };
         ShapeIndex::new(&texts.collect()).key_of(&derivation, read)
     }

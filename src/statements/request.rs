@@ -7,12 +7,15 @@ use bytes::Bytes;
 use super::arguments::{Argument, has_relative_date};
 use super::derivation::{Binding, Derivation, Derived, ValueType};
 use super::keys::{
-    DependencyId, MAX_LONG_REQUEST_BYTES, MAX_REQUEST_BYTES, RequestParts, ResultKey, request_key,
-    version_key,
+    DependencyId, IntervalStyle, MAX_LONG_REQUEST_BYTES, MAX_REQUEST_BYTES, RequestParts,
+    ResultKey, request_key, version_key,
 };
 use super::list::{Statements, parameter_count};
 use crate::hash::MAX_KEY_BYTES;
 use crate::sql_lexer::tokenize;
+
+/// The first cluster version with [`Request::interval_style`].
+pub(crate) const INTERVAL_STYLES_VERSION: u32 = 22;
 
 /// Beyond this many versions, dependencies are widened, because the lookups would cost more than the query.
 const MAX_VERSIONS: usize = 256;
@@ -67,6 +70,7 @@ pub(crate) struct Request<'a> {
     pub(crate) key: Cow<'a, str>,
     /// The time zone of its session, unless that is UTC. It needs no escaping in SQL.
     pub(crate) zone: Option<Cow<'a, str>>,
+    pub(crate) interval_style: Option<IntervalStyle>,
     arguments: Vec<Argument<'a>>,
     /// The derivation, and the statement in it. `None` until the reader has analyzed the statement.
     derived: Option<(&'a Derivation, &'a Derived)>,
@@ -86,6 +90,7 @@ impl<'a> Request<'a> {
         let RequestParts {
             name,
             zone,
+            interval_style,
             arguments: texts,
         } = RequestParts::parse(key).ok_or_else(RequestError::malformed)?;
         if !zone.as_deref().is_none_or(is_zone) {
@@ -130,12 +135,8 @@ impl<'a> Request<'a> {
         let key: Cow<'_, str> = if is_canonical {
             key.into()
         } else {
-            request_key(
-                name,
-                zone.as_deref(),
-                arguments.iter().map(|it| it.text.as_deref()),
-            )
-            .into()
+            let texts = arguments.iter().map(|it| it.text.as_deref());
+            request_key(name, zone.as_deref(), interval_style, texts).into()
         };
         if key.len() > MAX_LONG_REQUEST_BYTES {
             return Err(RequestError::too_long(name, MAX_LONG_REQUEST_BYTES));
@@ -145,6 +146,7 @@ impl<'a> Request<'a> {
             sql,
             key,
             zone,
+            interval_style,
             arguments,
             derived,
         })
@@ -174,6 +176,7 @@ impl<'a> Request<'a> {
             sql,
             key: key.request.into(),
             zone: long.zone.map(|it| it.into_owned().into()),
+            interval_style: long.interval_style,
             arguments: long
                 .arguments
                 .into_iter()
@@ -187,11 +190,16 @@ impl<'a> Request<'a> {
     pub(crate) fn require_plain(self) -> Result<Self, RequestError> {
         if self.key.len() > MAX_REQUEST_BYTES {
             Err(RequestError::too_long(self.name, MAX_REQUEST_BYTES))
-        } else if self.zone.is_some() || self.arguments().any(|it| it.is_none()) {
+        } else if self.has_own_settings() || self.arguments().any(|it| it.is_none()) {
             Err(RequestError::malformed())
         } else {
             Ok(self)
         }
+    }
+
+    /// Whether its load must change the settings of gcache's session.
+    pub(crate) fn has_own_settings(&self) -> bool {
+        self.zone.is_some() || self.interval_style.is_some()
     }
 
     /// The arguments in PostgreSQL's text format. `None` is NULL.

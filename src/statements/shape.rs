@@ -3,15 +3,21 @@
 //! Texts with the same shape and values must have the same result. A literal is therefore a value only where a
 //! parameter means the same, and texts whose whitespace matters in unusual ways have no shape.
 
+mod aliases;
 mod holes;
+mod spellings;
 mod tokens;
 
+use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use self::holes::{Elements, List, list, row_list, scalar};
+use self::holes::{Elements, List, list, operand, row_list, scalar};
 pub(super) use self::holes::{Item, NumberType, Value};
 pub(super) use self::tokens::{is_number, tokens};
+// A cycle: a literal outside a comparison is a value if it is private, and reports mask the private ones that remain.
+use super::learning::literals::Outline;
 use crate::sql_lexer::{Kind, Token};
 
 /// A statement without its values.
@@ -46,6 +52,8 @@ pub(super) enum Form {
 enum Part<'a> {
     Token(Token<'a>),
     Scalar(Item),
+    /// A private literal outside a comparison, with the cast that its parameter needs.
+    Operand(Item, Option<&'static str>),
     List(List),
 }
 
@@ -56,9 +64,9 @@ pub(crate) enum Generality {
     Widest,
     /// Keeps the type of each number, which a comparison with a `real` needs.
     ExactTypes,
-    /// Also keeps the length of each list, which a column of `char(n)` needs.
+    /// Also keeps the length of each list, which a column of `char(n)` needs, and time zones, which `GROUP BY` may repeat.
     Exact,
-    /// Also keeps numbers, which an expression needs that `GROUP BY` repeats.
+    /// Also keeps numbers and operands, which an expression needs that `GROUP BY` repeats.
     WithNumbers,
 }
 
@@ -72,9 +80,32 @@ impl Generality {
     ];
 }
 
+/// Saves most statements their outline. A single digit in a function call is a constant unless it is compared.
+fn may_be_private(token: &Token<'_>) -> bool {
+    token.kind == Kind::Literal || is_number(token) && token.text.len() > 1
+}
+
+/// A time zone can be a user's. Only a statement that repeats it in `GROUP BY` is learned with its name.
+fn is_value(outline: &Outline<'_>, index: usize, token: &Token<'_>) -> bool {
+    outline.is_private(index) || outline.is_zone(index) && !token.is_any(&["'utc'", "'gmt'"])
+}
+
+/// Passes the tokens of `sql` in its canonical spelling to `use_tokens`, with that text.
+fn with_canonical<T>(
+    sql: &str,
+    use_tokens: impl FnOnce(&str, Vec<Token<'_>>) -> Option<T>,
+) -> Option<T> {
+    let original = tokens(sql)?;
+    match spellings::canonical(sql, &original) {
+        Cow::Borrowed(_) => use_tokens(sql, original),
+        Cow::Owned(text) => use_tokens(&text, tokens(&text)?),
+    }
+}
+
 /// Splits `tokens` into parts, each with the tokens that it spans.
 fn parts<'a>(tokens: &[Token<'a>]) -> Vec<(Part<'a>, Range<usize>)> {
     let (mut parts, mut index) = (Vec::with_capacity(tokens.len()), 0);
+    let outline = LazyCell::new(|| Outline::new(tokens));
     while index < tokens.len() {
         let (before, rest) = tokens.split_at(index);
         let (part, length) =
@@ -83,6 +114,11 @@ fn parts<'a>(tokens: &[Token<'a>]) -> Vec<(Part<'a>, Range<usize>)> {
                 (Part::List(list), length)
             } else if let Some((item, length)) = scalar(before, rest) {
                 (Part::Scalar(item), length)
+            } else if may_be_private(&rest[0])
+                && is_value(&outline, index, &rest[0])
+                && let Some((item, cast)) = operand(before, rest, outline.owner(index))
+            {
+                (Part::Operand(item, cast), 1)
             } else {
                 (Part::Token(rest[0]), 1)
             };
@@ -95,22 +131,32 @@ fn parts<'a>(tokens: &[Token<'a>]) -> Vec<(Part<'a>, Range<usize>)> {
 impl Shape {
     /// Takes time linear in the length of `sql`. `None` if the text is too long or has no shape.
     pub(crate) fn of(sql: &str) -> Option<Self> {
-        let mut shape = Self::default();
-        shape.text.reserve(2 * sql.len());
-        for (part, _) in parts(&tokens(sql)?) {
-            match part {
-                Part::Token(token) => shape.push_token(&token),
-                Part::Scalar(item) => {
-                    shape.text.push('\0');
-                    shape.holes.push(Hole {
-                        items: vec![item],
-                        form: Form::Scalar,
-                    });
-                }
-                Part::List(list) => shape.push_list(list)?,
+        with_canonical(sql, |sql, mut tokens| {
+            for (index, name) in aliases::numbered(&tokens, false) {
+                (tokens[index].kind, tokens[index].text) = (Kind::QuotedIdentifier, name);
             }
-        }
-        Some(shape)
+            let mut shape = Self::default();
+            shape.text.reserve(2 * sql.len());
+            for (part, _) in parts(&tokens) {
+                match part {
+                    Part::Token(token) => shape.push_token(&token),
+                    Part::Scalar(item) => shape.push_scalar(item, None),
+                    Part::Operand(item, cast) => shape.push_scalar(item, cast),
+                    Part::List(list) => shape.push_list(list)?,
+                }
+            }
+            Some(shape)
+        })
+    }
+
+    fn push_scalar(&mut self, item: Item, cast: Option<&str>) {
+        self.text.push('\0');
+        self.text
+            .extend(cast.iter().flat_map(|name| ["::\0", name, "\0"]));
+        self.holes.push(Hole {
+            items: vec![item],
+            form: Form::Scalar,
+        });
     }
 
     fn push_token(&mut self, token: &Token<'_>) {
@@ -270,6 +316,18 @@ impl Parameters {
 
 /// Rewrites `sql` as the statement that matches it with any values. Comments are dropped, since they can hold values.
 pub(crate) fn generalize(sql: &str, generality: Generality) -> Option<String> {
+    let sql = with_canonical(sql, |sql, tokens| {
+        let (mut text, mut end) = (String::new(), 0);
+        for (index, name) in aliases::numbered(&tokens, true) {
+            text.extend([&sql[end..tokens[index].start], name]);
+            end = tokens[index].end();
+        }
+        Some(text + &sql[end..])
+    })?;
+    with_parameters(&sql, generality)
+}
+
+fn with_parameters(sql: &str, generality: Generality) -> Option<String> {
     let shape = Shape::of(sql)?;
     let is_repeated = repeats_parameter(shape.holes.iter().flat_map(|it| &it.items));
     let mut parameters = Parameters {
@@ -279,10 +337,26 @@ pub(crate) fn generalize(sql: &str, generality: Generality) -> Option<String> {
         widens: generality == Generality::Widest && !is_repeated,
     };
     let (tokens, mut text, mut end) = (tokens(sql)?, String::new(), 0);
+    let outline = LazyCell::new(|| Outline::new(&tokens));
+    let keeps_operand = |index| match generality {
+        Generality::Exact => !outline.is_private(index),
+        other => other == Generality::WithNumbers,
+    };
     for (part, span) in parts(&tokens) {
-        let spanned = &tokens[span];
+        let (index, spanned) = (span.start, &tokens[span]);
         let (replacement, would_merge) = match &part {
-            Part::Token(_) => (None, false),
+            Part::Operand(item, cast) if !keeps_operand(index) => {
+                let cast = cast.map(|it| format!("::{it}")).unwrap_or_default();
+                (
+                    Some(parameters.scalar(item, &cast)),
+                    text.ends_with(char::is_alphanumeric),
+                )
+            }
+            Part::Token(_) | Part::Operand(..) => {
+                let portable = spellings::portable(&spanned[0]);
+                let would_merge = portable.is_some();
+                (portable, would_merge)
+            }
             Part::Scalar(item) => {
                 let cast = spanned.iter().skip_while(|it| !it.is("::"));
                 let cast: String = cast.map(|it| it.text).collect();
@@ -380,9 +454,48 @@ mod tests {
             "f(a => 1)",
             "f(a := 1)",
             "1 NOT IN (1)",
+            "a = date('2047-01-01')",
+            "a = INTERVAL '47' day",
+            "SELECT ALL(ARRAY[1, 2]), ARRAY[1]",
         ] {
             assert_eq!(generalize(sql, Generality::Widest).unwrap(), sql);
         }
+    }
+
+    #[test]
+    fn an_alias_is_numbered_only_if_its_name_affects_nothing() {
+        let has_one_shape =
+            |sql: &str| text(&sql.replace('X', "\"q\"")) == text(&sql.replace('X', "b1"));
+        for sql in [
+            "SELECT X.*, X.c FROM t X",
+            "SELECT 1 FROM s.t AS X JOIN (SELECT 1 FROM u) y ON X.a = y.a WHERE (X.a, X.b) IN ((1, 2))",
+            "SELECT X.a FROM u, LATERAL (SELECT 1) X (a)",
+        ] {
+            assert!(has_one_shape(sql), "{sql}");
+        }
+        for sql in [
+            "SELECT X FROM t X",
+            "SELECT (X.*)::text FROM t X",
+            "SELECT 1 FROM X.t X",
+            "SELECT 1 FROM t X, X.u",
+            "SELECT X.f() FROM t X",
+            "SELECT * FROM (TABLE X) t",
+            "SELECT * FROM t, unnest(a) X",
+            "SELECT * FROM ROWS FROM (f()) X",
+            "SELECT * FROM (VALUES (true), (NOT X)) t",
+            "SELECT extract(year FROM CASE X WHEN 0 THEN a END) FROM t",
+            "SELECT a IS DISTINCT FROM b X FROM t",
+        ] {
+            assert!(!has_one_shape(sql), "{sql}");
+        }
+        let random = generalize(
+            "SELECT r471123.a, t1.a FROM t r471123, t t1",
+            Generality::Widest,
+        );
+        assert_eq!(
+            random.unwrap(),
+            r#"SELECT "alias 1".a, t1.a FROM t "alias 1", t t1"#
+        );
     }
 
     #[test]

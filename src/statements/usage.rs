@@ -55,7 +55,7 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// With their names in `GCACHE.REPORT` and `gcache group report`.
-    const ALL: [(Self, &'static str); 14] = [
+    pub(crate) const ALL: [(Self, &'static str); 14] = [
         (Self::Hit, "hit"),
         (Self::VerifiedHit, "verified-hit"),
         (Self::Miss, "miss"),

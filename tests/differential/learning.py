@@ -70,6 +70,5 @@ def check(site, seed):
         for _ in range(TRANSACTIONS):
             step()
         has_learned()
-    # Views need a listed statement.
     assert counts["learned"] > len(statements) / 3 and counts["hits"] > counts["served"] / 2, counts
     return counts

@@ -15,6 +15,14 @@ COMPARISONS = "= < > <= >= <> != between in".split()
 BEFORE_OPERAND = "( [ , select distinct where on having by case when then else and or not".split()
 PUNCTUATION = re.compile(r"[eE]?'[\s!-/:-@\[-`{-~]*'", re.A)
 WORD = re.compile(r"'[a-z_]+'")
+UNIT = r"[+-]?\d{1,3} (?:microsecond|millisecond|second|sec|minute|min|hour|day|week|month|mon|year)s?"
+INTERVAL = re.compile(rf"'(?:[+-]?\d{{1,3}}|{UNIT}(?: {UNIT})*)'", re.A | re.I)
+# The patterns of to_char() and its relatives.
+FORMAT_PATTERN = re.compile(
+    r'"[tz]"|month|mon|m[mis]|hh24|hh12|hh|[su]s|yyyy|yy|iyyy|i[wd]|ddd|dd|day|dy|d|ww|w|q|[ap]m|tz[hm]?|of|[ft]m|ff[36]'
+    r"|[gl09 /:.,-]",
+    re.A | re.I,
+)
 
 
 class Bracket(NamedTuple):
@@ -70,7 +78,19 @@ class Outline:
             return len(re.findall("[0-9]", text)) <= MAX_PUBLIC_DIGITS
         is_argument = after in (",", "from") and last == "(" and TAKES_NAME.fullmatch(owner)
         is_name = is_argument or (after, self._at(index + 2)) == ("::", "regconfig")
-        return bool((is_name and WORD.fullmatch(text)) or PUNCTUATION.fullmatch(text))
+        return bool((is_name and WORD.fullmatch(text)) or PUNCTUATION.fullmatch(text) or self._is_constant(index, text))
+
+    def _is_constant(self, index: int, text: str) -> bool:
+        """Whether a string is a short interval that is not compared, a format, or the time zone UTC."""
+        last, (_, owner, commas, _) = self._at(index - 1), self._brackets[index]
+        is_interval = last == "interval" or (self._at(index + 1), self._at(index + 2)) == ("::", "interval")
+        is_short = len(re.findall("[0-9]", text)) <= MAX_PUBLIC_DIGITS
+        takes_format = owner in ("to_char", "to_date", "to_timestamp") and (commas, last) == (1, ",")
+        return bool(
+            (is_interval and is_short and INTERVAL.fullmatch(text) and not self._is_compared(index))
+            or (takes_format and FORMAT_PATTERN.sub("", text) == "''")
+            or ((last == "zone" or owner in ("timezone", "date_trunc")) and text.lower() in ("'utc'", "'gmt'"))
+        )
 
     def _is_public_number(self, index: int, text: str) -> bool:
         # As in the `1=1` of ORMs.
@@ -93,7 +113,7 @@ class Outline:
                 is_element = last in ("(", ",") and after in (")", ",", "as")
             if last in COMPARISONS or last in ("limit", "offset") or bracket.owner == "in":
                 break
-            if last in ("+", "-", "cast", "row"):
+            if last in ("+", "-", "cast", "row", "interval"):
                 start -= 1
             elif after in ("::", ".", "precision", "varying"):
                 end += 1 if after.isalpha() else 2

@@ -12,10 +12,11 @@ use crate::config::sections::tokens::digest;
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 use crate::sql_lexer::tokenize;
+use crate::statements::learning::MAX_SQL_BYTES;
 use crate::statements::{MAX_PARAMETERS, MAX_STATEMENTS, Statements, parameter_count};
 use crate::topology::model::follow::{Follow, OnChange};
 use crate::topology::model::group::{GroupSource, MAX_GROUP_TOKENS, OnPrimaryDown};
-use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_group_name};
+use crate::topology::model::rules::is_group_name;
 
 /// The rule for one statement.
 const STATEMENT: Sql = Sql {
@@ -32,8 +33,8 @@ pub(crate) fn statement_text(text: &str) -> Result<&str, &'static str> {
         .zip(tokens.last())
         .ok_or("the statement is empty")?;
     let text = text[first.start..last.end()].trim_matches(|c: char| c == ';' || c.is_whitespace());
-    if text.len() > MAX_STATEMENT_BYTES {
-        Err("the statement is longer than the limit of 16 KiB")
+    if text.len() > MAX_SQL_BYTES {
+        Err("the statement is longer than the limit of 64 KiB")
     } else if text.contains('\0') {
         Err("the statement contains a NUL character")
     } else if !first.is_any(&["select", "with", "values", "table", "("])

@@ -13,7 +13,7 @@ use crate::frontend::request::Core;
 use crate::ids::as_millis;
 use crate::origin::OUTPUT_SETTINGS;
 use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
-use crate::statements::keys::MAX_LONG_REQUEST_BYTES;
+use crate::statements::keys::{IntervalStyle, MAX_LONG_REQUEST_BYTES};
 use crate::statements::rows::rows_range;
 use crate::statements::{SESSION_SETTINGS, TextRead};
 use crate::topology::model::group::CacheGroup;
@@ -62,6 +62,7 @@ pub(super) struct Query<'a> {
     pub(super) wait_ms: Option<NonZeroU16>,
     pub(super) known_columns: Option<ColumnsId>,
     zone: Option<&'a [u8]>,
+    interval_style: Option<IntervalStyle>,
     /// The zero-based positions of the arguments that are NULL, in ascending order.
     nulls: Vec<usize>,
     arguments: Args<'a>,
@@ -89,11 +90,11 @@ impl<'a> Query<'a> {
             value
         };
         let columns = has_status.then(|| option("columns")).flatten();
-        let (zone, nulls) = (option("zone"), option("nulls"));
+        let (zone, intervals, nulls) = (option("zone"), option("intervals"), option("nulls"));
         if is_at(next, "args") {
             next += 1;
         } else if next != args.len() {
-            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [COLUMNS id] [ZONE name] [NULLS n,...] [ARGS value ...]";
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [COLUMNS id] [ZONE name] [INTERVALS style] [NULLS n,...] [ARGS value ...]";
             return Err(ErrorReply::generic(usage));
         }
         Ok(Self {
@@ -105,6 +106,7 @@ impl<'a> Query<'a> {
             wait_ms,
             known_columns: columns.map(ColumnsId::parse).transpose()?,
             zone,
+            interval_style: intervals.map_or(Ok(None), parse_interval_style)?,
             nulls: nulls.map_or(Ok(Vec::new()), |it| parse_nulls(it, args.len() - next))?,
             arguments: args.slice(next..args.len()),
         })
@@ -126,6 +128,7 @@ impl<'a> Query<'a> {
                 sql,
                 arguments,
                 zone: zone.filter(|it| *it != "UTC"),
+                interval_style: self.interval_style,
             }),
             _ => None,
         })
@@ -145,6 +148,15 @@ fn parse_nulls(text: &[u8], count: usize) -> Result<Vec<usize>, ErrorReply> {
         |it: &Vec<usize>| it.is_sorted_by(|a, b| a < b) && it.last().is_some_and(|it| *it < count);
     let error = || ErrorReply::generic("NULLS must be ascending positions in ARGS, such as 1,3");
     positions.filter(is_valid).ok_or_else(error)
+}
+
+fn parse_interval_style(text: &[u8]) -> Result<Option<IntervalStyle>, ErrorReply> {
+    match str::from_utf8(text).ok().and_then(IntervalStyle::named) {
+        None if text != b"postgres" => Err(ErrorReply::generic(
+            "INTERVALS must be postgres, postgres_verbose, sql_standard or iso_8601",
+        )),
+        style => Ok(style),
+    }
 }
 
 fn parse_wait(text: &[u8]) -> Result<NonZeroU16, ErrorReply> {
@@ -204,7 +216,9 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
     });
     if routing.view.allows_any_arguments() {
         session["max_argument_bytes"] = MAX_LONG_REQUEST_BYTES.into();
-        session["features"] = json!(["columns", "nulls", "report", "zone"]);
+        let mut features = vec!["columns", "nulls", "report", "zone"];
+        features.extend(routing.view.allows_interval_styles().then_some("intervals"));
+        session["features"] = features.into();
     }
     Some(session.to_string())
 }

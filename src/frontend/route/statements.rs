@@ -131,7 +131,11 @@ impl StatementRead<'_> {
         let (router, group) = (self.router, self.group);
         let statements = group.statements().expect("the group has statements");
         let mut request = Request::parse(statements, group.derivation.as_deref(), key);
-        if self.format == Format::Objects || !self.allows_any_arguments() {
+        let has_style = request.as_ref().is_ok_and(|it| it.interval_style.is_some());
+        if self.format == Format::Objects
+            || !self.allows_any_arguments()
+            || has_style && !router.routing().view.allows_interval_styles()
+        {
             request = request.and_then(Request::require_plain);
         }
         let request = match request {

@@ -11,7 +11,7 @@ use crate::rpc::changes::wire::{
 };
 use crate::statements::learning::learner::{Candidate, Learner};
 use crate::statements::learning::literals::is_private;
-use crate::statements::learning::{MAX_SQL_BYTES, name_of};
+use crate::statements::learning::{MAX_SHORT_SQL_BYTES, MAX_SQL_BYTES, name_of};
 use crate::topology::view::View;
 
 /// Keeps a response within gRPC's limit of 4 MiB.
@@ -54,12 +54,17 @@ impl Learners {
                 .iter()
                 .for_each(|name| it.record_read(name, now.0))
         });
+        let max_bytes = if view.allows_long_sql() {
+            MAX_SQL_BYTES
+        } else {
+            MAX_SHORT_SQL_BYTES
+        };
         for offer in request.offers {
             // An older frontend has a weaker rule for literals.
             let texts = offer
                 .variants
                 .into_iter()
-                .filter(|sql| sql.len() <= MAX_SQL_BYTES && !is_private(sql));
+                .filter(|sql| sql.len() <= max_bytes && !is_private(sql));
             let variants: Vec<_> = texts
                 .filter_map(|sql| Some((name_of(&sql)?, sql)))
                 .collect();

@@ -10,7 +10,7 @@ fn words() -> impl Iterator<Item = &'static str> {
     lines.flat_map(str::split_ascii_whitespace)
 }
 
-pub(super) fn is_learnable(name: &str) -> bool {
+pub(in crate::statements) fn is_learnable(name: &str) -> bool {
     let mut names = words().skip(1).take_while(|it| !it.starts_with('['));
     names.any(|it| it == name)
 }

@@ -2,6 +2,7 @@
 //!
 //! The driver hooks apply the same rule. `tests/data/literals.txt` has the cases for all three.
 
+use super::constants::{is_format, is_interval, is_zone};
 use crate::sql_lexer::{Kind, Token};
 use crate::statements::Statements;
 use crate::statements::shape::{Generality, generalize, is_number, tokens};
@@ -41,7 +42,7 @@ struct Bracket<'a> {
 }
 
 /// The context of each token of a statement.
-struct Outline<'a> {
+pub(in crate::statements) struct Outline<'a> {
     tokens: &'a [Token<'a>],
     /// Their texts, with `=` for the words of a comparison that also have other uses.
     symbols: Vec<&'a str>,
@@ -51,7 +52,7 @@ struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    fn new(tokens: &'a [Token<'a>]) -> Self {
+    pub(in crate::statements) fn new(tokens: &'a [Token<'a>]) -> Self {
         let (mut symbols, mut brackets) = (Vec::new(), Vec::new());
         let mut ends = vec![tokens.len(); tokens.len()];
         let (mut current, mut outer, mut last) = (Bracket::default(), Vec::new(), "");
@@ -106,7 +107,12 @@ impl<'a> Outline<'a> {
         self.at(index.wrapping_sub(1))
     }
 
-    fn is_private(&self, index: usize) -> bool {
+    /// The word before the bracket around a token.
+    pub(in crate::statements) fn owner(&self, index: usize) -> &str {
+        self.brackets[index].owner
+    }
+
+    pub(in crate::statements) fn is_private(&self, index: usize) -> bool {
         let token = &self.tokens[index];
         if token.kind == Kind::Literal {
             !self.is_public_string(index)
@@ -134,6 +140,34 @@ impl<'a> Outline<'a> {
         is_key && !has_many_digits(text)
             || is_name && has_only(|it| it.is_ascii_lowercase() || it == '_')
             || has_only(|it| it.is_ascii_punctuation() || it.is_ascii_whitespace())
+            || self.is_constant(index)
+    }
+
+    /// Whether a string is a short interval that is not compared, a format, or a time zone.
+    fn is_constant(&self, index: usize) -> bool {
+        let (last, Bracket { owner, commas, .. }) = (self.before(index), self.brackets[index]);
+        let quoted = self.at(index).strip_prefix('\'');
+        let Some(text) = quoted.and_then(|it| it.strip_suffix('\'')) else {
+            return false;
+        };
+        let is_typed = is_in("interval", last);
+        let is_cast = self.at(index + 1) == "::" && is_in("interval", self.at(index + 2));
+        (is_typed || is_cast)
+            && is_interval(text)
+            && !has_many_digits(text)
+            && !self.is_compared(index)
+            || is_in("to_char to_date to_timestamp", owner)
+                && commas == 1
+                && last == ","
+                && is_format(text)
+            || self.is_zone(index)
+    }
+
+    /// Whether a string is the name of a time zone, in the place of one.
+    pub(in crate::statements) fn is_zone(&self, index: usize) -> bool {
+        let takes_zone = is_in("zone", self.before(index))
+            || is_in("timezone date_trunc", self.brackets[index].owner);
+        takes_zone && is_zone(self.at(index).trim_matches('\''))
     }
 
     fn is_public_number(&self, index: usize) -> bool {
@@ -163,7 +197,7 @@ impl<'a> Outline<'a> {
             };
             if is_in(COMPARISONS, last) || is_in("limit offset", last) || bracket.owner == "in" {
                 return true;
-            } else if is_in("+ - +- -+ cast row", last) {
+            } else if is_in("+ - +- -+ cast row interval", last) {
                 start -= 1;
             } else if is_in(":: .", next) {
                 end += 2;
@@ -227,6 +261,23 @@ pub(crate) fn mask_numbers(sql: &str) -> Option<String> {
         }
     }
     (end > 0).then(|| masked + &sql[end..])
+}
+
+/// The SQL that the proxy reports: generalized, and with `?` for each literal if one of them is private.
+pub(crate) fn reported_sql(sql: &str) -> String {
+    let sql = generalize(sql, Generality::Widest).unwrap_or_default();
+    let Some(tokens) = tokens(&sql).filter(|it| has_private_literals(it)) else {
+        return sql;
+    };
+    let (mut masked, mut end) = (String::new(), 0);
+    for token in tokens
+        .iter()
+        .filter(|it| it.kind == Kind::Literal || is_number(it))
+    {
+        masked.extend([&sql[end..token.start], " ? "]);
+        end = token.end();
+    }
+    masked + &sql[end..]
 }
 
 /// Masks the private numbers in the SQL of a client's report, unless the group lists that statement.

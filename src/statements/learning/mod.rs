@@ -5,6 +5,7 @@
 //! statements, and commits the accepted texts.
 
 pub(crate) mod allowlist;
+mod constants;
 pub(crate) mod functions;
 pub(crate) mod learner;
 pub(crate) mod literals;
@@ -29,7 +30,11 @@ pub(crate) const MAX_ENTRIES: usize = 2_048;
 pub(crate) const MAX_LEARNED_BYTES: usize = 1 << 20;
 
 /// The limit of one statement's SQL.
-pub(crate) const MAX_SQL_BYTES: usize = 16 << 10;
+pub(crate) const MAX_SQL_BYTES: usize = 64 << 10;
+
+/// The command version that allows more than [`MAX_SHORT_SQL_BYTES`].
+pub(crate) const LONG_SQL_VERSION: u32 = 22;
+pub(crate) const MAX_SHORT_SQL_BYTES: usize = 16 << 10;
 
 /// A name is a table's name and 128 bits of a digest, within the 64 bytes that a name may have.
 const DIGEST_DIGITS: usize = 32;

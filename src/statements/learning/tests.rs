@@ -7,6 +7,7 @@ use super::learner::{Candidate, Learner, Size};
 use super::*;
 use crate::statements::derive::STACK_BYTES;
 use crate::statements::fuzz::shop;
+use crate::statements::shape::Shape;
 use crate::statements::{Binding, Dependency, Derived};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -219,17 +220,15 @@ fn an_offer_has_no_value_or_comment() {
         ]
     );
     for condition in [
-        "lower('Ann') = b",
         "b = $$Ann$$",
         "b = E'Ann'",
         "b = x'4711'",
         "b = 4711 + 1",
         "b = -4711 * c",
         "b BETWEEN c AND 4711",
-        "b = ANY(ARRAY[4711])",
         "(b, lower(c)) IN ((4711, $1))",
-        "json_build_object('k', 'Ann') IS NULL",
-        "to_tsquery('ann') @@ b",
+        "b #> ARRAY['users', 'Ann'] IS NULL",
+        "b ? CAST('Ann' AS text)",
     ] {
         assert_eq!(
             offered(&format!("SELECT a FROM t WHERE {condition}")),
@@ -244,9 +243,39 @@ fn an_offer_has_no_value_or_comment() {
         "to_tsvector('english', b)",
         "1=1",
         "b + 2",
+        "to_char(b + '1 day'::interval, 'YYYY-MM')",
+        "b AT TIME ZONE 'UTC'",
     ] {
         let sql = format!("SELECT {column} FROM t");
         assert_eq!(offered(&sql), [sql]);
+    }
+}
+
+#[test]
+fn a_private_operand_becomes_a_parameter() {
+    for (condition, expected) in [
+        ("lower('Ann') = b", "lower($1) = b"),
+        ("b = ANY(ARRAY[4711, 1])", "b = ANY($1::int8[])"),
+        (
+            "json_build_object('k', 'Ann') IS NULL",
+            "json_build_object('k', $1::text) IS NULL",
+        ),
+        (
+            "b LIKE '%' || 'Ann' ESCAPE '\\'",
+            "b LIKE '%' || $1 ESCAPE E'\\\\'",
+        ),
+        ("b > DATE '2047-01-01'", "b > $1::date"),
+        ("b > CAST('2047-01-01' AS date)::date", "b > $1::date"),
+        ("coalesce(b, 4711::int4) = c", "coalesce(b, $1::int4) = c"),
+        ("INTERVAL '47 days' = b", "$1::interval = b"),
+        ("b AT TIME ZONE 'Europe/Paris' = c", "b AT TIME ZONE $1 = c"),
+    ] {
+        let [sql, expected] = [condition, expected].map(|it| format!("SELECT a FROM t WHERE {it}"));
+        assert_eq!(offered(&sql).first(), Some(&expected));
+        assert_eq!(
+            Shape::of(&sql).unwrap().text,
+            Shape::of(&expected).unwrap().text
+        );
     }
 }
 

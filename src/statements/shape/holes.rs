@@ -1,7 +1,9 @@
 //! Recognizes the values, `IN` lists and row lists of a statement. Pure.
 
 use super::tokens::{COMPARISONS, is_literal, is_number, parameter_index};
-use crate::sql_lexer::{Kind, Token};
+use crate::sql_lexer::{Kind, Token, is_operator_char};
+use crate::sql_names::MAX_IDENTIFIER_BYTES;
+use crate::statements::learning::functions::is_learnable;
 
 /// The limit of columns in a row list, each of which becomes a parameter.
 const MAX_ROW_COLUMNS: usize = 8;
@@ -61,10 +63,19 @@ impl NumberType {
         let mut matching = types.into_iter().filter(|(names, _)| name.is_any(names));
         Some(matching.next()?.1)
     }
+
+    /// The tokens of a further cast to an integer type that is at least as wide, as ORMs add to the driver's.
+    fn widening_length(self, rest: &[Token<'_>]) -> usize {
+        let next = rest.first_chunk().filter(|[cast, _]| cast.is("::"));
+        match (self, next.and_then(|[_, name]| Self::named(name))) {
+            (Self::Integer(bits), Some(Self::Integer(wider))) if wider >= bits => 2,
+            _ => 0,
+        }
+    }
 }
 
 /// The parameter, number or plain string at the start of `tokens`, and its length in tokens.
-fn value(tokens: &[Token<'_>]) -> Option<(Value, usize)> {
+pub(super) fn value(tokens: &[Token<'_>]) -> Option<(Value, usize)> {
     let number = |sign: &str, token: &Token<'_>| {
         let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
         let text = || format!("{sign}{}", token.text);
@@ -155,8 +166,10 @@ pub(super) fn scalar(before: &[Token<'_>], rest: &[Token<'_>]) -> Option<(Item, 
                     (open.is("[") && close.is("]") && end.is(")")).then_some((it, 4))
                 }
                 _ => {
+                    let length = it.widening_length(after);
+                    let after = &after[length..];
                     (!is_array && is_end(after) && !after.first().is_some_and(|it| it.is("array")))
-                        .then_some((it, 2))
+                        .then_some((it, 2 + length))
                 }
             });
             // An interval's fields affect only a literal.
@@ -167,6 +180,105 @@ pub(super) fn scalar(before: &[Token<'_>], rest: &[Token<'_>]) -> Option<(Item, 
     };
     let (cast, length) = number.map_or((None, length), |(it, more)| (Some(it), length + more));
     (is_parameter || is_compared && is_whole).then_some((Item { value, cast }, length))
+}
+
+pub(super) fn is_operator(token: &Token<'_>) -> bool {
+    token.kind == Kind::Symbol && token.text.starts_with(is_operator_char)
+}
+
+/// Whether an operand can follow these tokens. A string after any other word may be of the type that this names.
+pub(super) fn starts_expression(before: &[Token<'_>]) -> bool {
+    const WORDS: [&str; 18] = [
+        "(", "[", ",", "select", "where", "on", "having", "and", "or", "not", "when", "then",
+        "else", "between", "like", "ilike", "escape", "zone",
+    ];
+    match before {
+        [.., word, _, last] if last.is("zone") => word.is("at"),
+        [.., last] => is_operator(last) || last.is_any(&WORDS),
+        [] => false,
+    }
+}
+
+/// Whether these tokens would become part of a type's name before them.
+pub(super) fn extends_type(rest: &[Token<'_>]) -> bool {
+    const WORDS: [&str; 14] = [
+        "(",
+        "[",
+        ".",
+        "array",
+        "with",
+        "without",
+        "varying",
+        "precision",
+        "year",
+        "month",
+        "day",
+        "hour",
+        "minute",
+        "second",
+    ];
+    rest.first().is_some_and(|it| it.is_any(&WORDS))
+}
+
+/// Whether `rest` starts with a cast to exactly this type.
+pub(super) fn starts_with_cast(rest: &[Token<'_>], name: &str) -> bool {
+    matches!(rest, [cast, other, after @ ..] if cast.is("::") && other.is(name) && !extends_type(after))
+}
+
+/// The literal at the start of `rest` as a value outside a comparison, with the cast that a parameter needs to mean the
+/// same. `function` is the word before the enclosing parenthesis.
+pub(super) fn operand(
+    before: &[Token<'_>],
+    rest: &[Token<'_>],
+    function: &str,
+) -> Option<(Item, Option<&'static str>)> {
+    /// Their parameters have no type that a parameter could take.
+    const UNTYPED: &str =
+        "concat concat_ws json_build_array json_build_object jsonb_build_array jsonb_build_object";
+    let function =
+        function[..function.floor_char_boundary(MAX_IDENTIFIER_BYTES)].to_ascii_lowercase();
+    let (last, after) = (before.last()?, &rest[1..]);
+    // `date('x')` is a cast only for a literal.
+    let is_call = is_learnable(&function) && function != "date"
+        || ["coalesce", "greatest", "least", "nullif"].contains(&&*function);
+    let is_argument = is_call && last.is_any(&["(", ","]) && after.first()?.is_any(&[")", ","]);
+    let (text, cast) = match value(&rest[..1]).filter(|_| starts_expression(before))?.0 {
+        Value::Text(text) if is_argument => (
+            text,
+            UNTYPED
+                .split(' ')
+                .any(|it| it == function)
+                .then_some("text"),
+        ),
+        Value::Text(text) => {
+            let is_value = match after {
+                // An interval's fields affect only a literal.
+                [cast, name, rest @ ..] if cast.is("::") => {
+                    name.kind == Kind::Word
+                        && !name.is("pg_catalog")
+                        && !(name.is("interval") && extends_type(rest))
+                }
+                [next, ..] if is_operator(next) => true,
+                _ => {
+                    is_end(after)
+                        && (is_operator(last) || last.is_any(&["then", "else", "escape", "zone"]))
+                }
+            };
+            (is_value.then_some(text)?, None)
+        }
+        Value::Integer(text) if is_call && text.parse::<i32>().is_ok() => (text, Some("int4")),
+        // With its sign, the smallest `int4` would have a narrower type than its digits.
+        Value::Integer(text)
+            if is_call && text.parse::<i64>().is_ok() && !last.text.ends_with('-') =>
+        {
+            (text, Some("int8"))
+        }
+        Value::Decimal(text) if is_call => (text, Some("numeric")),
+        _ => return None,
+    };
+    let cast = cast.filter(|name| !starts_with_cast(after, name));
+    let (value, is_plain) = (Value::Text(text), cast.is_none() || !extends_type(after));
+    is_plain.then_some((Item { value, cast: None }, cast))
 }
 
 /// The `[NOT] IN (…)` of values at the start of `rest`.
@@ -242,6 +354,7 @@ impl Elements {
         {
             length += 2;
             number = NumberType::named(name).filter(|it| *it != NumberType::Numeric);
+            length += number.map_or(0, |it| it.widening_length(&tokens[length..]));
             other = name.identifier().filter(|_| number.is_none());
             // A cast would round it, and an array's input would not.
             (!matches!(value, Value::Decimal(_))).then_some(())?;

@@ -1,7 +1,7 @@
 //! The command version that a group's options need. Pure.
 
 use crate::keys::KeyType;
-use crate::statements::learning::LEARNING_VERSION;
+use crate::statements::learning::{LEARNING_VERSION, LONG_SQL_VERSION, MAX_SHORT_SQL_BYTES};
 use crate::statements::{ARGUMENTS_VERSION, STATEMENTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
@@ -12,6 +12,13 @@ use crate::topology::model::group::{
 
 /// Returns the lowest command version that supports every option in `definition`.
 pub(super) fn required_version(definition: &GroupDefinition) -> u32 {
+    let mut texts = definition
+        .statements()
+        .into_iter()
+        .flat_map(|it| it.texts().values());
+    if texts.any(|it| it.len() > MAX_SHORT_SQL_BYTES) {
+        return LONG_SQL_VERSION;
+    }
     if definition.learning().is_some() {
         return LEARNING_VERSION;
     }

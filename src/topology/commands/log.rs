@@ -7,7 +7,7 @@ use super::follow::{LearnStatements, ReviseStatements, StartStatements, UpdateFi
 use super::group_version::required_version;
 use super::identity::IdentityCommand;
 use crate::statements::comparison::COMPARISON_VERSION;
-use crate::statements::learning::LEARNING_VERSION;
+use crate::statements::learning::{LEARNING_VERSION, LONG_SQL_VERSION, MAX_SHORT_SQL_BYTES};
 use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION, TEXT_LISTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
@@ -81,6 +81,15 @@ impl LogCommand {
                 .max(AUDIT_VERSION),
             Self::Identity(_) => IDENTITY_VERSION,
             Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
+            Self::LearnStatements(learn)
+                if learn
+                    .update
+                    .added
+                    .iter()
+                    .any(|(_, sql)| sql.len() > MAX_SHORT_SQL_BYTES) =>
+            {
+                LONG_SQL_VERSION
+            }
             Self::LearnStatements(_) => LEARNING_VERSION,
             Self::StartStatements(StartStatements { derivation, .. })
             | Self::ReviseStatements(ReviseStatements { derivation, .. })

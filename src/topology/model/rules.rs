@@ -10,7 +10,7 @@ use super::follow::OnChange;
 use super::group::OnPrimaryDown;
 use crate::keys::MAX_KEY_COLUMNS;
 use crate::sql_names::{TableName, is_identifier, is_quotable};
-use crate::statements::learning::{Learning, MAX_ENTRIES, MAX_SQL_BYTES};
+use crate::statements::learning::{Learning, MAX_ENTRIES, MAX_SHORT_SQL_BYTES, MAX_SQL_BYTES};
 use crate::statements::{MAX_STATEMENTS, Statements};
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MIN_MEMORY_SHARE,
@@ -34,8 +34,8 @@ pub(crate) const MAX_COLUMNS: usize = 1_600;
 /// The maximum length of a content type, which is sent with every response.
 pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 256;
 
-/// The maximum length of a statement, which is sent with every topology.
-pub(crate) const MAX_STATEMENT_BYTES: usize = MAX_SQL_BYTES;
+/// The maximum length of a query outside statement groups, which is sent with every topology.
+pub(crate) const MAX_STATEMENT_BYTES: usize = MAX_SHORT_SQL_BYTES;
 
 /// The maximum TTL or stale window.
 pub(crate) const MAX_TTL: Duration = Duration::from_hours(30 * 24);
@@ -112,9 +112,13 @@ pub(crate) fn is_statement(text: &str) -> bool {
 
 /// Whether `text` is trimmed, within the size limit and free of NUL.
 pub(super) fn is_statement_text(text: &str) -> bool {
+    is_sql_within(text, MAX_STATEMENT_BYTES)
+}
+
+fn is_sql_within(text: &str, max_bytes: usize) -> bool {
     !text.is_empty()
         && text.trim().trim_end_matches(';').trim_end() == text
-        && text.len() <= MAX_STATEMENT_BYTES
+        && text.len() <= max_bytes
         && !text.contains('\0')
 }
 
@@ -191,7 +195,7 @@ fn invalid_source_field(source: &GroupSource, is_extended: bool) -> Option<&'sta
 pub(crate) fn invalid_statements_field(statements: &Statements) -> Option<&'static str> {
     let (mut texts, learning) = (statements.texts().iter(), statements.learning());
     let is_valid = (usize::from(learning.is_none())..=MAX_STATEMENTS).contains(&texts.len())
-        && texts.all(|(name, sql)| is_group_name(name) && is_statement_text(sql));
+        && texts.all(|(name, sql)| is_group_name(name) && is_sql_within(sql, MAX_SQL_BYTES));
     let is_allowed = |name: &String| learning.is_some_and(|it| !it.excluded.contains(name));
     if !is_valid {
         Some("statements")

@@ -51,6 +51,8 @@ pub struct View {
     groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
     allows_any_arguments: bool,
+    allows_interval_styles: bool,
+    allows_long_sql: bool,
     has_settled_terms: bool,
     has_group_tokens: bool,
     /// The database that the cluster has adopted.
@@ -184,6 +186,8 @@ impl View {
             groups,
             normalizes_uuids: false,
             allows_any_arguments: false,
+            allows_interval_styles: false,
+            allows_long_sql: false,
             has_settled_terms: false,
             database: None,
             changes: ChangesState::default(),
@@ -196,6 +200,9 @@ impl View {
     pub(crate) fn at_version(mut self, version: u32) -> Self {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
         self.allows_any_arguments = version >= crate::statements::ARGUMENTS_VERSION;
+        self.allows_interval_styles =
+            version >= crate::statements::request::INTERVAL_STYLES_VERSION;
+        self.allows_long_sql = version >= crate::statements::learning::LONG_SQL_VERSION;
         self.has_settled_terms = version >= SETTLED_TERMS_VERSION;
         self
     }
@@ -250,6 +257,16 @@ impl View {
     /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::statements::ARGUMENTS_VERSION).
     pub(crate) fn allows_any_arguments(&self) -> bool {
         self.allows_any_arguments
+    }
+
+    /// Whether every node can load a result under another `IntervalStyle`.
+    pub(crate) fn allows_interval_styles(&self) -> bool {
+        self.allows_interval_styles
+    }
+
+    /// Whether the cluster has reached [`LONG_SQL_VERSION`](crate::statements::learning::LONG_SQL_VERSION).
+    pub(crate) fn allows_long_sql(&self) -> bool {
+        self.allows_long_sql
     }
 
     /// Whether the cluster has reached [`SETTLED_TERMS_VERSION`].

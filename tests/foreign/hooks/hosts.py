@@ -154,7 +154,7 @@ def private_numbers_are_not_recorded_or_reported(app):
     lines = (ROOT / "tests/data/literals.txt").read_text().splitlines()
     for kind, condition in (it.split(" ", 1) for it in lines if it and it[0] != "#"):
         is_private, text = app.call("privacy", f"SELECT a FROM t WHERE {condition}")
-        assert is_private == (kind == "private") and "47" not in text, (condition, text)
+        assert is_private == (kind != "public") and "47" not in text, (condition, text)
     for mode in "record", "verify":
         (file := app.site.directory / f"{uuid.uuid4()}.sql").touch()
         with app.restart(mode=mode, file=file.name) as other:

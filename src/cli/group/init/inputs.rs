@@ -62,6 +62,7 @@ impl Input<'_> {
             sql: self.sql,
             arguments: &arguments,
             zone: None,
+            interval_style: None,
         };
         let statements = Statements::new([(name.clone(), sql.clone())].into());
         statements.key_of(derivation, read).is_some()

@@ -23,6 +23,7 @@ use crate::origin::postgres::analysis::describe::Untyped;
 use crate::origin::postgres::error::{Failure, PgError, bad_statement, is_outdated};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::sql_names::quote_identifier;
+use crate::statements::keys::IntervalStyle;
 use crate::statements::rows::{Column, ResultWriter};
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
@@ -78,6 +79,7 @@ pub(super) struct Listed<'a> {
     pub(super) sql: Cow<'a, str>,
     /// A time zone other than UTC, which needs no escaping.
     pub(super) zone: Option<&'a str>,
+    pub(super) interval_style: Option<IntervalStyle>,
     pub(super) arguments: Vec<Untyped>,
     /// Set for the table format.
     pub(super) columns: Option<Arc<Columns>>,
@@ -127,7 +129,8 @@ impl Listed<'_> {
             prepared.map_err(|error| classify(connection, self.group, &error))?;
             begin = Some(BEGIN_FORCED);
         }
-        let output = if let Some(begin) = begin.or(self.zone.map(|_| "BEGIN")) {
+        let has_own_settings = self.zone.is_some() || self.interval_style.is_some();
+        let output = if let Some(begin) = begin.or(has_own_settings.then_some("BEGIN")) {
             boxed(self.query_in_transaction(connection, begin, &on_start)).await?
         } else {
             on_start();
@@ -158,6 +161,10 @@ impl Listed<'_> {
         };
         let begin = match self.zone {
             Some(zone) => format!("{begin}; SET LOCAL TimeZone = '{zone}'"),
+            None => begin,
+        };
+        let begin = match self.interval_style {
+            Some(style) => format!("{begin}; SET LOCAL IntervalStyle = {}", style.name()),
             None => begin,
         };
         let begin = async {

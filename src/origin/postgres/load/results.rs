@@ -366,8 +366,9 @@ impl<'a> ResultLoad<'a> {
             Format::Objects => None,
             Format::Table => Some(self.columns(connection).await?),
         };
-        // A prepared statement keeps the constants that were parsed in its first time zone.
-        let may_prepare = may_prepare && connection.begin.is_none() && self.read.zone.is_none();
+        // A prepared statement keeps the constants that were parsed under its first settings.
+        let may_prepare =
+            may_prepare && connection.begin.is_none() && !self.read.has_own_settings();
         let (mut listed, mut trial) = (self.unprepared(columns), None);
         if may_prepare {
             let keys = self.with_cache(|it| Arc::clone(&it.unique_keys));
@@ -383,6 +384,7 @@ impl<'a> ResultLoad<'a> {
             group: self.group,
             sql: self.read.sql.into(),
             zone: self.read.zone.as_deref(),
+            interval_style: self.read.interval_style,
             arguments: arguments
                 .map(|text| Untyped(text.map(str::to_owned)))
                 .collect(),

@@ -43,6 +43,8 @@ pub(crate) struct Relation {
     pub(crate) is_visible: bool,
     /// Whether it is an ordinary or partitioned table of a user.
     pub(crate) is_table: bool,
+    /// Whether it is a user's view. Its query needs [`check_view`].
+    pub(crate) is_view: bool,
     /// The name and type category of each column.
     pub(crate) columns: Vec<(String, char)>,
 }
@@ -50,6 +52,11 @@ pub(crate) struct Relation {
 /// Checks a generalized statement. Needs a stack of [`STACK_BYTES`](crate::statements::derive::STACK_BYTES).
 pub(crate) fn check(sql: &str, learning: &Learning, schema: &Schema) -> Result<(), Violation> {
     check_text(sql)?;
+    check_view(sql, learning, schema)
+}
+
+/// Checks the query of a view, whose text is not a client's. Needs the same stack.
+pub(crate) fn check_view(sql: &str, learning: &Learning, schema: &Schema) -> Result<(), Violation> {
     let mut checker = Checker {
         learning,
         schema,
@@ -294,15 +301,16 @@ impl Checker<'_> {
         let found = found.filter(|_| table.catalogname.is_empty());
         let shown = spelling(name);
         let relation = found.ok_or_else(|| format!("it reads {shown}, which does not exist"))?;
-        require(relation.is_table, || {
+        require(relation.is_table || relation.is_view, || {
             format!("it reads {shown}, which is not an ordinary table")
         })?;
         require(alias.is_none_or(|it| it.colnames.is_empty()), || {
             unsupported("a table with column aliases")
         })?;
-        if !self
-            .learning
-            .has_table(&relation.schema, name, relation.is_visible)
+        if relation.is_table
+            && !self
+                .learning
+                .has_table(&relation.schema, name, relation.is_visible)
         {
             let schema = Some(relation.schema.clone()).filter(|_| !relation.is_visible);
             self.missing_tables.insert(

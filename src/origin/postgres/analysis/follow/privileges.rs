@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postgres_types::Type;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{QualifiedName, Relation};
+use super::catalog::{Kind, QualifiedName, Relation, Relations};
 use super::quote::identifier;
 use super::record::Record;
 use super::script::Transaction;
@@ -74,6 +74,23 @@ pub(super) struct Grants {
     pub(super) warnings: Vec<String>,
 }
 
+/// The views that the role may read, and that read only these tables. A group learns their statements too.
+pub(super) async fn views_over(
+    session: Session<'_>,
+    tables: &[u32],
+    access: &RoleAccess,
+) -> Result<Relations, PgError> {
+    let rows = session
+        .rows(include_str!("views.sql"), &[(&tables, Type::OID_ARRAY)])
+        .await?;
+    let views: Vec<u32> = rows
+        .iter()
+        .map(|row| row.get(0))
+        .filter(|it| !access.denied.contains(it))
+        .collect();
+    Relations::read(session, &views, &[]).await
+}
+
 impl Privileges {
     pub(super) async fn read(
         session: Session<'_>,
@@ -130,11 +147,15 @@ impl Privileges {
                 granted.tables.push(table.table.clone());
             }
             let statement = format!("GRANT SELECT ON {} TO {role};", table.table.sql());
-            grants.tables.push(Transaction::shared(
-                table.oid,
-                &table.table,
-                vec![statement],
-            ));
+            if table.kind == Kind::View {
+                grants.statements.push(statement);
+            } else {
+                grants.tables.push(Transaction::shared(
+                    table.oid,
+                    &table.table,
+                    vec![statement],
+                ));
+            }
         }
         if access.is_existing {
             record.grants.insert(self.name.clone(), granted);

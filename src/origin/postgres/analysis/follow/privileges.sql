@@ -21,7 +21,7 @@ SELECT pg_catalog.json_build_object(
     FROM pg_catalog.pg_namespace n),
   'readable', ARRAY(
     SELECT c.oid::int8 FROM pg_catalog.pg_class c
-    WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p') AND pg_catalog.has_table_privilege(who.name, c.oid, 'SELECT')),
+    WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p', 'v') AND pg_catalog.has_table_privilege(who.name, c.oid, 'SELECT')),
   'tables', ARRAY(
     SELECT pg_catalog.json_build_array(
       c.oid::int8, pg_catalog.json_build_object('schema', nspname, 'name', relname), c.relkind IN ('r', 'p'))

@@ -9,7 +9,7 @@ use super::catalog::Relations;
 use super::error::is_invalid;
 use super::identity::IdentityPreference;
 use super::locate::Inventory;
-use super::privileges::{Grants, Privileges, RoleAccess};
+use super::privileges::{Grants, Privileges, RoleAccess, views_over};
 use super::record::Record;
 use super::repair::{Damage, Repairs};
 use super::script::{Contents, Transaction};
@@ -273,10 +273,14 @@ impl Draft {
         if let Some(access) = &options.access {
             record.is_incomplete |= access.is_repeated && !record.readers().contains(&**role);
             let privileges = Privileges::read(session, &record, &[role]).await?;
+            let learned = survey.learned.iter().flat_map(|it| &it.wanted);
+            let learned: Vec<u32> = learned.map(|it| it.table).collect();
+            let views = boxed(views_over(session, &learned, access)).await?;
             let tables: Vec<_> = survey
                 .tables
                 .iter()
                 .filter_map(|oid| survey.relations.get(*oid))
+                .chain(views.all())
                 .collect();
             if let Some(privileges) = privileges.first() {
                 grants = privileges.grant(access, database, &tables, &mut record);

@@ -119,7 +119,7 @@ async fn an_invalid_statement_group_is_refused_with_its_cause() {
         (with("", "s", "SELECT 1; SELECT 2"), "not a single SELECT"),
         (with("", "s", "SELECT $33"), "more than 32 parameters"),
         (
-            with("", "huge", &"SELECT 1 ".repeat(2_000)),
+            with("", "huge", &"SELECT 1 ".repeat(8_000)),
             "groups.g.statements.huge",
         ),
     ] {

@@ -148,13 +148,20 @@ impl Batch {
             descriptions.retain(|_, described| !described.as_ref().is_ok_and(is_skipped));
         }
         let mut statements = walk(session, &catalog, descriptions).await?;
-        let analyses = source
+        let (mut functions, mut views) = (Vec::new(), BTreeSet::new());
+        for (described, analysis) in source
             .learned()
-            .filter_map(|(name, _)| statements.get(name)?.as_ref().ok());
-        let functions = analyses
-            .flat_map(|(_, it)| it.functions.keys().copied())
-            .collect();
+            .filter_map(|(name, _)| statements.get(name)?.as_ref().ok())
+        {
+            functions.extend(analysis.functions.keys());
+            let read = read_relations(described, &relations).into_iter();
+            views.extend(read.filter(|it| it.kind == Kind::View).map(|it| it.oid));
+        }
         let trusted = learned::trusted(session, functions).await?;
+        let views = match source.learning() {
+            Some(it) => boxed(learned::view_violations(session, it, views, &catalog)).await?,
+            None => BTreeMap::new(),
+        };
         for (name, checked) in &mut statements {
             let Ok((described, analysis)) = checked else {
                 continue;
@@ -164,8 +171,9 @@ impl Batch {
                 .learning()
                 .into_iter()
                 .filter(|_| source.is_learned(name));
-            let confirmed = learning
-                .try_for_each(|it| learned::confirm(it, analysis, &trusted, &read, &catalog));
+            let confirmed = learning.try_for_each(|it| {
+                learned::confirm(it, analysis, &trusted, &views, &read, &catalog)
+            });
             if let Err(reason) = confirmed.and(read.into_iter().try_for_each(check_followable)) {
                 *checked = Err(reason);
             }

@@ -6,6 +6,7 @@ SELECT pg_catalog.json_build_object(
       'name', c.relname,
       'is_visible', pg_catalog.pg_table_is_visible(c.oid) IS TRUE,
       'is_table', c.relkind IN ('r', 'p') AND c.oid >= 16384,
+      'is_view', c.relkind = 'v' AND c.oid >= 16384,
       'columns', ARRAY(
         SELECT pg_catalog.json_build_array(attname, (SELECT typcategory FROM pg_catalog.pg_type WHERE oid = atttypid))
         FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
