@@ -21,7 +21,7 @@
 // (tests/house/layers.rs):
 //
 //     main, cli, dev   commands and wiring
-//     roles            node, frontend, loadgen
+//     roles            node, frontend, proxy, loadgen
 //     adapters         rpc, origin, raft, ...: one external dependency each
 //     pure logic       cache, topology, changes, ...: no I/O, clock or tasks, so the simulator runs it unchanged
 //
@@ -66,6 +66,12 @@
 //    `src/origin/postgres/load/results.rs`.
 // 6. The frontend returns the result if its versions vouch for it (`src/statements/versions.rs`). Otherwise it replies
 //    with null, and the hook queries the database.
+//
+// ## A read through the proxy
+//
+// 1. `src/proxy/relay.rs` forwards a connection's messages, and holds a read that `src/proxy/route.rs` finds costly.
+// 2. `src/proxy/relay/held_read.rs` has PostgreSQL check the session and the privileges, sends `GCACHE.QUERY`, and
+//    answers the client or releases the read.
 //
 // ## A WAL change (groups with `follow`)
 //
@@ -138,6 +144,8 @@ mod escape;
 
 mod keys;
 
+mod resp_reply;
+
 mod sql_lexer;
 
 mod sql_names;
@@ -201,6 +209,8 @@ pub mod raft;
 pub mod node;
 
 pub mod frontend;
+
+mod proxy;
 
 #[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod loadgen;

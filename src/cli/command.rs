@@ -23,6 +23,7 @@ use super::serve::combined::Serve;
 use super::serve::dev::Dev;
 use super::serve::frontend::Frontend;
 use super::serve::node::Node;
+use super::serve::proxy::Proxy;
 use super::settings::SettingsCommand;
 use super::sizing::Sizing;
 use super::top::args::Top;
@@ -103,6 +104,18 @@ pub(super) enum Command {
         "gcache frontend --seeds nodes.internal --resp-port 9379",
     ]))]
     Frontend(Frontend),
+    /// Run a caching PostgreSQL proxy beside an application
+    ///
+    /// Point the application's connection string at the proxy. It relays every message, including authentication, and
+    /// answers reads from gcache if that is faster. A hit has the rows that READ COMMITTED would return, and only for a
+    /// role that may read them. If gcache is unavailable, all reads go to the database.
+    ///
+    /// SIGTERM closes each connection between transactions. SIGHUP reloads the token file.
+    #[command(after_help = examples(&[
+        "gcache proxy --upstream postgres://localhost:5432 --group app --token-file app.token",
+        "gcache proxy --upstream postgres://db --group app --cache rediss://gcache.internal:9379 --verify",
+    ]))]
+    Proxy(Box<Proxy>),
     /// Print the value of a key
     #[command(after_help = examples(&["gcache get scores Tom", "gcache get accounts 7 --after now"]))]
     Get(Get),

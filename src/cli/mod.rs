@@ -140,6 +140,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
             }
             None => Ok(()),
         },
+        Command::Proxy(args) => run(1, serve::proxy::proxy(*args)),
         Command::Loadgen(mut args) => match args.reports.take() {
             Some(command) => loadgen::experiment::reports(command),
             None => run(0, loadgen::loadgen(*args)),

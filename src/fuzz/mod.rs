@@ -11,10 +11,10 @@ mod state;
 use crate::property::Property;
 pub use crate::property::allocation_limit;
 use crate::raft;
-use crate::{changes, frontend, http, loadgen, origin, rpc, security, trace};
+use crate::{changes, frontend, http, loadgen, origin, proxy, rpc, security, trace};
 
 /// Each target's name and properties.
-const TARGETS: [(&str, &[&[Property]]); 8] = [
+const TARGETS: [(&str, &[&[Property]]); 9] = [
     (
         "http",
         &[
@@ -63,6 +63,7 @@ const TARGETS: [(&str, &[&[Property]]); 8] = [
     ),
     ("pgoutput", &[changes::pgoutput::fuzz::PROPERTIES]),
     ("resp", &[frontend::resp_fuzz::PROPERTIES]),
+    ("proxy", &[proxy::fuzz::PROPERTIES]),
 ];
 
 /// A fuzz target. The first byte of an input selects one of its properties, which gets the other bytes.
@@ -163,6 +164,11 @@ mod tests {
     #[test]
     fn resp_properties_hold() {
         check("resp", 3_000);
+    }
+
+    #[test]
+    fn proxy_properties_hold() {
+        check("proxy", 3_000);
     }
 
     #[test]

@@ -294,6 +294,11 @@ fn targets(urls: &[String], errors: &mut Vec<String>) -> Vec<Target> {
     targets
 }
 
+/// Parses a `redis://` or `rediss://` URL without credentials.
+pub(crate) fn resp_target(url: &str) -> Option<Target> {
+    target(url).filter(Target::is_resp)
+}
+
 fn target(url: &str) -> Option<Target> {
     let uri: Uri = url.parse().ok()?;
     let (is_tls, default_port) = match uri.scheme_str()?.to_ascii_lowercase().as_str() {

@@ -23,7 +23,7 @@ pub(crate) use self::postgres::role::{
     Administrator, Progress, ReaderAccess, provision_reader, search_path_in, verify_reader,
     with_search_path,
 };
-pub(crate) use self::postgres::{OUTPUT_SETTINGS, PgError, catalog, changes};
+pub(crate) use self::postgres::{Duplex, OUTPUT_SETTINGS, PgError, Upstream, catalog, changes};
 
 use std::future::Future;
 use std::path::Path;

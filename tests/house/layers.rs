@@ -23,6 +23,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "entry_key",
             "escape",
             "keys",
+            "resp_reply",
             "sql_lexer",
             "sql_names",
             "version",
@@ -53,7 +54,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "security",
         ],
     ),
-    ("role", &["node", "frontend", "loadgen"]),
+    ("role", &["node", "frontend", "proxy", "loadgen"]),
     // It wires roles together, so that no role needs another.
     ("dev", &["dev"]),
     // The released API. Lower layers name it only as `is_released_path` allows.

@@ -9,7 +9,7 @@ const PREFIX: &str = "gcache_";
 
 /// The components that have metrics. A component that is missing here is new to operators too: add it
 /// together with its dashboard.
-const COMPONENTS: [&str; 15] = [
+const COMPONENTS: [&str; 16] = [
     "admin",
     "cache",
     "changes",
@@ -22,6 +22,7 @@ const COMPONENTS: [&str; 15] = [
     "origin",
     "pipeline",
     "process",
+    "proxy",
     "raft",
     "tls",
     "topology",

@@ -69,8 +69,20 @@ EXPLANATIONS = {
     "it had not yet prepared the named statement",
     "none if connections are persistent"
   ],
+  "privileges": [
+    "its role {0} may not read every column and row of a statement's tables, or call its functions",
+    "grant SELECT on the whole tables, if the role may read them"
+  ],
+  "pooler": [
+    "there is a connection pooler between gcache proxy and PostgreSQL",
+    "put the pooler between the application and the proxy"
+  ],
+  "idle-timeout": [
+    "its {0} is less than {1}",
+    "raise that timeout for the application's role"
+  ],
   "denied-check": [
-    "the database has denied the hook's session check",
-    "let the application's role read pg_database and pg_locks, and execute the system information functions"
+    "the database has denied the session check",
+    "let the application's role read the system catalogs and pg_locks, and execute the system information functions"
   ]
 }  # fmt: skip

@@ -53,7 +53,7 @@ const FAILURE_METRICS: [&str; 12] = [
 ];
 
 /// Colors of series that are not failures.
-const COLORS: [(&str, &str); 40] = [
+const COLORS: [(&str, &str); 43] = [
     ("2xx", "green"),
     ("3xx", "blue"),
     ("4xx", "#8e8e8e"),
@@ -68,6 +68,7 @@ const COLORS: [(&str, &str); 40] = [
     ("covered", "green"),
     ("deleted", "#5a5a5a"),
     ("done", "green"),
+    ("equal", "green"),
     ("evicted", "orange"),
     ("expired", "#737373"),
     ("found", "green"),
@@ -85,6 +86,8 @@ const COLORS: [(&str, &str); 40] = [
     ("ok", "super-light-green"),
     ("peek", "super-light-blue"),
     ("primary", "orange"),
+    ("raced", "yellow"),
+    ("reordered", "blue"),
     ("replaced", "blue"),
     ("sent", "green"),
     ("stale", "blue"),

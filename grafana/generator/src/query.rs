@@ -8,9 +8,10 @@ use crate::{color, names};
 pub const NOT_CONFIGURED: i32 = -1;
 
 /// Prefixes of the series that exist only when their feature is configured.
-const OPTIONAL: [&str; 7] = [
+const OPTIONAL: [&str; 8] = [
     "aws_",
     "gcache_changes_",
+    "gcache_proxy_",
     "gcache_tls_",
     "gcache_frontend_token_",
     "gcache_node_task_protection_",

@@ -1,12 +1,37 @@
 //! The steps that remain after `gcache setup`.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::Context;
 use crate::cli::group::init::shell_word;
+use crate::cli::serve::proxy::DEFAULT_PORT;
+use crate::origin::catalog::Catalog;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
+
+/// The proxy's command, and the application's URL.
+fn proxy_lines(context: &Context<'_>, role: &str, token_flag: &str) -> String {
+    let (upstream, database) = Catalog::proxy_upstream(context.url).unwrap_or_default();
+    let [role, database] = [role, &database].map(|it| utf8_percent_encode(it, ESCAPED).to_string());
+    let is_plain = !upstream.contains(['?', '[']);
+    let (upstream, group) = (
+        if is_plain {
+            upstream
+        } else {
+            shell_word(&upstream)
+        },
+        &context.args.group,
+    );
+    format!(
+        "  gcache proxy --upstream {upstream} --group {group}{token_flag}
+  export DATABASE_URL=postgres://{role}:PASSWORD@127.0.0.1:{DEFAULT_PORT}/{database}"
+    )
+}
 
 /// `roles` are those that the application uses. `has_new_url` is whether a running gcache has another.
 pub(super) fn text(context: &Context<'_>, roles: &[String], has_new_url: bool) -> String {
+    let role = roles.first().map_or("USER", String::as_str);
     let (files, group, roles) = (&context.files, &context.args.group, json!(roles));
     let [config, groups, token] = [&files.config_path, &files.groups_path, &files.token_path]
         .map(|it| shell_word(&it.display().to_string()));
@@ -30,11 +55,24 @@ pub(super) fn text(context: &Context<'_>, roles: &[String], has_new_url: bool) -
     } else {
         "THE_EXISTING_TOKEN".to_owned()
     };
+    // Otherwise the proxy needs the variable.
+    let is_readable = files.token_path.exists() && !context.args.service;
+    let token_flag = is_readable.then(|| format!(" --token-file {token}"));
+    let proxy = proxy_lines(context, role, &token_flag.unwrap_or_default());
+    let needs_token = if is_readable {
+        ""
+    } else {
+        ", with GCACHE_TOKEN as below"
+    };
     format!(
         r#"
 The database is ready.
 {start}
-Put the group's token in the application's environment:
+Start the proxy beside the application{needs_token}, and give the application its URL:
+
+{proxy}
+
+Django and Node.js can use a hook instead. Put the group's token in the application's environment:
 
   export GCACHE_TOKEN={value}
 

@@ -90,7 +90,7 @@ pub(super) async fn run(
         ", except for anything that the warnings name"
     };
     let text = format!(
-        "gcache is removed from the database{rest}. Remove the hook, and gcache's data directory."
+        "gcache is removed from the database{rest}. Remove the proxy or hook, and gcache's data directory."
     );
     write(text.as_bytes(), true)
 }

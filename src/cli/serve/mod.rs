@@ -1,4 +1,4 @@
-//! The long-running commands: `serve`, `node`, `frontend` and `dev`.
+//! The long-running commands: `serve`, `node`, `frontend`, `proxy` and `dev`.
 
 mod bootstrap;
 pub(super) mod combined;
@@ -8,5 +8,6 @@ pub(super) mod frontend;
 mod groups_file;
 pub(super) mod node;
 mod process;
+pub(super) mod proxy;
 pub(super) mod reload;
 mod repair;

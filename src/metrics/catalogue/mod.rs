@@ -11,6 +11,7 @@ mod frontend;
 mod node;
 mod origin;
 mod process;
+mod proxy;
 mod security;
 
 use std::fmt;
@@ -139,6 +140,7 @@ pub(crate) const COMPONENTS: &[Part] = &[
     process::PART,
     experiment::PART,
     changes::PART,
+    proxy::PART,
 ];
 
 /// The values of the `method` label: every method on the gRPC port, followed by `other` for health checks and

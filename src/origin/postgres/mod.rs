@@ -29,4 +29,5 @@ mod url;
 pub(super) use self::backend::Postgres;
 pub use self::error::OpenError;
 pub(crate) use self::pg_error::PgError;
+pub(crate) use self::pool::dial::upstream::{Duplex, Upstream};
 pub(crate) use self::pool::session::OUTPUT_SETTINGS;

@@ -16,6 +16,7 @@ pub(super) mod search_path;
 #[cfg(test)]
 mod tests;
 mod tls;
+pub(super) mod upstream;
 
 use std::fmt;
 use std::net::IpAddr;

@@ -79,7 +79,7 @@ pub(super) fn explain(
              `gcache top` shows evictions, raise node.memory",
         ),
         Outcome::Arguments => (
-            "an argument is binary or too long",
+            "an argument is too long, or a value has an unsupported binary format",
             "send arguments as text, within 60 KiB in all",
         ),
         Outcome::Function => return may_write(sql),
@@ -89,11 +89,11 @@ pub(super) fn explain(
         ),
         Outcome::Session => (
             "its connection bypassed gcache",
-            "see the hook's log, which names the cause",
+            "see the log of the hook or proxy, which names the cause",
         ),
         Outcome::Direct => (
-            "outside a scope, the database answers it faster than gcache",
-            "run read-only jobs and GraphQL queries in the hook's scope()",
+            "the database answers it faster than gcache",
+            "none with the proxy; with a hook, run read-only jobs and GraphQL queries in its scope()",
         ),
         Outcome::Unavailable => (
             "gcache was unreachable, behind the database, or had just seen DDL",
@@ -101,7 +101,7 @@ pub(super) fn explain(
         ),
         Outcome::Write => ("writes, transaction control and other commands", "none"),
         Outcome::Token => (
-            "the hook's queries for the WAL position and the session's settings",
+            "the queries of the hook or proxy for the WAL position and the session's settings",
             "none if connections are persistent; each uncached statement that you remove saves one of these too",
         ),
     };
@@ -134,7 +134,7 @@ pub(super) fn not_learned(
     let name = name_of(sql).unwrap_or_default();
     if let Some(refusal) = offers.statements.iter().find(|it| it.name == name) {
         let remedy = if refusal.missing_tables.is_empty() {
-            "rewrite the statement, or leave it uncached; if the cause is a view, a secret column or an immutable \
+            "rewrite the statement, or leave it uncached; if the cause is a secret column or an immutable \
              function, you can add it to the group's statements"
         } else {
             "add the tables to learn, with the command at the end of this report"
@@ -154,7 +154,7 @@ pub(super) fn not_learned(
             "it has literals that may be private, so it is not learned",
             "pass them as parameters, or add the statement to the group's statements",
         ),
-        None if sql.len() > MAX_SQL_BYTES => ("it is longer than 16 KiB", "select fewer columns"),
+        None if sql.len() > MAX_SQL_BYTES => ("it is longer than 64 KiB", "select fewer columns"),
         None => (
             "it has not been learned, or a migration has made it invalid",
             "none; a valid statement is learned when it repeats",

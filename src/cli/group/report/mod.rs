@@ -232,8 +232,8 @@ fn text(report: &Value) -> String {
     let (group, minutes) = (plain(&report["group"]), &report["minutes"]);
     let Some(saving) = report["net_saving"].as_f64() else {
         return format!(
-            "No driver hook has reported on {group} in the last {minutes} minutes. In `verify` and `serve` mode, hooks \
-             report every 10 s while they are in use.\n"
+            "No driver hook has reported on {group} in the last {minutes} minutes. Nor has a proxy. Proxies, and hooks in \
+             `verify` and `serve` mode, report every 10 s while they are in use.\n"
         );
     };
     let uncached = number(&report["uncached_seconds"]);
@@ -245,7 +245,7 @@ fn text(report: &Value) -> String {
     };
     let mut text = format!(
         "In the last {minutes} minutes, {} of {} reads were hits. Without gcache, the application's statements take \
-         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for the hooks' checks and {} \
+         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for the clients' checks and {} \
          for gcache's own {} queries.\n",
         report["hits"],
         report["reads"],
@@ -269,7 +269,7 @@ fn caveats(report: &Value) -> String {
         text += "The group is still warming up: first loads and analyses lower the saving. Repeat the report later.\n";
     }
     if number(&report["reads"]) < MIN_REPRESENTATIVE_READS {
-        text += "So few reads say little about the saving. Repeat the report under realistic traffic. Hooks report \
+        text += "So few reads say little about the saving. Repeat the report under realistic traffic. Clients report \
                  every 10 s, so the latest reads may be missing.\n";
     }
     text

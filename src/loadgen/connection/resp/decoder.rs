@@ -6,10 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::loadgen::connection::Reply;
 use crate::loadgen::digests::Digest;
-use crate::topology::model::rules::MAX_VALUE_BYTES;
-
-/// The maximum length of a header, simple string or error.
-const MAX_LINE_BYTES: usize = 64 << 10;
+use crate::resp_reply::{Malformed, Token, next_token};
 
 /// The maximum length of an error name in a report.
 const MAX_ERROR_NAME_BYTES: usize = 48;
@@ -27,18 +24,6 @@ pub(super) enum Shape {
     ValueWithStatus,
     /// An array of this many values, at least one.
     Values(usize),
-}
-
-/// The input is not RESP2, or does not have the expected shape.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
-
-enum Token<'a> {
-    Simple,
-    Error(&'a [u8]),
-    Integer,
-    Value(Option<&'a [u8]>),
-    Array(usize),
 }
 
 /// Decodes one reply. It consumes an array element by element, so the input never has to hold more than one value.
@@ -123,48 +108,6 @@ impl Decoder {
     }
 }
 
-/// Returns the first token and its length in bytes, or `None` if it is incomplete.
-fn next_token(input: &[u8]) -> Result<Option<(Token<'_>, usize)>, Malformed> {
-    let Some(end) = input
-        .iter()
-        .take(MAX_LINE_BYTES)
-        .position(|byte| *byte == b'\n')
-    else {
-        return if input.len() < MAX_LINE_BYTES {
-            Ok(None)
-        } else {
-            Err(Malformed)
-        };
-    };
-    let line = input[..end].strip_suffix(b"\r").ok_or(Malformed)?;
-    let (kind, text) = line.split_first().ok_or(Malformed)?;
-    let header_bytes = end + 1;
-    let token = match kind {
-        b'+' => Token::Simple,
-        b'-' => Token::Error(text),
-        b':' => Token::Integer,
-        b'*' => Token::Array(length(text)?),
-        b'$' if text == b"-1" => Token::Value(None),
-        b'$' => {
-            let total_bytes = header_bytes + length(text)? + 2;
-            let Some(payload) = input.get(header_bytes..total_bytes) else {
-                return Ok(None);
-            };
-            let value = payload.strip_suffix(b"\r\n").ok_or(Malformed)?;
-            return Ok(Some((Token::Value(Some(value)), total_bytes)));
-        }
-        _ => return Err(Malformed),
-    };
-    Ok(Some((token, header_bytes)))
-}
-
-fn length(text: &[u8]) -> Result<usize, Malformed> {
-    let length = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    length
-        .filter(|length| *length as u64 <= MAX_VALUE_BYTES)
-        .ok_or(Malformed)
-}
-
 /// Returns the prefix and problem type of an error, such as `TRYAGAIN deadline`, as printable ASCII.
 fn error_name(text: &[u8]) -> Box<str> {
     // Omit the detail after a colon or quote, which may contain keys.
@@ -195,6 +138,7 @@ fn error_status(name: &str) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resp_reply::MAX_LINE_BYTES;
 
     fn decode(shape: Shape, input: &str) -> Result<Option<Reply>, Malformed> {
         Decoder::new(shape, true).decode(&mut input.into())

@@ -12,10 +12,11 @@ use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::time::Instant;
 
-use self::decoder::{Decoder, Malformed, Shape};
+use self::decoder::{Decoder, Shape};
 use super::{Cause, Reply, Route};
 use crate::loadgen::keys::Keys;
 use crate::loadgen::workload::Request;
+use crate::resp_reply::Malformed;
 use crate::security::Stream;
 
 /// The minimum free space in the input buffer before a read.

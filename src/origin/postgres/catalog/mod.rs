@@ -191,6 +191,14 @@ impl Catalog {
         address.own_user().map(str::to_owned)
     }
 
+    /// The `--upstream` of a proxy for the server of `url`, and the database that `url` reaches.
+    pub(crate) fn proxy_upstream(url: &config::PostgresUrl) -> Option<(String, String)> {
+        let address = super::url::resolve(url.expose()).ok()?;
+        let database = address.config.get_dbname().or(address.config.get_user());
+        let database = database.unwrap_or("DATABASE").to_owned();
+        Some((super::url::upstream::for_server(&address), database))
+    }
+
     /// Connects to the primary.
     async fn connection(&self) -> Result<Connection, PgError> {
         let connecting = unlogged(self.origin.shared.primary.connections.connection());

@@ -15,6 +15,7 @@ mod probe;
 pub(in crate::origin::postgres) mod replication;
 mod resolve;
 mod shutdown;
+pub(in crate::origin::postgres) mod upstream;
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};

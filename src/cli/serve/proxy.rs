@@ -1,0 +1,271 @@
+//! `gcache proxy`: runs a proxy beside an application.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args as ClapArgs;
+use parking_lot::RwLock;
+use tokio::net::TcpListener;
+
+use super::reload;
+use crate::admin::{self, AdminContext};
+use crate::cli::args::help::{CONFIGURATION, NETWORK};
+use crate::cli::args::{ClientArgs, duration};
+use crate::cli::failure::Failure;
+use crate::cli::security;
+use crate::cli::setup::bind;
+use crate::loadgen::plan::resp_target;
+use crate::metrics::Registry;
+use crate::net::{BACKLOG, Cores, raise_open_files};
+use crate::origin::Upstream;
+use crate::proxy::{self, CacheOptions, ProxyContext, UnixSocket};
+use crate::shutdown::{Shutdown, Signals};
+use crate::task::spawn_blocking;
+use crate::topology::model::rules::is_group_name;
+use crate::{identity, machine, telemetry};
+
+pub(in crate::cli) const DEFAULT_PORT: u16 = 9432;
+
+/// Not that of the other roles, because `gcache serve` often runs on the same machine.
+const DEFAULT_ADMIN_PORT: u16 = 2114;
+
+/// One thread relays tens of thousands of statements a second.
+const MAX_WORKERS: usize = 4;
+
+/// The time for the admin port and the watcher to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Proxy {
+    /// PostgreSQL server, without a password; sslmode defaults to verify-full unless it is on loopback
+    #[arg(long, value_name = "URL")]
+    upstream: String,
+    /// Statement group that caches the reads
+    #[arg(long, value_name = "NAME")]
+    group: String,
+    /// Redis protocol address of gcache
+    #[arg(long, value_name = "URL", default_value = "redis://127.0.0.1:9379")]
+    cache: String,
+    /// File containing the group's token; overrides GCACHE_TOKEN
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// CA certificates (PEM) for a rediss:// cache [default: the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// Answer from the database, and compare each result with gcache's
+    #[arg(long)]
+    verify: bool,
+    /// Loopback address to listen on
+    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), value_parser = loopback, help_heading = NETWORK)]
+    host: IpAddr,
+    /// Port for PostgreSQL clients
+    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_PORT, help_heading = NETWORK)]
+    port: u16,
+    /// Directory in which to listen on a Unix socket as well
+    #[arg(long, value_name = "DIR", help_heading = NETWORK)]
+    socket_dir: Option<PathBuf>,
+    /// IP address of the admin port [default: that of --host]
+    #[arg(long, value_name = "IP", help_heading = NETWORK)]
+    admin_host: Option<IpAddr>,
+    /// Port for metrics and health checks [default: 2114, if it is free]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    admin_port: Option<u16>,
+    /// Shortest database time of a read that is looked up [default: the measured time of a hit]
+    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = CONFIGURATION)]
+    threshold: Option<Duration>,
+    /// Longest wait for gcache, unless it is loading the result
+    #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = positive, help_heading = CONFIGURATION)]
+    timeout: Duration,
+    /// Longest wait for open transactions after SIGTERM
+    #[arg(long, value_name = "TIME", default_value = "25s", value_parser = duration, help_heading = CONFIGURATION)]
+    shutdown_grace: Duration,
+    /// Log filter, such as warn,gcache=debug
+    #[arg(long, value_name = "FILTER", default_value = "info", help_heading = CONFIGURATION)]
+    log: String,
+}
+
+fn loopback(text: &str) -> Result<IpAddr, &'static str> {
+    let address = if text == "localhost" {
+        Some(Ipv4Addr::LOCALHOST.into())
+    } else {
+        text.parse().ok()
+    };
+    address
+        .filter(IpAddr::is_loopback)
+        .ok_or("expected a loopback address, because clients connect without TLS; run a proxy beside each application")
+}
+
+fn positive(text: &str) -> Result<Duration, String> {
+    let time = Some(duration(text)?)
+        .filter(|it| (Duration::from_millis(1)..=Duration::from_mins(1)).contains(it));
+    time.ok_or_else(|| "expected 1ms to 1m".to_owned())
+}
+
+impl Proxy {
+    fn client(&self) -> ClientArgs {
+        ClientArgs {
+            ca: self.ca.clone(),
+            token_file: self.token_file.clone(),
+        }
+    }
+
+    fn upstream(&self) -> Result<Upstream, Failure> {
+        let upstream = Upstream::new(&self.upstream)
+            .map_err(|it| Failure::Usage(format!("--upstream: {it}")))?;
+        if upstream.is_at(self.host, self.port) {
+            return Err(Failure::Usage(
+                "--upstream is the proxy's own address; name PostgreSQL's".to_owned(),
+            ));
+        }
+        Ok(upstream)
+    }
+
+    fn cache(&self) -> Result<CacheOptions, Failure> {
+        let usage = |text: &str| Failure::Usage(text.to_owned());
+        if !is_group_name(&self.group) {
+            return Err(usage(
+                "--group is not the name of a group; gcache setup prints it",
+            ));
+        }
+        let target = resp_target(&self.cache).ok_or_else(|| {
+            usage("--cache: expected redis://HOST:PORT or rediss://HOST:PORT; the token belongs in --token-file or GCACHE_TOKEN")
+        })?;
+        Ok(CacheOptions {
+            host: target.host,
+            port: target.port,
+            is_tls: target.is_tls,
+            credentials: RwLock::new(security::for_client(&self.client())?),
+            group: self.group.clone(),
+            timeout: self.timeout,
+        })
+    }
+
+    fn bind_socket(&self, port: u16) -> Result<Option<UnixSocket>, Failure> {
+        let socket = self
+            .socket_dir
+            .as_ref()
+            .map(|it| UnixSocket::bind(it, port));
+        let failure = |error| {
+            Failure::Failed(format!(
+                "cannot listen on .s.PGSQL.{port} in --socket-dir: {error}"
+            ))
+        };
+        socket.transpose().map_err(failure)
+    }
+
+    /// A second proxy on one machine needs only another `--port`.
+    fn bind_admin(&self) -> Result<Option<TcpListener>, Failure> {
+        let (host, port) = (
+            self.admin_host.unwrap_or(self.host),
+            self.admin_port.unwrap_or(DEFAULT_ADMIN_PORT),
+        );
+        match bind(host, port, "metrics (--admin-port)", BACKLOG) {
+            Err(failure)
+                if self
+                    .admin_port
+                    .or(self.admin_host.and(Some(port)))
+                    .is_none() =>
+            {
+                tracing::warn!(
+                    reason = failure.text(),
+                    "running without metrics and health checks"
+                );
+                Ok(None)
+            }
+            listener => listener.map(Some),
+        }
+    }
+}
+
+pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
+    let is_json = std::env::var_os(identity::VARIABLE).is_some();
+    let lost_lines =
+        telemetry::start(&args.log, is_json).map_err(|it| Failure::Usage(it.to_string()))?;
+    let (upstream, cache) = (args.upstream()?, Arc::new(args.cache()?));
+    let (mut signals, shutdown) = (
+        Signals::catch().map_err(anyhow::Error::from)?,
+        Shutdown::new(),
+    );
+    reload_token(&args, &cache, &shutdown)?;
+    raise_open_files();
+    let listener = bind(args.host, args.port, "PostgreSQL clients (--port)", BACKLOG)?;
+    let address = listener.local_addr().map_err(anyhow::Error::from)?;
+    let (socket, admin) = (args.bind_socket(address.port())?, args.bind_admin()?);
+    let registry = Registry::new().labelled("node", "proxy");
+    lost_lines.register(&registry);
+    machine::watch(&registry, &[]);
+    let workers = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(MAX_WORKERS);
+    let cores = Cores::start(workers)
+        .map_err(|it| Failure::Failed(format!("failed to start threads: {it}")))?;
+    tracing::info!(%address, upstream = upstream.describe(), verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
+    let running = proxy::spawn(ProxyContext {
+        listener,
+        socket,
+        upstream,
+        cache,
+        threshold: args.threshold,
+        is_verifying: args.verify,
+        cores: cores.clone(),
+        registry: registry.clone(),
+        shutdown: shutdown.clone(),
+    });
+    if let Some(listener) = admin {
+        let endpoints = AdminContext {
+            who: format!("proxy {address}"),
+            ready: Arc::clone(&running.ready),
+            targets: None,
+        };
+        shutdown.spawn_critical(
+            "admin port",
+            admin::run(listener, registry, endpoints, shutdown.clone()),
+        );
+    }
+    tokio::select! {
+        signal = signals.next() => tracing::info!(signal, "shutting down"),
+        () = shutdown.begun() => {}
+    }
+    let connections = tokio::select! {
+        connections = running.drain(args.shutdown_grace) => connections,
+        signal = signals.next() => return Err(Failure::Failed(format!("graceful shutdown aborted by a second {signal}"))),
+    };
+    if connections > 0 {
+        tracing::warn!(
+            connections,
+            "closing connections that are still in a transaction"
+        );
+    }
+    shutdown.finish(STOP_TIMEOUT).await;
+    cores.end();
+    let failure = shutdown
+        .failure()
+        .map(|it| Failure::Failed(format!("stopped after a fatal error: {it}")));
+    failure.map_or(Ok(()), Err)
+}
+
+/// Reads the token file again at each SIGHUP.
+fn reload_token(
+    args: &Proxy,
+    cache: &Arc<CacheOptions>,
+    shutdown: &Shutdown,
+) -> Result<(), Failure> {
+    let (mut hangups, client, cache) =
+        (reload::catch()?, Arc::new(args.client()), Arc::clone(cache));
+    shutdown.spawn_critical_loop("token reloader", async move {
+        while hangups.recv().await.is_some() {
+            tracing::info!(signal = "SIGHUP", "reloading");
+            let client = Arc::clone(&client);
+            match spawn_blocking(move || security::for_client(&client)).await {
+                Ok(Ok(credentials)) => *cache.credentials.write() = credentials,
+                Ok(Err(failure)) => {
+                    tracing::warn!(reason = failure.text(), "keeping the previous token")
+                }
+                Err(error) => tracing::warn!(%error, "keeping the previous token"),
+            }
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,260 @@
+//! The queries with which the proxy asks PostgreSQL about a client's session, and their results. Pure.
+//!
+//! They run in that session, so each name is qualified. The client can replace a prepared statement with SQL's
+//! `PREPARE`. Whatever protects other roles' data is therefore also established by a query that is parsed anew.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::expected::{Cause, Expected};
+use super::values::array_text;
+use super::wire::{Description, Reader};
+use crate::sql_lexer::{Kind, tokenize};
+
+/// The lowest OID of a user's object.
+const FIRST_USER_OID: u32 = 16_384;
+
+/// From 1970 to 2000, where binary timestamps start.
+const EPOCH_US: i64 = 946_684_800_000_000;
+
+/// How long the relations of a statement without views are used. Each check notices a renamed or dropped one.
+const RESOLVED_FOR: Duration = Duration::from_mins(5);
+
+/// What stays the same for a connection.
+pub(super) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
+    (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())";
+
+/// The current names of the relations in `$1`, and whether the role may read all their rows, call the functions in `$2`
+/// and use the schemas in `$3`.
+const PRIVILEGES: &str = "$1::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, NOT EXISTS (\
+    SELECT FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2::pg_catalog.oid[]), \
+    pg_catalog.unnest($3::pg_catalog.oid[])) AS used (r, f, s) \
+    WHERE NOT pg_catalog.has_table_privilege(r, 'SELECT'::pg_catalog.text) OR pg_catalog.row_security_active(r) \
+    OR NOT pg_catalog.has_function_privilege(f, 'EXECUTE'::pg_catalog.text) \
+    OR NOT pg_catalog.has_schema_privilege(s, 'USAGE'::pg_catalog.text))";
+
+/// The parts of a WAL token. Each has its own timeline, because a standby can be promoted.
+const TOKEN: &str = ", CASE WHEN NOT pg_catalog.pg_is_in_recovery() \
+    THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) END, \
+    CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_current_wal_insert_lsn() END";
+
+/// The values of a `DataRow` in the binary format.
+type Row<'a> = Vec<Option<&'a [u8]>>;
+
+fn row(body: &[u8]) -> Option<Row<'_>> {
+    Reader(body).list(Reader::value)
+}
+
+fn text(value: Option<&[u8]>) -> Option<&str> {
+    str::from_utf8(value?).ok()
+}
+
+fn is_true(value: Option<&[u8]>) -> bool {
+    value == Some(&[1])
+}
+
+fn oids(value: Option<&[u8]>) -> Option<Vec<u32>> {
+    let (_, values) = Reader(value?).elements()?;
+    values.into_iter().map(|it| Reader(it?).u32()).collect()
+}
+
+fn oids_text(oids: &[u32]) -> String {
+    array_text(oids.iter().map(|it| Some(it.to_string())))
+}
+
+/// Judges the row of [`IDENTITY`]. `key` is the session's `BackendKeyData`.
+pub(super) fn check_identity(
+    body: &[u8],
+    key: &[u8],
+    expected: &Expected,
+) -> Result<(), &'static str> {
+    let Some(&[Some(pid), Some(started), database]) = row(body).as_deref() else {
+        return Err("denied-check");
+    };
+    let started = started.try_into().map(i64::from_be_bytes).ok();
+    if !key.starts_with(pid) {
+        Err("pooler")
+    } else if started != expected.server_started_us.checked_sub(EPOCH_US) {
+        Err("server")
+    } else if database != Some(&expected.database_oid.to_be_bytes()) {
+        Err("database")
+    } else {
+        Ok(())
+    }
+}
+
+/// What the statements of one shape use.
+#[derive(Debug, Default)]
+pub(super) struct Objects {
+    /// The relations, functions and schemas, as the arguments of a check.
+    pub(super) arguments: [String; 3],
+    /// The relations' names when they were resolved.
+    names: String,
+    /// The user-defined types whose binary format is their text.
+    pub(super) text_types: Vec<u32>,
+    /// Whether it may call a set-returning function, whose tables are unknown.
+    pub(super) may_read_others: bool,
+    pub(super) expires_at: Duration,
+}
+
+impl Objects {
+    /// The query that finds them, with its arguments.
+    pub(super) fn query(
+        sql: &str,
+        description: &Description,
+        expected: &Expected,
+    ) -> (String, [String; 3]) {
+        let lines = include_str!("resolve.sql").lines().map(str::trim);
+        let query = lines
+            .filter(|it| !it.starts_with("--"))
+            .collect::<Vec<_>>()
+            .join(" ");
+        let query = [" = ", " > "].iter().fold(query, |query, operator| {
+            query.replace(
+                operator,
+                &format!(" OPERATOR(pg_catalog.{}) ", operator.trim()),
+            )
+        });
+        let names = tokenize(sql).into_iter().filter_map(|it| match it.kind {
+            Kind::Symbol => Some(it.text.to_owned()),
+            _ => it.identifier(),
+        });
+        let columns = description.fields.iter().map(|it| it.type_oid);
+        let types = description.parameters.iter().copied().chain(columns);
+        let types: Vec<u32> = types.filter(|it| *it >= FIRST_USER_OID).collect();
+        let names = array_text(names.collect::<BTreeSet<_>>().into_iter().map(Some));
+        (query, [names, expected.schemas.clone(), oids_text(&types)])
+    }
+
+    /// `None` if the row is not the current state of the catalog, or has no relation.
+    pub(super) fn parse(body: &[u8], expected: &Expected, now: Duration) -> Option<Self> {
+        let [
+            relations,
+            functions,
+            schemas,
+            text_types,
+            names,
+            has_views,
+            may_read_others,
+            is_current,
+        ] = row(body)?[..]
+        else {
+            return None;
+        };
+        let relations = oids(relations).filter(|it| !it.is_empty() && is_true(is_current))?;
+        let lifetime = if is_true(has_views) {
+            expected.max_staleness.min(RESOLVED_FOR)
+        } else {
+            RESOLVED_FOR
+        };
+        Some(Self {
+            arguments: [
+                oids_text(&relations),
+                oids_text(&oids(functions)?),
+                oids_text(&oids(schemas)?),
+            ],
+            names: text(names)?.to_owned(),
+            text_types: oids(text_types)?,
+            may_read_others: is_true(may_read_others),
+            expires_at: now + lifetime,
+        })
+    }
+}
+
+/// Whether a role may read a statement's objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    Allowed,
+    Denied,
+    /// A relation has been renamed, dropped or hidden.
+    Outdated,
+}
+
+impl Access {
+    pub(super) fn query() -> String {
+        format!("SELECT {PRIVILEGES}")
+    }
+
+    /// Takes the row of [`Self::query`] or of a check.
+    pub(super) fn parse(body: &[u8], objects: &Objects) -> Self {
+        match row(body).as_deref() {
+            Some([names, ..]) if text(*names) != Some(&objects.names) => Self::Outdated,
+            Some([_, is_allowed, ..]) if is_true(*is_allowed) => Self::Allowed,
+            _ => Self::Denied,
+        }
+    }
+}
+
+/// The state of a session at a read.
+#[derive(Debug)]
+pub(super) struct Check<'a> {
+    pub(super) role: &'a str,
+    pub(super) has_written: bool,
+    /// Why the session differs from gcache's, apart from its settings.
+    pub(super) cause: Option<Cause>,
+    /// The values of [`Expected::names`], as a binary array.
+    pub(super) settings: &'a [u8],
+    /// The argument of `AFTER`.
+    pub(super) after: String,
+}
+
+impl<'a> Check<'a> {
+    /// Takes the [arguments](Objects::arguments) of a statement's objects. Some services deny the token's functions.
+    pub(super) fn query(expected: &Expected, has_token: bool) -> String {
+        format!(
+            "SELECT {PRIVILEGES}, current_user, pg_catalog.pg_current_xact_id_if_assigned(), \
+             pg_catalog.pg_is_in_recovery(), pg_catalog.current_schemas(false)::pg_catalog.text, \
+             pg_catalog.pg_my_temp_schema(), \
+             ARRAY(SELECT pg_catalog.current_setting(pg_catalog.unnest('{{{}}}'::pg_catalog.text[]), true)){}",
+            expected.names().join(","),
+            if has_token { TOKEN } else { "" }
+        )
+    }
+
+    pub(super) fn parse(body: &'a [u8], expected: &Expected) -> Option<Self> {
+        let [
+            _,
+            _,
+            role,
+            xid,
+            is_replica,
+            schemas,
+            temporary,
+            settings,
+            ref token @ ..,
+        ] = row(body)?[..]
+        else {
+            return None;
+        };
+        let cause = if is_true(is_replica) {
+            Some(("replica", Vec::new()))
+        } else if text(schemas)? != expected.schemas {
+            Some(("search-path", vec![expected.schemas.clone()]))
+        } else {
+            (temporary? != [0; 4]).then(|| ("temporary-table", Vec::new()))
+        };
+        let after = match token {
+            [file, Some(position)] => {
+                let mut position = Reader(position);
+                let timeline = text(*file)?.get(..8)?;
+                format!("{timeline}:{:X}/{:X}", position.u32()?, position.u32()?)
+            }
+            _ => "now".to_owned(),
+        };
+        Some(Self {
+            role: text(role)?,
+            has_written: xid.is_some(),
+            cause,
+            settings: settings?,
+            after,
+        })
+    }
+
+    pub(super) fn setting_values(&self) -> Option<Vec<&'a str>> {
+        let (_, values) = Reader(self.settings).elements()?;
+        values
+            .into_iter()
+            .map(|it| text(it.or(Some(b""))))
+            .collect()
+    }
+}

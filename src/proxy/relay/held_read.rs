@@ -1,0 +1,440 @@
+//! Takes a read from its check by PostgreSQL to its hit, or back to the database. Pure.
+//!
+//! Each hit costs the server one round trip. In it, the server analyzes the read and takes its locks, and then reports
+//! the session's state, the role's privileges and the WAL position. gcache's result must reflect that position.
+
+mod check;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Context, Relay};
+use crate::proxy::batch::{Batch, Encoding};
+use crate::proxy::exchange::{Replies, Sender};
+use crate::proxy::expected::{Cause, Expected, Settings};
+use crate::proxy::lookup::{Lookup, Reply, Skip};
+use crate::proxy::queries::{self, Objects};
+use crate::proxy::shared::Shared;
+use crate::proxy::statement::Read;
+use crate::proxy::tracker::{FAILED, IDLE, Purpose};
+use crate::proxy::verify::Comparison;
+use crate::proxy::wire;
+use crate::statements::usage::Outcome;
+
+/// A hit restarts an idle timeout of which it has used more than one part in this many.
+const IDLE_SHARE: u32 = 100;
+
+/// After the database has denied a check, checks take no WAL token for this long.
+const TOKEN_RETRY: Duration = Duration::from_mins(10);
+
+const QUERY_CANCELED: &str = "57014";
+
+/// What the checks of one connection have found.
+#[derive(Default)]
+pub(super) struct Session {
+    user: Box<[u8]>,
+    /// The body of its `BackendKeyData`.
+    pub(super) key: Box<[u8]>,
+    /// The ID of the [`Expected`] whose server and database this is.
+    identified: Option<u64>,
+    /// That ID for the prepared check, and whether it takes a token.
+    check: Option<(u64, bool)>,
+    /// With the hash of their values.
+    settings: Option<(u64, Settings)>,
+    pub(super) is_transaction_relayed: bool,
+    failed_checks: u32,
+    bypass_until: Duration,
+    causes: Vec<Cause>,
+}
+
+impl Session {
+    pub(super) fn new(user: Box<[u8]>) -> Self {
+        Self {
+            user,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_check(&self) -> bool {
+        self.check.is_some()
+    }
+
+    pub(super) fn forget_check(&mut self) {
+        self.check = None;
+    }
+
+    /// The outcome of a read whose check would probably fail.
+    pub(super) fn bypass(
+        &self,
+        shared: &mut Shared,
+        read: &Read,
+        now: Duration,
+    ) -> Option<Outcome> {
+        if self.is_transaction_relayed {
+            return Some(Outcome::Transaction);
+        }
+        if now < self.bypass_until {
+            shared.count_bypass(&self.causes);
+            return Some(Outcome::Session);
+        }
+        let permission = shared.shape(read).permission(&self.user);
+        if permission
+            .objects
+            .as_ref()
+            .is_some_and(|it| it.may_read_others && now < it.expires_at)
+        {
+            return Some(Outcome::Function);
+        }
+        let role = (now < permission.denied_until).then(|| permission.role.clone())?;
+        shared.count_bypass(&[("privileges", vec![role])]);
+        Some(Outcome::Session)
+    }
+}
+
+/// What a held read waits for.
+enum Phase {
+    /// The server: whether it is gcache's. Once for each connection.
+    Identity,
+    /// The server: the read's description and the session's state.
+    Check,
+    /// The server: the objects of a new shape.
+    Objects,
+    /// The server: the rollback of a request of the proxy's that has failed.
+    Recovery,
+    /// The server: the error that stands for a cancellation.
+    Abort,
+    /// gcache.
+    Result {
+        encoding: Encoding,
+        lookup: Option<Box<Lookup>>,
+    },
+}
+
+pub(super) struct HeldRead {
+    read: Arc<Read>,
+    batch: Batch,
+    /// The hash of its arguments.
+    key: u64,
+    expected: Arc<Expected>,
+    phase: Phase,
+    pub(super) replies: Replies,
+    objects: Option<Arc<Objects>>,
+    /// When the last round of requests was sent, and when it was answered.
+    sent_at: Duration,
+    answered_at: Duration,
+    /// Whether its time is that of a usual hit.
+    is_sample: bool,
+    is_cancelled: bool,
+}
+
+impl HeldRead {
+    pub(super) fn new(
+        read: Arc<Read>,
+        batch: Batch,
+        key: u64,
+        expected: Arc<Expected>,
+        now: Duration,
+    ) -> Self {
+        Self {
+            read,
+            batch,
+            key,
+            expected,
+            phase: Phase::Identity,
+            replies: Replies::default(),
+            objects: None,
+            sent_at: now,
+            answered_at: now,
+            is_sample: true,
+            is_cancelled: false,
+        }
+    }
+}
+
+/// How a held read goes on.
+enum Next {
+    Wait(Phase),
+    /// To the database.
+    Release(Outcome),
+    /// With these replies, and `ReadyForQuery`.
+    Answer(Vec<u8>),
+}
+
+impl Relay {
+    pub(in crate::proxy) fn is_looking_up(&self) -> bool {
+        self.held
+            .as_ref()
+            .is_some_and(|it| matches!(it.phase, Phase::Result { .. }))
+    }
+
+    fn sender(&mut self) -> Sender<'_> {
+        Sender {
+            out: &mut self.to_server,
+            tracker: &mut self.tracker,
+        }
+    }
+
+    pub(super) fn hold(&mut self, mut held: HeldRead, context: Context<'_>) {
+        let next = if self.session.identified == Some(held.expected.id) {
+            self.send_check(&mut held, context)
+        } else {
+            // Behind a transaction pooler, a `Sync` would separate the client's `Parse` from its `Bind`.
+            let is_open = self.tracker.is_batch_open() && !self.tracker.is_in_transaction();
+            let mut sender = self.sender();
+            sender.protected(|it| it.run(Purpose::Identity, queries::IDENTITY, &[]));
+            if is_open {
+                sender.flush();
+            } else {
+                sender.sync();
+            }
+            Next::Wait(Phase::Identity)
+        };
+        self.apply(Box::new(held), next, context);
+    }
+
+    fn apply(&mut self, mut held: Box<HeldRead>, next: Next, context: Context<'_>) {
+        match next {
+            Next::Wait(phase) => {
+                if !matches!(phase, Phase::Result { .. }) {
+                    held.sent_at = context.now;
+                }
+                held.phase = phase;
+                self.held = Some(held);
+            }
+            Next::Release(outcome) => {
+                self.start_timer(Some(Arc::clone(&held.read)), outcome, context);
+                self.tracker.execute(false);
+                for message in wire::messages(&held.batch.bytes) {
+                    self.track(message.kind, message.body, true, context.now);
+                }
+                self.to_server.extend_from_slice(&held.batch.bytes);
+            }
+            Next::Answer(replies) => {
+                self.to_client.extend_from_slice(&replies);
+                wire::write(&mut self.to_client, b'Z', &[&[self.tracker.status]]);
+            }
+        }
+    }
+
+    /// Sends the held read to the database.
+    pub(super) fn release(&mut self, outcome: Outcome, context: Context<'_>) {
+        if let Some(held) = self.held.take() {
+            self.apply(held, Next::Release(outcome), context);
+        }
+    }
+
+    /// Takes a cancel request for this session. Returns whether a held read is to end with it.
+    pub(in crate::proxy) fn cancel(&mut self, context: Context<'_>) -> bool {
+        let is_idle = self.is_looking_up();
+        let Some(mut held) = self.held.take() else {
+            return false;
+        };
+        held.is_cancelled = true;
+        if is_idle {
+            let next = self.send_abort();
+            self.apply(held, next, context);
+        } else {
+            self.held = Some(held);
+        }
+        true
+    }
+
+    fn send_abort(&mut self) -> Next {
+        let mut sender = self.sender();
+        sender.abort();
+        sender.sync();
+        Next::Wait(Phase::Abort)
+    }
+
+    /// Continues a held read whose requests the server has answered, and then the client's further input.
+    pub(super) fn advance(&mut self, context: Context<'_>) {
+        let is_due = self.tracker.is_answered() && !self.is_looking_up() && !self.is_broken;
+        if is_due && self.held.is_some() && self.tracker.is_skipping() {
+            self.sender().sync();
+        } else if let Some(mut held) = self.held.take_if(|_| is_due) {
+            let replies = std::mem::take(&mut held.replies);
+            held.answered_at = context.now;
+            (context.shared.lock()).count(
+                None,
+                Outcome::Token,
+                context.now.saturating_sub(held.sent_at),
+            );
+            let next = self.continue_with(&mut held, replies, context);
+            self.apply(held, next, context);
+            self.resume(context);
+        }
+    }
+
+    fn continue_with(
+        &mut self,
+        held: &mut HeldRead,
+        mut replies: Replies,
+        context: Context<'_>,
+    ) -> Next {
+        if let Phase::Abort = held.phase {
+            let mut error = Vec::new();
+            wire::write_error(
+                &mut error,
+                "ERROR",
+                QUERY_CANCELED,
+                "canceling statement due to user request",
+            );
+            return Next::Answer(error);
+        }
+        if self.session.settings.is_none() && replies.row(Purpose::Check).is_none() {
+            // The server may have skipped its `Parse`.
+            self.session.check = None;
+        }
+        if let Some((purpose, error)) = replies.error.take() {
+            return self.handle_error(purpose, &error, replies.has_savepoint, context);
+        }
+        if !replies.has_any {
+            return Next::Answer(Vec::new());
+        }
+        if held.is_cancelled {
+            return self.send_abort();
+        }
+        let row = |purpose| replies.row(purpose).unwrap_or_default();
+        match held.phase {
+            Phase::Identity => match queries::check_identity(
+                row(Purpose::Identity),
+                &self.session.key,
+                &held.expected,
+            ) {
+                Ok(()) => {
+                    self.session.identified = Some(held.expected.id);
+                    self.send_check(held, context)
+                }
+                Err(cause) => self.fail_check(vec![(cause, Vec::new())], context),
+            },
+            Phase::Objects => {
+                let Some(objects) =
+                    Objects::parse(row(Purpose::Resolve), &held.expected, held.sent_at)
+                else {
+                    return decline(held, Outcome::Unmatched, context);
+                };
+                let mut shared = context.shared.lock();
+                let permission = shared.shape(&held.read).permission(&self.session.user);
+                (permission.objects, permission.verified_until) =
+                    (Some(Arc::new(objects)), Duration::ZERO);
+                held.objects.clone_from(&permission.objects);
+                drop(shared);
+                self.send_check(held, context)
+            }
+            Phase::Check => self.judge(held, &replies, context),
+            _ => Next::Release(Outcome::Session),
+        }
+    }
+
+    fn handle_error(
+        &mut self,
+        purpose: Purpose,
+        error: &[u8],
+        has_savepoint: bool,
+        context: Context<'_>,
+    ) -> Next {
+        let (code, is_aborted) = (
+            wire::error_field(error, b'C').unwrap_or_default(),
+            self.tracker.status == FAILED,
+        );
+        if purpose == Purpose::Describe
+            || code == QUERY_CANCELED.as_bytes()
+            || is_aborted && !has_savepoint
+        {
+            let mut replies = Vec::new();
+            wire::write(&mut replies, b'E', &[error]);
+            return Next::Answer(replies);
+        }
+        self.session.check = None;
+        // A function is denied, missing or unsupported.
+        let is_denied = [&b"42501"[..], b"42883", b"0A000", b"55000"].contains(&code);
+        if purpose == Purpose::Check && is_denied {
+            context.shared.lock().lacks_tokens_until = context.now + TOKEN_RETRY;
+        }
+        let next = self.fail_check(vec![("denied-check", Vec::new())], context);
+        if !is_aborted {
+            return next;
+        }
+        let mut sender = self.sender();
+        sender.recover();
+        sender.sync();
+        Next::Wait(Phase::Recovery)
+    }
+
+    /// Takes gcache's reply, or `None` if there was none in time.
+    pub(in crate::proxy) fn complete_lookup(
+        &mut self,
+        reply: Option<&Reply>,
+        context: Context<'_>,
+    ) {
+        if let Some(mut held) = self.held.take() {
+            let next = match reply {
+                Some(reply) => self.serve(&mut held, reply, context),
+                None => Next::Release(Outcome::Unavailable),
+            };
+            self.apply(held, next, context);
+            self.resume(context);
+        }
+    }
+
+    fn serve(&mut self, held: &mut HeldRead, reply: &Reply, context: Context<'_>) -> Next {
+        let Phase::Result { encoding, lookup } = &mut held.phase else {
+            return Next::Release(Outcome::Unavailable);
+        };
+        let (outcome, now, is_in_transaction) =
+            (reply.outcome(), context.now, self.tracker.status != IDLE);
+        let replies = reply
+            .result()
+            .map(|it| held.batch.replies(it, encoding, is_in_transaction));
+        if let Some(None) = replies {
+            return decline(held, Outcome::Arguments, context);
+        }
+        let (mut shared, waited) = (context.shared.lock(), now.saturating_sub(held.answered_at));
+        shared.record_lookup(&held.read, held.key, outcome, reply.skip(), now);
+        let Some(replies) = replies.flatten() else {
+            return Next::Release(outcome);
+        };
+        if outcome == Outcome::Hit && held.is_sample {
+            shared.record_hit_time(&held.read, now.saturating_sub(held.sent_at));
+        }
+        if let Some(lookup) = lookup.take() {
+            self.comparison = Some(Box::new(Comparison::new(
+                &held.read, *lookup, reply, &replies,
+            )));
+            return Next::Release(if outcome == Outcome::Hit {
+                Outcome::VerifiedHit
+            } else {
+                outcome
+            });
+        }
+        let time = if outcome == Outcome::Hit {
+            Duration::ZERO
+        } else {
+            waited
+        };
+        shared.count(Some(&held.read), outcome, time);
+        drop(shared);
+        if is_in_transaction && held.batch.keeps_portal() {
+            self.portal_description = Some(held.batch.portal_description(encoding));
+        }
+        let settings = self.session.settings.as_ref();
+        let idle_timeout =
+            settings.and_then(|(_, it)| it.idle_timeouts[usize::from(is_in_transaction)]);
+        if idle_timeout.is_some_and(|(_, it)| waited > it / IDLE_SHARE) {
+            self.sender().sync();
+        }
+        Next::Answer(replies)
+    }
+}
+
+/// Releases a read for a cause that its arguments or its statement will probably have again.
+fn decline(held: &HeldRead, outcome: Outcome, context: Context<'_>) -> Next {
+    (context.shared.lock()).record_lookup(
+        &held.read,
+        held.key,
+        outcome,
+        Some(Skip::Arguments),
+        context.now,
+    );
+    Next::Release(outcome)
+}

@@ -1,0 +1,252 @@
+//! Asks the server whether a hit would equal an execution in this session, and decides by its reply. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{HeldRead, Next, Phase, decline};
+use crate::proxy::exchange::Replies;
+use crate::proxy::expected::{Cause, Expected, Settings};
+use crate::proxy::lookup::Lookup;
+use crate::proxy::queries::{Access, Check, Objects};
+use crate::proxy::relay::{Action, Context, Relay};
+use crate::proxy::tracker::{IDLE, Purpose};
+use crate::proxy::wire::Description;
+use crate::statements::usage::Outcome;
+
+/// After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// The backend is idle during a lookup, which may therefore use only half of an idle timeout of at least this length.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
+
+impl Relay {
+    pub(super) fn fail_check(&mut self, causes: Vec<Cause>, context: Context<'_>) -> Next {
+        let session = &mut self.session;
+        session.failed_checks = session.failed_checks.saturating_add(1);
+        if session.failed_checks > 1 {
+            session.bypass_until = context.now + RECHECK;
+        }
+        context.shared.lock().count_bypass(&causes);
+        session.causes = causes;
+        Next::Release(Outcome::Session)
+    }
+
+    pub(super) fn send_check(&mut self, held: &mut HeldRead, context: Context<'_>) -> Next {
+        let (read, expected, now) = (&*held.read, &*held.expected, context.now);
+        let mut shared = context.shared.lock();
+        let form = (expected.id, now >= shared.lacks_tokens_until);
+        let permission = shared.shape(read).permission(&self.session.user);
+        if held.objects.is_none() {
+            held.objects = permission.objects.clone().filter(|it| now < it.expires_at);
+        }
+        // Another connection may have replaced the objects that were verified.
+        let is_same = held
+            .objects
+            .as_ref()
+            .zip(permission.objects.as_ref())
+            .is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        let is_verified = is_same && now < permission.verified_until;
+        drop(shared);
+        let needs_parse = self.session.check != Some(form);
+        held.is_sample &= !needs_parse && is_verified;
+        let none = ["{}"; 3].map(String::from);
+        let arguments = held.objects.as_ref().map_or(&none, |it| &it.arguments);
+        let mut sender = self.sender();
+        sender.describe_read(read, held.batch.statement.as_deref());
+        sender.protected(|sender| {
+            // The types of its parameters date from its `Parse`, whereas gcache infers them from the current schema.
+            if now > read.parsed_at() + expected.max_staleness {
+                sender.describe_again(read);
+            }
+            if held.objects.is_some() && !is_verified {
+                sender.run(Purpose::Privileges, &Access::query(), arguments);
+            }
+            if needs_parse {
+                sender.prepare_check(&Check::query(expected, form.1));
+            }
+            sender.check(arguments, held.batch.keeps_portal());
+        });
+        sender.sync();
+        if needs_parse {
+            (self.session.check, self.session.settings) = (Some(form), None);
+        }
+        Next::Wait(Phase::Check)
+    }
+
+    /// Decides by the replies to a check.
+    pub(super) fn judge(
+        &mut self,
+        held: &mut HeldRead,
+        replies: &Replies,
+        context: Context<'_>,
+    ) -> Next {
+        let row = replies.row(Purpose::Check).unwrap_or_default();
+        let check = Check::parse(row, &held.expected);
+        let Some((settings, check)) =
+            check.and_then(|it| Some((self.settings(&it, &held.expected)?, it)))
+        else {
+            self.session.check = None;
+            return self.fail_check(vec![("denied-check", Vec::new())], context);
+        };
+        let is_in_transaction = self.tracker.status != IDLE;
+        if is_in_transaction && (check.has_written || !settings.is_read_committed) {
+            self.session.is_transaction_relayed = true;
+            return Next::Release(Outcome::Transaction);
+        }
+        let idle_timeout = settings.idle_timeouts[usize::from(is_in_transaction)];
+        let causes = causes(&check, &settings, idle_timeout);
+        if !causes.is_empty() {
+            return self.fail_check(causes, context);
+        }
+        self.session.failed_checks = 0;
+        let Some(description) = self.description(held, replies, context.now) else {
+            return decline(held, Outcome::Arguments, context);
+        };
+        let Some(objects) = held.objects.clone() else {
+            let (query, arguments) = Objects::query(&held.read.sql, &description, &held.expected);
+            let mut sender = self.sender();
+            sender.protected(|sender| {
+                // This fails unless every name of the text exists, which the query alone would not notice.
+                sender.describe_again(&held.read);
+                sender.run(Purpose::Resolve, &query, &arguments);
+            });
+            sender.sync();
+            return Next::Wait(Phase::Objects);
+        };
+        if let Some(outcome) = self.authorize(held, &objects, replies, check.role, context) {
+            return Next::Release(outcome);
+        }
+        let size = |arguments: &[Option<String>]| {
+            arguments.iter().flatten().map(String::len).sum::<usize>()
+        };
+        let converted = held.batch.convert(description, &objects.text_types);
+        let Some((arguments, encoding)) =
+            converted.filter(|it| size(&it.0) <= held.expected.max_argument_bytes)
+        else {
+            return decline(held, Outcome::Arguments, context);
+        };
+        // The database applies the statement's timeout itself, once the read is released.
+        let limits = [
+            settings.statement_timeout,
+            idle_timeout.map(|(_, it)| it / 2),
+        ];
+        let lookup = Lookup {
+            sql: held.read.text().to_owned(),
+            arguments,
+            zone: settings.zone,
+            interval_style: settings.interval_style,
+            after: check.after,
+            wait: limits
+                .into_iter()
+                .flatten()
+                .fold(held.expected.max_wait, Duration::min),
+        };
+        let kept = context.is_verifying.then(|| Box::new(lookup.clone()));
+        self.actions.push(Action::LookUp(lookup));
+        Next::Wait(Phase::Result {
+            encoding,
+            lookup: kept,
+        })
+    }
+
+    fn settings(&mut self, check: &Check<'_>, expected: &Expected) -> Option<Settings> {
+        let hash = xxh3_64(check.settings);
+        if self
+            .session
+            .settings
+            .as_ref()
+            .is_none_or(|(it, _)| *it != hash)
+        {
+            self.session.settings = Some((hash, expected.compare(&check.setting_values()?)?));
+        }
+        self.session.settings.as_ref().map(|(_, it)| it.clone())
+    }
+
+    /// The read's description, unless a hit would differ from an execution.
+    fn description(
+        &mut self,
+        held: &HeldRead,
+        replies: &Replies,
+        now: Duration,
+    ) -> Option<Description> {
+        match (&replies.new_description, &held.batch.statement) {
+            (Some(new), Some(name)) if Some(new) != replies.description.as_ref() => {
+                self.tracker.forget(name);
+                return None;
+            }
+            (Some(_), _) => held.read.set_parsed_at(now),
+            (None, _) => {}
+        }
+        replies.description.clone().filter(|_| !replies.has_notice)
+    }
+
+    /// Returns the outcome of a read whose role may not get gcache's result.
+    fn authorize(
+        &self,
+        held: &HeldRead,
+        objects: &Arc<Objects>,
+        replies: &Replies,
+        role: &str,
+        context: Context<'_>,
+    ) -> Option<Outcome> {
+        let [unforgeable, current] =
+            [Purpose::Privileges, Purpose::Check].map(|it| replies.row(it));
+        let access = [unforgeable, current]
+            .into_iter()
+            .flatten()
+            .map(|it| Access::parse(it, objects))
+            .max();
+        let (mut shared, max_staleness) = (context.shared.lock(), held.expected.max_staleness);
+        let shape = shared.shape(&held.read);
+        let permission = shape.permission(&self.session.user);
+        match access {
+            Some(Access::Allowed) => {
+                let is_same = permission
+                    .objects
+                    .as_ref()
+                    .is_some_and(|it| Arc::ptr_eq(it, objects));
+                if unforgeable.is_some() && is_same {
+                    permission.verified_until = held.sent_at + max_staleness;
+                }
+                permission.denials = 0;
+                objects.may_read_others.then_some(Outcome::Function)
+            }
+            Some(Access::Outdated) => {
+                permission.objects = None;
+                shape.paused_until = context.now + max_staleness;
+                Some(Outcome::Unavailable)
+            }
+            _ => {
+                (permission.denials, permission.role) =
+                    (permission.denials.saturating_add(1), role.to_owned());
+                if permission.denials > 1 {
+                    permission.denied_until = context.now + RECHECK;
+                }
+                shared.count_bypass(&[("privileges", vec![role.to_owned()])]);
+                Some(Outcome::Session)
+            }
+        }
+    }
+}
+
+/// Why a session's reads can have other results than gcache's.
+fn causes(
+    check: &Check<'_>,
+    settings: &Settings,
+    idle_timeout: Option<(&str, Duration)>,
+) -> Vec<Cause> {
+    let mut causes = Vec::from_iter(check.cause.iter().chain(&settings.differences).cloned());
+    if !settings.is_read_committed {
+        let arguments = ["default_transaction_isolation", "read committed"];
+        causes.push(("fixed-setting", arguments.map(String::from).into()));
+    }
+    if let Some((name, _)) = idle_timeout.filter(|(_, it)| *it < MIN_IDLE_TIMEOUT) {
+        causes.push((
+            "idle-timeout",
+            vec![name.to_owned(), format!("{MIN_IDLE_TIMEOUT:?}")],
+        ));
+    }
+    causes
+}

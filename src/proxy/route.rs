@@ -1,0 +1,249 @@
+//! Chooses between the database and gcache for the reads of one shape. Pure.
+//!
+//! A read is looked up if the time that it is expected to save exceeds the time of a hit. Both are measured, and an
+//! occasional trial of the other route keeps them current. No decision here affects a result.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::lookup::Skip;
+use crate::statements::usage::Outcome;
+
+/// One execution of this time is enough evidence, and is never repeated for a trial.
+const SLOW: Duration = Duration::from_millis(50);
+
+/// Trials get rarer for as long as they confirm the choice. In reads.
+const FIRST_TRIAL_INTERVAL: u32 = 8;
+const MAX_TRIAL_INTERVAL: u32 = 1_024;
+
+/// A statement is tried on gcache only if a hit takes less than this many executions.
+const MAX_TRIAL_RATIO: u32 = 3;
+
+/// The weight of one lookup in the hit ratio, and the lowest ratio that counts, so that a cold cache can warm up.
+const HIT_RATIO_WEIGHT: f64 = 1.0 / 32.0;
+const MIN_HIT_RATIO: f64 = 1.0 / 3.0;
+
+/// More consecutive declines than these skip the statement, whatever its arguments.
+const TOLERATED_DECLINES: u32 = 3;
+
+/// A skip ends after a number of reads or a time. Both double with each decline.
+const FIRST_SKIP_READS: u32 = 16;
+const FIRST_SKIP: Duration = Duration::from_millis(250);
+const MAX_DOUBLINGS: u32 = 5;
+
+/// A table of arguments starts over at this size.
+const MAX_KEYS: usize = 256;
+
+/// The last few measurements of a time.
+#[derive(Debug, Default)]
+pub(super) struct Samples {
+    values: [Duration; 8],
+    count: usize,
+}
+
+impl Samples {
+    pub(super) fn add(&mut self, value: Duration) {
+        self.values[self.count % self.values.len()] = value;
+        self.count += 1;
+    }
+
+    /// The mean without the largest, which is often a cold cache or a wait for a CPU. `None` below `min_count` samples.
+    pub(super) fn estimate(&self, min_count: usize) -> Option<Duration> {
+        let values = &self.values[..self.count.min(self.values.len())];
+        let largest = *values.iter().max().filter(|_| values.len() >= min_count)?;
+        let others = values.iter().sum::<Duration>() - largest;
+        Some(
+            others
+                .checked_div(values.len() as u32 - 1)
+                .unwrap_or(largest),
+        )
+    }
+}
+
+/// What a lookup has to beat.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Price {
+    /// The time of other statements' hits, and what this connection needs in addition.
+    Measured { typical: Duration, setup: Duration },
+    /// The operator's threshold.
+    Fixed(Duration),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Route {
+    pub(super) executions: Samples,
+    hits: Samples,
+    miss_ratio: f64,
+    paid: bool,
+    trials: u32,
+    reads_since_trial: u32,
+    /// When the skip of each declined set of arguments ends, and its doublings.
+    declined: HashMap<u64, (Duration, u32)>,
+    /// Arguments that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
+    sampled: HashMap<u64, u8>,
+    declines: u32,
+    skipped_reads: u32,
+    skip_until: Duration,
+    /// The outcome of the last lookup without a result.
+    cause: Option<Outcome>,
+}
+
+impl Route {
+    /// Whether this read is worth a lookup.
+    pub(super) fn pays(&mut self, price: Price) -> bool {
+        let execution = (self.executions.estimate(2))
+            .or_else(|| self.executions.estimate(1).filter(|it| *it >= SLOW))
+            .unwrap_or_default();
+        let (hit, setup) = match price {
+            Price::Fixed(threshold) => return execution >= threshold,
+            Price::Measured { typical, setup } => (self.hits.estimate(3).unwrap_or(typical), setup),
+        };
+        if execution < setup {
+            return false;
+        }
+        let pays = execution.mul_f64((1.0 - self.miss_ratio).max(MIN_HIT_RATIO)) > hit;
+        if pays != std::mem::replace(&mut self.paid, pays) {
+            (self.trials, self.reads_since_trial) = (0, 0);
+        }
+        self.reads_since_trial += 1;
+        if self.reads_since_trial < FIRST_TRIAL_INTERVAL << self.trials {
+            return pays;
+        }
+        self.reads_since_trial = 0;
+        self.trials += u32::from(FIRST_TRIAL_INTERVAL << self.trials < MAX_TRIAL_INTERVAL);
+        if pays {
+            execution >= SLOW
+        } else {
+            execution * MAX_TRIAL_RATIO > hit
+        }
+    }
+
+    /// The outcome of a read with these arguments, if an earlier decline still applies to it.
+    pub(super) fn skips(&mut self, key: u64, now: Duration) -> Option<Outcome> {
+        let cause = self.cause.unwrap_or(Outcome::Declined);
+        if self
+            .declined
+            .get(&key)
+            .is_some_and(|(until, _)| now < *until)
+        {
+            return Some(cause);
+        }
+        if self.skipped_reads == 0 || now >= self.skip_until || self.sampled.contains_key(&key) {
+            return None;
+        }
+        self.skipped_reads -= 1;
+        Some(cause)
+    }
+
+    pub(super) fn record_hit_time(&mut self, time: Duration) {
+        self.hits.add(time);
+    }
+
+    /// Takes the end of a lookup.
+    pub(super) fn record(&mut self, key: u64, outcome: Outcome, skip: Option<Skip>, now: Duration) {
+        let is_served = matches!(outcome, Outcome::Hit | Outcome::Miss | Outcome::Invalidated);
+        if is_served {
+            self.miss_ratio +=
+                (f64::from(outcome != Outcome::Hit) - self.miss_ratio) * HIT_RATIO_WEIGHT;
+        }
+        self.cause = (!is_served).then_some(outcome);
+        let (declined, chances) = (self.declined.remove(&key), self.sampled.remove(&key));
+        match skip {
+            None => return (self.declines, self.skipped_reads) = (0, 0),
+            Some(Skip::Arguments) => {
+                let doublings = declined.map_or(0, |(_, it)| MAX_DOUBLINGS.min(it + 1));
+                insert(
+                    &mut self.declined,
+                    key,
+                    (now + FIRST_SKIP * (1 << doublings), doublings),
+                );
+                if declined.is_some() {
+                    return;
+                }
+            }
+            Some(Skip::Statement) => {
+                if is_served || chances != Some(1) {
+                    insert(&mut self.sampled, key, 1 + u8::from(is_served));
+                }
+                if is_served || chances.is_some() {
+                    return;
+                }
+                self.declines = self.declines.max(TOLERATED_DECLINES);
+            }
+            Some(Skip::Briefly) => {}
+        }
+        if let Some(excess) = self.declines.checked_sub(TOLERATED_DECLINES) {
+            let doublings = excess.min(MAX_DOUBLINGS);
+            let factor = if skip == Some(Skip::Briefly) {
+                1
+            } else {
+                1 << doublings
+            };
+            (self.skipped_reads, self.skip_until) =
+                (FIRST_SKIP_READS << doublings, now + FIRST_SKIP * factor);
+        }
+        self.declines = self.declines.saturating_add(1);
+    }
+}
+
+fn insert<T>(table: &mut HashMap<u64, T>, key: u64, value: T) {
+    if table.len() == MAX_KEYS {
+        table.clear();
+    }
+    table.insert(key, value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// The lookups among 2,000 reads, whose executions take `execution(index)`.
+    fn lookups(hit: Duration, outcome: Outcome, execution: impl Fn(u32) -> Duration) -> usize {
+        let (mut route, setup) = (Route::default(), Duration::ZERO);
+        let is_looked_up = |index: &u32| {
+            let pays = route.pays(Price::Measured { typical: MS, setup });
+            if !pays {
+                route.executions.add(execution(*index));
+            } else if outcome == Outcome::Hit {
+                route.record_hit_time(hit);
+            }
+            if pays {
+                route.record(0, outcome, None, Duration::ZERO);
+            }
+            pays
+        };
+        (0..2_000).filter(is_looked_up).count()
+    }
+
+    #[test]
+    fn only_statements_that_are_slower_than_their_hits_are_looked_up() {
+        assert_eq!(lookups(MS, Outcome::Hit, |_| MS / 5), 0);
+        assert_eq!(lookups(MS, Outcome::Hit, |_| SLOW), 1_999);
+        assert!(lookups(MS, Outcome::Hit, |_| 3 * MS) > 1_980);
+        assert!(
+            lookups(5 * MS, Outcome::Hit, |_| 2 * MS) < 15,
+            "a large result"
+        );
+        assert!(lookups(MS, Outcome::Miss, |_| 2 * MS) < 40, "no reuse");
+    }
+
+    #[test]
+    fn outliers_do_not_count_but_slow_arguments_do() {
+        let with_slow = |period| move |index| if index % period == 2 { 20 * MS } else { MS / 5 };
+        assert_eq!(lookups(MS, Outcome::Hit, with_slow(10)), 0);
+        assert!(lookups(MS, Outcome::Hit, with_slow(3)) > 1_900);
+    }
+
+    #[test]
+    fn a_declined_statement_still_sends_the_arguments_that_could_recur() {
+        let (mut route, now) = (Route::default(), Duration::ZERO);
+        route.record(1, Outcome::Declined, Some(Skip::Statement), now);
+        assert_eq!(
+            [1, 2].map(|key| route.skips(key, now)),
+            [None, Some(Outcome::Declined)]
+        );
+        assert_eq!(route.skips(2, FIRST_SKIP), None);
+    }
+}
