@@ -98,6 +98,7 @@ class Deb(unittest.TestCase):
             "lib/systemd/system/gcache.service",
             "lib/systemd/system/gcache-node.service",
             "lib/systemd/system/gcache-frontend.service",
+            "lib/systemd/system/gcache-proxy.service",
             "share/bash-completion/completions/gcache",
             "share/zsh/vendor-completions/_gcache",
             "share/fish/vendor_completions.d/gcache.fish",
