@@ -158,6 +158,11 @@ foreign: tested foreign-build
 test-hooks *ARGS: tested
     @PYTHONPATH=tests/foreign "$HOME/.cache/gcache/tools/foreign/bin/python" -m hooks "{{ tested_executable }}" "$@"
 
+# Test the proxy, or the scenarios that ARGS name; --all-drivers adds JDBC, pgx, PDO and Ruby's pg
+[group("more tests")]
+test-proxy *ARGS: tested
+    @PYTHONPATH=tests/foreign "$HOME/.cache/gcache/tools/foreign/bin/python" -m proxy "{{ tested_executable }}" "$@"
+
 # Compare statement groups with PostgreSQL, on random statements and many spellings; --seeds N runs longer
 [group("more tests")]
 differential *ARGS: tested
@@ -186,7 +191,7 @@ soak MINUTES="10" SEED="0": tested
     GCACHE_TESTED="{{ tested_executable }}" GCACHE_SOAK_SECONDS="$(($1 * 60))" GCACHE_SOAK_SEED="$2" \
         cargo test --locked --features simulation --test it -- under_mixed_load_and_faults --nocapture
 
-# Fuzz the parsers for 300 seconds per target: [SECONDS] [http keys wire state url settings pgoutput resp]
+# Fuzz the parsers for 300 seconds per target: [SECONDS] [http keys wire state url settings pgoutput resp proxy]
 [group("more tests")]
 fuzz *ARGS:
     @exec tests/fuzz/run "$@"
@@ -285,7 +290,7 @@ bench-follow *ARGS: dist-binary
 bench-isolation: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- isolation
 
-# Measure statement groups under three applications; ARGS select parts: oscar, machina, vendure, obsolete, joins, hits, learning, setup or unfavorable
+# Measure statement groups and the proxy; ARGS select parts: oscar, machina, vendure, redmine, dashboard, relay, obsolete, joins, hits, learning, setup or unfavorable
 [group("benchmarks")]
 bench-statements *ARGS: dist-binary
     bench/statements/run "{{ dist_executable }}" "$@"
@@ -362,7 +367,7 @@ sbom:
 package-check: tested
     GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
 
-# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs hooks manual job-tests job-extended job-hooks job-linters
+# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes old-postgres new-postgres mixed-versions ecs hooks proxy manual job-tests job-extended job-hooks job-linters
 [group("packaging")]
 release-check *STEPS:
     @# These steps need no packages.
@@ -546,6 +551,7 @@ test-rest:
 [private]
 ci-clients: (ci-step "foreign")
     @.ci/timed test-hooks just --no-deps test-hooks --quick
+    @.ci/timed test-proxy just --no-deps test-proxy
     @.ci/timed differential just --no-deps differential --seeds 2
 
 [private]

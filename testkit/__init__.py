@@ -10,9 +10,10 @@ An entry point adds the repository's root to `sys.path`, and then:
 from .gcache import Gcache, fetch, free_ports
 from .postgres import Postgres
 from .processes import HOST, ROOT, TIMEOUT_SECONDS, Failure, Supervisor, run, until
+from .proxy import Proxy
 from .relay import Relay
 
 __all__ = [
-    "HOST", "ROOT", "TIMEOUT_SECONDS", "Failure", "Gcache", "Postgres", "Relay", "Supervisor", "fetch", "free_ports",
-    "run", "until",
+    "HOST", "ROOT", "TIMEOUT_SECONDS", "Failure", "Gcache", "Postgres", "Proxy", "Relay", "Supervisor", "fetch",
+    "free_ports", "run", "until",
 ]  # fmt: skip

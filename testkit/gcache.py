@@ -32,6 +32,12 @@ def fetch(url: str, **request: Any) -> str:
         return str(response.read().decode())
 
 
+def series(admin: str, metric: str, **labels: str) -> list[float]:
+    """The values of a metric's series that have these labels, from the admin port at this URL."""
+    lines = [line for line in fetch(f"{admin}/metrics").splitlines() if line.startswith(metric)]
+    return [it.value for it in parse("\n".join(lines)) if it.name == metric and labels.items() <= it.labels.items()]
+
+
 def free_ports(count: int) -> list[int]:
     """Unused ports of HOST below the ephemeral range, so that no outgoing connection takes one before it is bound."""
     ports = []
@@ -91,8 +97,7 @@ class Gcache:
 
     def series(self, metric: str, **labels: str) -> list[float]:
         """The values of a metric's series that have these labels."""
-        lines = [line for line in fetch(f"{self.admin}/metrics").splitlines() if line.startswith(metric)]
-        return [it.value for it in parse("\n".join(lines)) if it.name == metric and labels.items() <= it.labels.items()]
+        return series(self.admin, metric, **labels)
 
     def _is_following(self) -> bool:
         groups = self.control("changes", "status")["groups"]

@@ -36,8 +36,8 @@ jobs:
             name: Privileged tests, mixed versions and simulations
             recipes: test-extended
           - job: hooks
-            name: Driver hooks and the differential test
-            recipes: test-hooks differential
+            name: Driver hooks, the proxy and the differential test
+            recipes: test-hooks test-proxy differential
           - job: linters
             name: Linters, deployment tool and dashboards
             recipes: fmt-check lint api-check infra-check dashboards-check

@@ -5,6 +5,7 @@ mod checks;
 mod lifecycle;
 mod locks;
 mod neighbors;
+mod proxy;
 mod site;
 mod summary;
 mod undo;

@@ -1,0 +1,52 @@
+"""Real drivers with their default settings get hits, and print what they print directly."""
+
+import os
+import sys
+from pathlib import Path
+
+from testkit import HOST, until
+
+from .site import SERVED, scenario
+
+HERE = Path(__file__).with_name("programs")
+STACKS = Path.home() / ".cache/gcache/tools/hooks"
+# Each program runs this many reads, half of them in transactions. JDBC and psycopg 3 prepare from the fifth on.
+READS = 16
+PSQL = "SELECT id, name, at, took FROM items WHERE shelf = 1 AND name LIKE 'item%' ORDER BY id;"
+
+
+def programs(site):
+    """Yields each driver's name, and its command without the last argument: the port."""
+    script = site.directory / "reads.sql"
+    script.write_text(f"{PSQL} BEGIN; {PSQL} COMMIT;" * (READS // 2))
+    yield "psql", ["env", "PGPASSWORD=gcache", "psql", f"-Xf{script}", "-Uapp", f"-h{HOST}", "-dpostgres", "-p"]
+    for name in "psycopg2", "psycopg", "psycopg-binary-format", "asyncpg", "asyncpg-without-cache":
+        yield name, [sys.executable, HERE / "reads.py", name]
+    for stack in "oldest", "newest":
+        runtime = ["env", f"NODE_PATH={STACKS / stack}/node_modules", STACKS / stack / "bin/node"]
+        yield f"node-postgres, {stack}", [*runtime, HERE / "reads.cjs"]
+    if site.options.all_drivers:
+        site.run("javac", "-d", site.directory, HERE / "Reads.java")
+        yield "JDBC", ["java", "-Duser.timezone=Asia/Tokyo", "-cp", "/usr/share/java/postgresql.jar:.", "Reads"]
+        yield "PDO", ["php", HERE / "reads.php"]
+        yield "Ruby's pg", ["ruby", HERE / "reads.rb"]
+        go = ["env", "GO111MODULE=off", "GOFLAGS=", f"GOPATH={os.environ.get('GOPATH', '')}:/usr/share/gocode", "go"]
+        site.run(*go, "build", "-o", "pgx", HERE / "reads.go")
+        yield "pgx", ["./pgx"]
+
+
+@scenario
+def each_driver_gets_hits(site):
+    for name, command in programs(site):
+        expected = site.run(*command, str(site.postgres.port)).stdout
+        assert expected.count("item 4") == READS, (name, expected)
+
+        def is_served(name=name, command=command, expected=expected):
+            before = site.proxy.outcomes()
+            output = site.run(*command, str(site.proxy.port)).stdout
+            assert output == expected, (name, output, expected)
+            outcomes = site.proxy.outcomes() - before
+            return outcomes["hit"] and sum(outcomes[it] for it in SERVED) == READS
+
+        until(f"every read of {name} is served", is_served)
+        print(f"served {READS} of {READS} reads: {name}")

@@ -1,0 +1,79 @@
+"""A gcache that is frozen, dead or misconfigured fails no statement."""
+
+import signal
+import time
+
+from testkit import Proxy, fetch, until
+
+from .site import COUNTER, EAGER, NAME, SLOW, is_hit, scenario
+from .wire import Wire, error_code, query
+
+
+def write_and_read(wire, count):
+    for number in [*range(1, count), 0]:
+        assert not error_code(wire.run(f"UPDATE counters SET n = {number} WHERE id = 1"))
+        assert wire.value(COUNTER) == str(number)
+
+
+@scenario
+def a_frozen_or_dead_gcache_is_bypassed(site):
+    process = site.gcache.process
+    with site.own_proxy("--threshold=0s") as proxy, Wire(proxy.port) as wire:
+        until("a read is a hit", lambda: is_hit(proxy, wire, COUNTER))
+        process.send_signal(signal.SIGSTOP)
+        try:
+            before = proxy.metric("lookup_seconds_count")
+            write_and_read(wire, 100)
+            assert proxy.metric("lookup_seconds_count") - before < 5
+            until("the health check warns", lambda: "[!] cache" in fetch(f"{proxy.admin}/readyz?verbose"))
+        finally:
+            process.send_signal(signal.SIGCONT)
+        until("a read is a hit again", lambda: is_hit(proxy, wire, COUNTER))
+        site.kill(site.gcache.name)
+        write_and_read(wire, 100)
+        site.gcache.process = site.start(site.gcache.name, *process.args)
+        until("a read is a hit after the restart", lambda: is_hit(proxy, wire, COUNTER))
+        write_and_read(wire, 20)
+
+
+@scenario
+def a_write_does_not_wait_behind_a_lookup(site):
+    site.warm(NAME)
+    with site.own_proxy("--threshold=0s", "--timeout=1m") as proxy, Wire(proxy.port) as wire:
+        until("a read is a hit", lambda: is_hit(proxy, wire, NAME))
+        site.gcache.process.send_signal(signal.SIGSTOP)
+        try:
+            wire.send(query(NAME))
+            time.sleep(0.2)
+            wire.send(query("UPDATE counters SET n = 0 WHERE id = 1"))
+            wire.socket.settimeout(20)
+            assert ("C", b"UPDATE 1\0") in wire.until_ready(2)
+        finally:
+            site.gcache.process.send_signal(signal.SIGCONT)
+
+
+@scenario
+def a_load_may_outlast_the_timeout(site):
+    with site.own_proxy("--threshold=0s") as proxy, Wire(proxy.port) as wire:
+        until("a read is a hit", lambda: is_hit(proxy, wire, SLOW.format(1)))
+        counts = iter(range(500, 600))
+
+        def is_loaded():
+            misses, started_at = proxy.outcomes()["miss"], time.monotonic()
+            wire.value(SLOW.format(next(counts)))
+            return time.monotonic() - started_at > 0.3 and proxy.outcomes()["miss"] > misses
+
+        until("a slow read is loaded by gcache", is_loaded)
+
+
+@scenario
+def a_wrong_token_is_logged_until_it_is_reloaded(site):
+    (file := site.directory / "rotated.token").write_text("a-token-that-the-group-does-not-have")
+    proxy = Proxy(site, site.gcache, site.upstream, f"--token-file={file}", *EAGER, name="proxy-rotated")
+    site.wait_for_log(proxy.name, "gcache is unavailable.*WRONGPASS")
+    with Wire(proxy.port) as wire:
+        write_and_read(wire, 3)
+        file.write_text((site.directory / "app.token").read_text())
+        proxy.process.send_signal(signal.SIGHUP)
+        until("a read is a hit", lambda: is_hit(proxy, wire, COUNTER))
+    site.stop(proxy.name)

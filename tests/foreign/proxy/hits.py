@@ -1,0 +1,186 @@
+"""Which reads are served, and that they have the rows and errors of a direct connection."""
+
+import re
+import shlex
+
+from testkit import until
+
+from .site import COUNTER, EAGER, NAME, SLOW, is_hit, scenario
+from .wire import FLUSH, SYNC, Wire, bind, close, describe, error_code, execute, extended, parse, query
+
+BY_ID = "SELECT id, name, note FROM items WHERE id = $1"
+SHELF = "SELECT id FROM items WHERE shelf = 1 ORDER BY id"
+LOCAL = "SELECT at, took, took::text, date_trunc('day', at) FROM items WHERE id = 2"
+
+
+@scenario
+def each_drivers_batch_is_served(site):
+    site.warm(NAME, extended(BY_ID, 1), SHELF)
+    begin = [parse("BEGIN"), bind(), execute()]
+    for steps in [
+        [NAME],
+        [extended(BY_ID, b"\0\2", types=[21], formats=[1], results=[1, 0, 1])],
+        [[parse(BY_ID, "a"), describe("S", "a"), FLUSH], [bind(2, name="a", results=[1]), execute(), SYNC]],
+        [[parse(BY_ID), describe("S"), FLUSH], [bind(None), execute(), SYNC]],
+        [[parse(BY_ID, "a"), bind(3, name="a"), describe("S", "a"), execute(), close("P"), SYNC]],
+        [begin + extended(BY_ID, 1), [describe(), execute(), SYNC], "COMMIT"],
+        [[query("BEGIN"), *extended(BY_ID, 1)], "COMMIT"],
+        [[parse(SHELF), bind(), execute(limit=3), SYNC]],
+    ]:
+        site.compare(steps, served=1)
+    site.compare(["BEGIN", [parse(SHELF), bind(), execute(limit=2), SYNC], [execute(), SYNC], "COMMIT"])
+
+
+@scenario
+def a_read_sees_every_earlier_commit(site):
+    site.warm(COUNTER)
+    with site.connect() as reader, site.direct() as writer:
+        writer.run("SET synchronous_commit = off")
+        reader.run("BEGIN")
+        before = site.proxy.outcomes()
+        for number in [*range(1, 200), 0]:
+            writer.run(f"UPDATE counters SET n = {number} WHERE id = 1")
+            assert [reader.value(COUNTER), reader.value(COUNTER)] == [str(number)] * 2
+        assert (site.proxy.outcomes() - before)["hit"]
+
+
+@scenario
+def a_transaction_is_served_until_it_writes(site):
+    site.warm(COUNTER)
+    for write in "UPDATE counters SET n = 5 WHERE id = 1", "SELECT count_up()":
+        site.compare(["BEGIN", COUNTER, write, COUNTER, "ROLLBACK", COUNTER], served=2)
+    site.compare(["BEGIN", "SAVEPOINT a", "SELECT count_up()", "RELEASE a", COUNTER, "SELECT 1 / 0", COUNTER])
+    site.compare([[parse("SELECT count_up()"), bind(), execute(), *extended(COUNTER)]])
+    with site.connect() as wire:
+        wire.run("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        assert wire.value(COUNTER) == "0"
+        site.sql("UPDATE counters SET n = 1")
+        assert wire.value(COUNTER) == "0"
+    site.sql("UPDATE counters SET n = 0")
+
+
+@scenario
+def a_session_that_differs_gets_its_own_rows(site):
+    third = "SELECT id::float8 / 3 FROM items WHERE id = 1"
+    site.warm(NAME, third, LOCAL)
+    for steps in [
+        ["SELECT use_other()", NAME],
+        ["SET search_path = other", "BEGIN", "SET LOCAL search_path = public", NAME, "COMMIT", NAME],
+        ["CREATE TEMP TABLE items AS SELECT 1 AS id, 'temporary' AS name", [parse(NAME), bind(), execute(), SYNC]],
+        ["SELECT * FROM rounded", third],
+        ["SET DateStyle = German", LOCAL],
+        ["SET client_encoding = LATIN1", NAME],
+        ["SET search_path = nowhere", NAME],
+    ]:
+        site.compare([NAME, *steps], served=1)
+
+
+@scenario
+def the_settings_of_rails_and_jdbc_are_served(site):
+    site.warm(LOCAL)
+    for settings in [
+        "SET client_min_messages = warning; SET intervalstyle = iso_8601; SET SESSION timezone TO 'UTC'",
+        "SET extra_float_digits = 3; SET application_name = 'JDBC'; SET TimeZone = 'Asia/Kolkata'; SET DateStyle = ISO",
+        "SET intervalstyle = sql_standard; SET statement_timeout = '1min'; SET app.tenant = '7'",
+    ]:
+        site.compare([settings, LOCAL, LOCAL, "RESET ALL", LOCAL], served=3)
+    # The literal is converted when the statement is prepared.
+    since = "SELECT count(*) FROM items WHERE at > '2025-01-12 03:00'"
+    site.warm(since)
+    site.compare([[parse(since, "a"), SYNC], "SET TimeZone = 'Asia/Tokyo'", [bind(name="a"), execute(), SYNC]])
+
+
+@scenario
+def errors_and_notices_come_from_the_database(site):
+    divide, long = "SELECT 6 / (id - $1) FROM items WHERE id = 1", f"SELECT name AS {'n' * 70} FROM items"
+    site.warm(extended(divide, 0), extended(BY_ID, 1), extended(long))
+    for step in extended(divide, 1), extended(BY_ID, "x"), extended(BY_ID), extended(BY_ID, 1, results=[2]), long:
+        site.compare([step, "BEGIN", step, NAME, "ROLLBACK"])
+    site.compare(
+        [extended(BY_ID, 40000, types=[21]), extended(BY_ID, b"\0", formats=[1]), BY_ID, [bind(name="x"), SYNC]]
+    )
+
+
+@scenario
+def only_reads_that_are_slower_than_a_hit_are_looked_up(site):
+    cheap, slow = "SELECT shelf AS cheap FROM items WHERE id = 1", SLOW.format(100)
+    with site.own_proxy("--timeout=20s") as proxy, Wire(proxy.port) as wire:
+        until("the slow read is a hit", lambda: is_hit(proxy, wire, slow))
+
+        def is_relayed():
+            before = proxy.outcomes()
+            for _ in range(200):
+                wire.run(cheap)
+            return (proxy.outcomes() - before)["direct"] > 180
+
+        # A busy machine can make it look slow for a while.
+        until("the cheap read is relayed", is_relayed)
+
+        def is_reported():
+            statements = site.gcache.control("group", "report", "app")["statements"]
+            return [it for it in statements if "md5" in (it["sql"] or "") and it["hits"]]
+
+        until("the report has the hit", is_reported)
+
+
+@scenario
+def verify_compares_without_serving(site):
+    site.warm(NAME, SHELF)
+    with site.own_proxy(*EAGER, "--verify") as proxy, Wire(proxy.port) as wire:
+
+        def compared(result):
+            return proxy.metric("compared_reads_total", result=result)
+
+        until(
+            "results are equal",
+            lambda: wire.run(NAME) and wire.run(extended(SHELF, results=[1])) and compared("equal") > 3,
+        )
+        # The change stream omits a transaction's rows while their table is unpublished.
+        rename = "BEGIN; ALTER PUBLICATION gcache DROP TABLE items; UPDATE items SET name = '{}' WHERE id = 1;"
+        rename += "ALTER PUBLICATION gcache ADD TABLE items; COMMIT"
+
+        def finds_mismatch():
+            assert not proxy.outcomes()["hit"]
+            count = proxy.outcomes()["verified-hit"]
+            until("a read would be a hit", lambda: wire.run(NAME) and proxy.outcomes()["verified-hit"] > count)
+            site.sql(rename.format(name := f"hidden {count}"))
+            assert wire.value(NAME) == name
+            site.sleep(0.2)
+            return compared("mismatch")
+
+        try:
+            until("a mismatch is found", finds_mismatch)
+        finally:
+            site.sql("UPDATE items SET name = 'item 1' WHERE id = 1")
+        site.wait_for_log(proxy.name, r"differs from the database.*SELECT name FROM items WHERE id = \$1")
+
+
+@scenario
+def the_printed_command_and_url_work(site):
+    [command] = re.findall(r"^  gcache (proxy .*)", site.instructions, re.MULTILINE)
+    assert shlex.split(command) == ["proxy", "--upstream", site.upstream, "--group", "app", "--token-file", "app.token"]
+    [url] = re.findall(r"DATABASE_URL='?(postgres://[^\s']+)", site.instructions)
+    url = url.replace(":9432", f":{site.proxy.port}").replace("PASSWORD", "gcache")
+    assert site.run("psql", "-XAtc", NAME, url).stdout == "item 1\n"
+
+
+@scenario
+def a_migration_is_never_hidden(site):
+    everything = "SELECT * FROM migrated WHERE id = 1"
+    prepared = [bind(name="a"), execute(), SYNC]
+    site.warm(everything)
+    with site.connect() as wire, site.direct() as direct:
+        wire.run([parse(everything, "a"), SYNC])
+        for migration in "ADD price int DEFAULT 3", "ALTER name TYPE varchar(9)", "ALTER name TYPE varchar(20)":
+            direct.run(f"ALTER TABLE migrated {migration}")
+            assert wire.run(everything) == direct.run(everything)
+            assert error_code(wire.run(prepared)) == "0A000"
+        site.warm(everything)
+        # The columns stay the same.
+        wire.run("ALTER TABLE migrated ALTER price TYPE int USING price + 1")
+        assert wire.run(everything) == direct.run(everything)
+        site.warm(everything)
+        direct.run("""CREATE TABLE replacement (LIKE migrated); INSERT INTO replacement VALUES (1, 'new', 0);
+            ALTER TABLE migrated RENAME TO former; ALTER TABLE replacement RENAME TO migrated""")
+        assert wire.run(everything) == direct.run(everything)
+        direct.run("DROP TABLE migrated; ALTER TABLE former RENAME TO migrated")

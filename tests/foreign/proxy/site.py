@@ -1,0 +1,115 @@
+"""The database, gcache and proxy that the scenarios share, and the scenarios' common steps.
+
+A busy machine can send any read to the database, so a test waits for a hit. Rows and bypasses are asserted at once.
+"""
+
+import contextlib
+import itertools
+import time
+from pathlib import Path
+
+from testkit import HOST, Gcache, Postgres, Proxy, Supervisor, until
+
+from .wire import Wire, error_code
+
+NAME = "SELECT name FROM items WHERE id = 1"
+COUNTER = "SELECT n FROM counters WHERE id = 1"
+# About a second of the database's time. The argument makes it a miss.
+SLOW = "SELECT count(*) FROM large a, large b WHERE a.id <= {} AND md5((a.id + b.id)::text) LIKE '%a%'"
+# Every read is looked up, and a busy machine causes no timeout.
+EAGER = ["--threshold=0s", "--timeout=20s"]
+SERVE = ["--config=gcache.toml", "--groups=groups.toml", "--set=changes.wait=20s", "--set=changes.checks_per_second=0"]
+SERVED = ("hit", "miss", "invalidated")
+
+SCENARIOS = []
+
+
+def scenario(check):
+    SCENARIOS.append(check)
+    return check
+
+
+class Site(Supervisor):
+    def __init__(self, executable):
+        super().__init__()
+        self.executable, self.numbers = executable.resolve(), itertools.count()
+
+    def prepare(self):
+        self.postgres = Postgres(self, "--", "-c", "jit=off", "-c", "max_parallel_workers_per_gather=0").start()
+        self.sql(Path(__file__).with_name("schema.sql").read_text())
+        flags = [f"--origin={self.postgres.url}", "--app-role=app", "--yes"]
+        self.instructions = self.run(self.executable, "setup", *flags).stdout
+        self.run(self.executable, "setup", "hidden.staff", *flags)
+        self.upstream = f"postgres://{HOST}:{self.postgres.port}"
+        groups = self.directory / "groups.toml"
+        # After DDL, the proxy relays for this long.
+        groups.write_text(groups.read_text() + 'max_staleness = "3s"\n')
+        return self
+
+    def serve(self):
+        self.gcache = Gcache(self, self.executable, "serve", *SERVE).wait_ready()
+        self.proxy = self.new_proxy(*EAGER).wait_ready()
+        return self
+
+    def new_proxy(self, *flags, upstream=None):
+        name = f"proxy-{next(self.numbers)}"
+        return Proxy(self, self.gcache, upstream or self.upstream, "--token-file=app.token", *flags, name=name)
+
+    @contextlib.contextmanager
+    def own_proxy(self, *flags, upstream=None):
+        proxy = self.new_proxy(*flags, upstream=upstream)
+        try:
+            yield proxy.wait_ready()
+        finally:
+            if proxy.name in self.servers:
+                self.kill(proxy.name)
+
+    def sql(self, script):
+        return self.postgres.sql(script)
+
+    def connect(self, user="app", **parameters):
+        return Wire(self.proxy.port, user, **parameters)
+
+    def direct(self, user="app", **parameters):
+        return Wire(self.postgres.port, user, **parameters)
+
+    def warm(self, *steps, user="app", proxy=None):
+        """Waits until each step is a hit."""
+        with Wire((proxy or self.proxy).port, user) as wire:
+            waiting = list(steps)
+
+            def are_hits():
+                waiting[:] = [it for it in waiting if not is_hit(proxy or self.proxy, wire, it)]
+                return not waiting
+
+            try:
+                until("the reads are hits", are_hits)
+            finally:
+                assert not waiting, waiting
+
+    def compare(self, steps, user="app", served=0):
+        """Requires the replies of a direct connection, with at least `served` from gcache. A number is a pause."""
+
+        def play(wire):
+            with wire:
+                replies = [time.sleep(it) if isinstance(it, float) else wire.run(it) for it in steps]
+            self.sql("UPDATE counters SET n = 0 WHERE n <> 0")
+            return replies
+
+        def is_served():
+            before = self.proxy.outcomes()
+            for step, wanted, replies in zip(steps, expected, play(self.connect(user)), strict=True):
+                assert replies == wanted, (step, replies, wanted)
+            outcomes = self.proxy.outcomes() - before
+            return sum(outcomes[it] for it in SERVED) >= served
+
+        expected = play(self.direct(user))
+        until(f"{served} reads are served", is_served)
+        return expected
+
+
+def is_hit(proxy, wire, step):
+    hits = proxy.outcomes()["hit"]
+    replies = wire.run(step)
+    assert not error_code(replies), (step, replies)
+    return proxy.outcomes()["hit"] > hits
