@@ -4,7 +4,7 @@ import sys
 
 from testkit import Supervisor
 
-from . import comparison, hits, joins, machina, obsolete, oscar, vendure
+from . import comparison, dashboard, hits, joins, machina, obsolete, oscar, redmine, vendure
 from .options import parse
 from .report import header, progress
 
@@ -21,7 +21,7 @@ def main() -> None:
         options.out.write_text("\n".join(sections))
 
     publish(header("Statement groups", options.gcache, ["Django", "psycopg", "django-cachalot"]))
-    for application in [*APPLICATIONS, joins.APPLICATION]:
+    for application in [*APPLICATIONS, joins.APPLICATION, redmine.APPLICATION, dashboard.APPLICATION]:
         if application.name in options.parts:
             text, is_correct = comparison.report(application, options)
             publish(f"## {application.title}\n\n{text}")

@@ -5,7 +5,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from testkit import Postgres, Supervisor
+import psycopg
+from testkit import HOST, Postgres, Supervisor
 
 from .trace import Request, Zipf
 
@@ -22,6 +23,8 @@ class Setup:
     database_port: int
     clients: int = 1
     is_prepared: bool = False
+    # Whether Django uses psycopg2, which has no hook.
+    uses_psycopg2: bool = False
     # The hook's options, under their names in Django.
     hook: dict[str, object] | None = None
     # django-cachalot's server.
@@ -81,3 +84,15 @@ class Application:
     supports_cachalot: bool
     # Whether the background writer pauses until the checks, so that only the trace's requests write.
     writes_only_in_checks: bool = False
+    # The commits per second of writers that the application's reads do not depend on.
+    other_commits: int = 0
+
+
+def connect(supervisor: Supervisor, setup: Setup) -> psycopg.Connection:
+    url = f"postgres://app:gcache@{HOST}:{setup.database_port}/postgres?sslmode=disable&gssencmode=disable"
+    return supervisor.enter_context(psycopg.connect(url, autocommit=True, prepare_threshold=None))
+
+
+def direct_writer(supervisor: Supervisor, setup: Setup) -> Callable[[str], object]:
+    connection = connect(supervisor, setup)
+    return lambda script: connection.execute(script.encode())

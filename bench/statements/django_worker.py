@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import sys
 import time
 import traceback
 from collections.abc import Callable
@@ -43,6 +44,9 @@ def sql_seconds() -> float:
 
 def start(package: str, setup: Setup) -> None:
     """`package` has the modules `settings` and `urls`."""
+    if setup.uses_psycopg2:
+        # Django takes psycopg 3 if it can import it.
+        sys.modules["psycopg"] = None  # type: ignore[assignment]
     site: dict[str, Any] = import_module(f"{package}.settings").configure(setup.files)
     database = site.setdefault("DATABASES", {"default": {}})["default"]
     database |= {"ENGINE": "django.db.backends.postgresql", "HOST": HOST, "PORT": setup.database_port}

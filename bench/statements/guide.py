@@ -1,10 +1,10 @@
-"""Configures gcache and the hooks as docs/statements.md does. No other file has their flags or options."""
+"""Configures gcache, the proxy and the hooks as the guides do. No other file has their flags or options."""
 
 import shutil
 from pathlib import Path
 from typing import Any
 
-from testkit import HOST, Gcache, Postgres, Supervisor
+from testkit import HOST, Gcache, Postgres, Proxy, Supervisor
 
 from .network import Network
 from .servers import start_hosts
@@ -19,6 +19,19 @@ def record_options(file: Path, with_literals: bool) -> dict[str, object]:
 
 def hook_options(gcache: Gcache, mode: str) -> dict[str, object]:
     return {"mode": mode, "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
+
+
+def start_proxy(supervisor: Supervisor, gcache: Gcache, network: Network) -> Proxy:
+    upstream = f"postgres://{HOST}:{network.database_port}"
+    return Proxy(supervisor, gcache, upstream, f"--token-file={GROUP}.token", group=GROUP).wait_ready()
+
+
+def proxy_counters(proxy: Proxy) -> dict[str, float]:
+    """Under the names of a hook's counters."""
+    outcomes = proxy.outcomes()
+    hits, misses = outcomes["hit"], outcomes["miss"] + outcomes["invalidated"]
+    uncached = outcomes.total() - hits - misses - outcomes["write"] - outcomes["token"]
+    return {"hits": hits, "misses": misses, "uncached": uncached, "errors": outcomes["unavailable"]}
 
 
 def report(gcache: Gcache) -> dict[str, Any]:

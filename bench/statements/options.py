@@ -11,10 +11,12 @@ from testkit import ROOT
 
 class Side(NamedTuple):
     title: str
-    cache: Literal["cachalot", "serve", "cluster"] | None = None
+    cache: Literal["cachalot", "pgpool", "serve", "cluster"] | None = None
     is_prepared: bool = False
     hook_mode: Literal["serve", "verify"] = "serve"
     learns: bool = False
+    # Whether the application has no hook. Django then uses psycopg2.
+    is_unhooked: bool = False
 
     @property
     def has_gcache(self) -> bool:
@@ -35,7 +37,15 @@ SIDES = {
     "cluster": Side("Three nodes", "cluster"),
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
+    "psycopg2": Side("No cache, psycopg2", is_unhooked=True),
+    "pgpool": Side("Pgpool-II", "pgpool", is_unhooked=True),
+    "proxy": Side("Proxy", "serve", learns=True, is_unhooked=True),
+    "proxy-cluster": Side("Proxy, three nodes", "cluster", learns=True, is_unhooked=True),
 }
+DEFAULT_SIDES = ",".join(name for name, side in SIDES.items() if not side.is_unhooked)
+# These run only when named, and have no hook.
+PROXY_PARTS = ["redmine", "dashboard"]
+PROXY_DEFAULTS = {"sides": "direct,pgpool,proxy,proxy-cluster", "warmup": 500, "requests": 400, "clients": 1}
 # The defaults when `joins` is the only part. Its requests are short, so it needs more of them.
 JOINS_DEFAULTS = {"sides": "direct,ceiling,prepared,cachalot,learn", "warmup": 3000, "requests": 2000}
 
@@ -62,15 +72,17 @@ class Options:
 
 
 def parse(default_parts: list[str]) -> Options:
-    all_parts = [*default_parts, "joins", "hits"]
+    all_parts = [*default_parts, "joins", "hits", *PROXY_PARTS]
     description = "Measures statement groups under unmodified applications, and with a cache full of obsolete results."
     parser = argparse.ArgumentParser("bench/statements/run", description=description)
-    parser.epilog = "More parts run only when named, with their own options: GCACHE learning|setup|unfavorable --help"
+    parser.epilog = (
+        "More parts run only when named, with their own options: GCACHE learning|relay|setup|unfavorable --help"
+    )
     parser.epilog += f". Alone, joins defaults to {' '.join(f'--{name} {it}' for name, it in JOINS_DEFAULTS.items())}"
     add = parser.add_argument
     add("gcache", type=Path, help="gcache executable")
-    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} (all but joins and hits)")
-    add("--sides", default=",".join(SIDES), help="comma-separated sides (%(default)s)")
+    add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} ({', '.join(default_parts)})")
+    add("--sides", default=DEFAULT_SIDES, help=f"comma-separated sides of {', '.join(SIDES)} (%(default)s)")
     add("--requests", type=int, default=1000, help="measured requests per side (%(default)s)")
     add("--warmup", type=int, help="requests before the measurement (until the hit ratio is steady)")
     add("--max-warmup", type=int, default=4000, help="limit of a warm-up without --warmup (%(default)s)")
@@ -86,8 +98,10 @@ def parse(default_parts: list[str]) -> Options:
     add("--live", type=float, default=0.5, help="obsolete: share of the small cache with live values (%(default)s)")
     add("--details", type=Path, help="directory for per-statement tables and logs (target/bench-statements)")
     add("--out", type=Path, help="report file (report.md in that directory)")
-    if parser.parse_intermixed_args().parts == ["joins"]:
+    if (parts := parser.parse_intermixed_args().parts) == ["joins"]:
         parser.set_defaults(**JOINS_DEFAULTS)
+    elif parts and set(parts) <= set(PROXY_PARTS):
+        parser.set_defaults(**PROXY_DEFAULTS)
     given = parser.parse_intermixed_args()
     if (pages := vars(given).pop("pages")) is not None:
         given.warmup, given.requests, given.record = pages // 2, pages - pages // 2, pages // 4

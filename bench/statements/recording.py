@@ -29,7 +29,7 @@ def record(application: Application, dataset: Path, options: Options, is_prepare
     with Supervisor() as supervisor:
         database, file = start_database(supervisor, "replica", dataset / "postgres"), supervisor.directory / "app.sql"
         hook = guide.record_options(file, options.record_literals)
-        server = application.start(supervisor, Setup(dataset / "files", database.port, 1, is_prepared, hook))
+        server = application.start(supervisor, Setup(dataset / "files", database.port, 1, is_prepared, hook=hook))
         load = Load(server, Writer(application, lambda script: None, options.seed), clients=1)
         for request in requests:
             load.fetch(0, request)

@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from . import checks, details, guide
 from .application import Application, Setup
 from .ceiling import Proxy
 from .load import Load, Writer
+from .neighbors import start_other_writers, start_pgpool
 from .network import Network
 from .options import SIDES, Options
 from .report import progress
@@ -31,9 +33,10 @@ DATABASE_FLAGS = [
     "--pg_stat_statements.max=50000",
     "--pg_stat_statements.track_planning=on",
 ]
+CHECKS = "AS token|pg_catalog.(has_table_privilege|pg_rewrite|pg_backend_pid)"
 STATEMENT_KINDS = {
-    "Application's statements": "userid = 'app'::regrole AND query !~ 'AS token|pg_sleep'",
-    "Tokens and session checks": "userid = 'app'::regrole AND query ~ 'AS token'",
+    "Application's statements": f"userid = 'app'::regrole AND query !~ '{CHECKS}|pg_sleep|_gcache_proxy'",
+    "Tokens and session checks": f"userid = 'app'::regrole AND query ~ '{CHECKS}'",
     "Hook's waits for slow loads": "userid = 'app'::regrole AND query ~ 'pg_sleep'",
     "gcache's loads and consistency checks": "userid = 'cache'::regrole AND query ~ 'octet_length'",
     "gcache's probes and other statements": "userid = 'cache'::regrole AND query !~ 'octet_length'",
@@ -42,6 +45,8 @@ TURN_REQUESTS = 50
 WINDOW_REQUESTS = 200
 STEADY_WINDOWS = 2
 STEADY_GAIN = 0.01
+
+Counters = Callable[[], dict[str, float]]
 
 
 @dataclass
@@ -55,11 +60,11 @@ class Result:
     seconds: float = 0
     sql_seconds: float = 0
     round_trip_ms: float = 0
-    # Of "database", "cache" and "application".
+    # Of "database", "cache", "proxy" and "application".
     cpu_seconds: dict[str, float] = field(default_factory=dict)
     statements: dict[str, int] = field(default_factory=dict)
     hook_counters: dict[str, float] = field(default_factory=dict)
-    # According to `group report`, if hooks reported during the measurement.
+    # According to `group report`, if its clients reported during the measurement.
     reported_saving: float | None = None
     own_query_seconds: float = 0
     # The backends' CPU by the outcomes of `ceiling.Execution`.
@@ -73,12 +78,12 @@ def is_steady(ratios: list[float]) -> bool:
     return bool(earlier) and max(latest) < max(earlier) + STEADY_GAIN
 
 
-def warm_until_steady(load: Load, trace: Iterator[Request], limit: int) -> Result:
+def warm_until_steady(load: Load, trace: Iterator[Request], limit: int, counters: Counters) -> Result:
     played, ratios = 0, list[float]()
     while played < limit and not is_steady(ratios):
-        before = load.server.hook_counters()
+        before = counters()
         played += len(load.play(islice(trace, min(WINDOW_REQUESTS, limit - played))))
-        after = load.server.hook_counters()
+        after = counters()
         hits, *others = (after[name] - before[name] for name in ("hits", "misses", "uncached"))
         ratios.append(hits / max(hits + sum(others), 1))
     return Result(played, ratios)
@@ -129,32 +134,48 @@ def run(
         supervisor.callback(details.copy_files, supervisor.directory, output)
         wal_level = "logical" if side.has_gcache else "replica"
         database = start_database(supervisor, wal_level, dataset / "postgres", *DATABASE_FLAGS)
+        others = (
+            start_other_writers(supervisor, database, application.other_commits) if application.other_commits else []
+        )
         network = Network(supervisor, database, options.round_trip)
         proxy = Proxy(supervisor, network.database_port) if name == "ceiling" else None
-        plain, hook, cache_pids = Setup(dataset / "files", proxy.port if proxy else network.database_port), None, []
+        plain, cache_pids = Setup(dataset / "files", proxy.port if proxy else network.database_port), []
+        setup, proxy_pid, read_counters = plain, None, None
         if side.has_gcache:
             processes = guide.start(supervisor, options.gcache, database, network, recording, side.cache == "cluster")
             gcache, cache_pids = processes[0], [it.process.pid for it in processes]
-            hook = guide.hook_options(gcache, side.hook_mode)
+            if side.is_unhooked:
+                own = guide.start_proxy(supervisor, gcache, network)
+                setup, proxy_pid = replace(plain, database_port=own.port), own.process.pid
+                read_counters = partial(guide.proxy_counters, own)
+            else:
+                setup = replace(plain, hook=guide.hook_options(gcache, side.hook_mode))
         elif side.cache == "cachalot":
             url, pid = start_valkey(supervisor)
-            plain, cache_pids = replace(plain, valkey_url=url), [pid]
-        setup = replace(plain, clients=options.clients, is_prepared=side.is_prepared, hook=hook)
+            setup = plain = replace(plain, valkey_url=url)
+            cache_pids = [pid]
+        elif side.cache == "pgpool":
+            port, proxy_pid = start_pgpool(supervisor, network.database_port)
+            setup = replace(plain, database_port=port)
+        setup = replace(setup, clients=options.clients, is_prepared=side.is_prepared, uses_psycopg2=side.is_unhooked)
         server, reference = application.start(supervisor, setup), replace(plain, is_reference=True)
-        writer = Writer(application, application.connect_writer(supervisor, reference), options.seed)
+        # Pgpool-II must see every write.
+        writing = replace(setup, clients=1) if side.cache == "pgpool" else reference
+        writer = Writer(application, application.connect_writer(supervisor, writing), options.seed)
         load, trace = Load(server, writer, options.clients), application.trace(options.seed)
-        application_pids = server.pids()
+        application_pids, count = server.pids(), server.hook_counters if setup.hook else read_counters
 
         def read_cpu() -> dict[str, float]:
             return {
-                "database": cpu_seconds(database.pid),
+                "database": cpu_seconds(database.pid) - sum(map(own_seconds, others)),
                 "cache": sum(map(own_seconds, cache_pids)),
+                "proxy": cpu_seconds(proxy_pid) if proxy_pid else 0,
                 "application": sum(map(own_seconds, application_pids)),
             }
 
         progress(f"{application.name}, {name}: warming up")
-        if options.warmup is None and hook:
-            result = warm_until_steady(load, trace, options.max_warmup)
+        if options.warmup is None and count:
+            result = warm_until_steady(load, trace, options.max_warmup, count)
         else:
             result = Result(options.max_warmup if options.warmup is None else options.warmup, [])
             load.play(islice(trace, result.warmup))
@@ -164,21 +185,21 @@ def run(
         load.play(islice(trace, TURN_REQUESTS))
         yield result
 
-        counters = server.hook_counters() if hook else {}
-        report = guide.report(gcache) if hook else {}
+        counters = count() if count else {}
+        report = guide.report(gcache) if count else {}
         database.sql("SELECT pg_stat_statements_reset()")
         if proxy:
             proxy.reset()
-        for count in turns(options):
+        for size in turns(options):
             # Like the CPU, gcache's own queries count only during this side's turns.
-            result.own_query_seconds -= guide.own_query_seconds(gcache) if hook else 0
-            play_turn(load, list(islice(trace, count)), options.rate, database, read_cpu, result)
-            result.own_query_seconds += guide.own_query_seconds(gcache) if hook else 0
+            result.own_query_seconds -= guide.own_query_seconds(gcache) if count else 0
+            play_turn(load, list(islice(trace, size)), options.rate, database, read_cpu, result)
+            result.own_query_seconds += guide.own_query_seconds(gcache) if count else 0
             yield result
         details.write_executed(database, output)
         result.round_trip_ms = network.measured_round_trip_ms()
-        if hook:
-            result.hook_counters = {key: value - counters[key] for key, value in server.hook_counters().items()}
+        if count:
+            result.hook_counters = {key: value - counters[key] for key, value in count().items()}
             latest = guide.report(gcache)
             result.reported_saving = details.write_report(report, latest, result.own_query_seconds, output)
         if proxy:
