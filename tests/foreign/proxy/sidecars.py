@@ -1,0 +1,48 @@
+"""The commands and health checks of the systemd unit and of the sidecars."""
+
+import json
+import re
+
+from testkit import HOST, ROOT, fetch, free_ports, until
+
+from .site import NAME, scenario
+
+
+def commands():
+    """Yields each file's arguments of `gcache`, and its health checks: arguments too, or a path."""
+    unit = (ROOT / "config/package/gcache-proxy.service").read_text()
+    [command], [options] = re.findall(r"ExecStart=\S+ (.*)", unit), re.findall(r"OPTIONS=(.*)", unit)
+    yield command.replace("$OPTIONS", options).split(), []
+    patch = (ROOT / "config/kubernetes/proxy-sidecar.yaml").read_text()
+    yield re.findall(r"^ +- (proxy|--\S+)$", patch, re.MULTILINE), re.findall(r"path: (/\w+)", patch)
+    container = json.loads((ROOT / "ecs/proxy-sidecar.json").read_text())
+    yield container["command"], [container["healthCheck"]["command"][2:]]
+
+
+@scenario
+def each_sidecar_relays_and_is_healthy_without_gcache(site):
+    for arguments, checks in commands():
+        port, admin_port, unused_port = free_ports(3)
+        text = " ".join(arguments)
+        for pattern, local in {
+            r"postgres://\S+": site.upstream,
+            r"--cache=\S+": "",
+            "/etc/gcache/proxy/token": "app.token",
+            "/run/gcache-proxy": ".",
+            r"0\.0\.0\.0": HOST,
+        }.items():
+            text = re.sub(pattern, local, text)
+        addresses = [f"--port={port}", f"--admin-port={admin_port}", f"--cache=redis://{HOST}:{unused_port}"]
+        site.start("sidecar", site.executable, *text.split(), *addresses)
+        try:
+            until("the proxy has started", lambda: "proxy started" in site.log("sidecar").read_text())
+            url = f"postgres://app:gcache@{HOST}:{port}/postgres"
+            assert site.run("psql", "-XAtc", NAME, url).stdout == "item 1\n"
+            for check in checks:
+                if isinstance(check, str):
+                    assert fetch(f"http://{HOST}:{admin_port}{check}")
+                else:
+                    site.run(site.executable, *(it.replace(":2114", f":{admin_port}") for it in check))
+        finally:
+            site.kill("sidecar")
+        site.log("sidecar").unlink()
