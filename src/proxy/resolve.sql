@@ -15,11 +15,11 @@ WITH RECURSIVE used (class, oid) AS (
 ), functions AS (
   SELECT p.oid, p.pronamespace, p.proretset AND p.prolang > '13'::pg_catalog.oid AS may_read_tables
   FROM pg_catalog.pg_proc p
-  WHERE (p.oid > '16383'::pg_catalog.oid OR p.proacl IS NOT NULL) AND (p.proname = ANY ($1) OR p.oid = ANY (ARRAY(
+  WHERE p.proname = ANY ($1) OR p.oid = ANY (ARRAY(
     SELECT oid FROM used
     UNION ALL
     SELECT oprcode::pg_catalog.oid FROM pg_catalog.pg_operator
-    WHERE oid > '16383'::pg_catalog.oid AND (oprname = ANY ($1) OR oid = ANY (ARRAY(SELECT oid FROM used))))))
+    WHERE oid > '16383'::pg_catalog.oid AND (oprname = ANY ($1) OR oid = ANY (ARRAY(SELECT oid FROM used)))))
 )
 SELECT
   oids,

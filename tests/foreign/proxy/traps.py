@@ -104,6 +104,14 @@ def a_revoked_function_is_not_called(site):
 
 
 @scenario
+def the_first_revoke_on_a_built_in_function_applies_at_once(site):
+    capitalized, function = "SELECT initcap(name) FROM items WHERE id = 1", "EXECUTE ON FUNCTION initcap(text)"
+    site.warm(capitalized)
+    site.sql(f"REVOKE {function} FROM PUBLIC; GRANT {function} TO gcache")
+    assert error_code(site.compare([capitalized] * 3)[2]) == DENIED
+
+
+@scenario
 def hits_and_loads_do_not_look_like_idleness(site):
     site.warm(NAME, SLOW.format(1))
     timeout = "SET idle_in_transaction_session_timeout = '3s'"
