@@ -40,6 +40,14 @@ def a_named_placeholder_that_group_by_repeats_is_one_parameter(app):
     assert month != second
 
 
+@scenario(only="django")
+def with_server_side_binding_an_untyped_name_is_one_parameter(app):
+    text = "SELECT id FROM items WHERE name = %(a)s OR id IN (%(a)s, %(b)s)"
+    assert app.call("bound_arguments", text, {"a": "1", "b": 7}) == ["1", "7"]
+    # As in the recordings of released hooks.
+    assert app.call("bound_arguments", text, {"a": 1, "b": 7}) == ["1", "1", "7"]
+
+
 @scenario()
 def long_lists_are_served_up_to_the_limit(app):
     assert from_cache(app, lambda: among(app, 1000)) == [[1]]

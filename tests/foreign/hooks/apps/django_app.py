@@ -239,6 +239,11 @@ def sql(alias, text, values):
         return {"error": error.__cause__.sqlstate or str(error)}
 
 
+def bound_arguments(text, values):
+    with connections["bound"].cursor() as cursor:
+        return [it.decode() for it in gcache_django.binding.bind(cursor.cursor, text, values).arguments]
+
+
 def printed(text, values):
     return repr(fetch(text, values, "main"))
 
