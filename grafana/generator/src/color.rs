@@ -53,12 +53,13 @@ const FAILURE_METRICS: [&str; 12] = [
 ];
 
 /// Colors of series that are not failures.
-const COLORS: [(&str, &str); 43] = [
+const COLORS: [(&str, &str); 52] = [
     ("2xx", "green"),
     ("3xx", "blue"),
     ("4xx", "#8e8e8e"),
     ("absent", "super-light-blue"),
     ("acknowledged", "green"),
+    ("arguments", "dark-yellow"),
     ("baseline", "blue"),
     ("behind", "dark-yellow"),
     ("candidate", "orange"),
@@ -66,12 +67,15 @@ const COLORS: [(&str, &str); 43] = [
     ("collapsed", "yellow"),
     ("completed", "green"),
     ("covered", "green"),
+    ("declined", "yellow"),
     ("deleted", "#5a5a5a"),
+    ("direct", "blue"),
     ("done", "green"),
     ("equal", "green"),
     ("evicted", "orange"),
     ("expired", "#737373"),
     ("found", "green"),
+    ("function", "super-light-purple"),
     ("granted", "green"),
     ("hit", "green"),
     ("invalidated", "purple"),
@@ -90,13 +94,18 @@ const COLORS: [(&str, &str); 43] = [
     ("reordered", "blue"),
     ("replaced", "blue"),
     ("sent", "green"),
+    ("session", "dark-orange"),
     ("stale", "blue"),
     ("stale-if-error", "purple"),
     ("standby", "light-blue"),
     ("stored", "blue"),
+    ("token", "super-light-blue"),
+    ("transaction", "dark-blue"),
     ("uncached", "blue"),
     ("unmatched", "purple"),
+    ("verified-hit", "light-green"),
     ("waited", "blue"),
+    ("write", "#8e8e8e"),
 ];
 
 /// Colors that tell several failures in one graph apart.
