@@ -26,6 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 REQUIRED = {
     "README.md",
     *(f"docs/{page}.md" for page in ("quickstart", "one-machine", "production", "security", "aws", "statements")),
+    "docs/proxy.md",
     "docs/reference/deployment.md",
     "docs/internals/local-ecs.md",
 }
