@@ -1,7 +1,7 @@
 //! The queries with which the proxy asks PostgreSQL about a client's session, and their results. Pure.
 //!
 //! They run in that session, so each name is qualified. The client can replace a prepared statement with SQL's
-//! `PREPARE`. Whatever protects other roles' data is therefore also established by a query that is parsed anew.
+//! `PREPARE`. Whatever protects other roles' data is therefore also established by a newly parsed query.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -38,7 +38,7 @@ const SETUP_TIME: Duration = Duration::from_millis(2);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(8);
 
-/// How often gcache is asked for a statement that it does not have.
+/// The interval between offers of a statement that gcache does not have.
 pub(super) const OFFER_INTERVAL: Duration = Duration::from_secs(8);
 
 /// Where a read goes.

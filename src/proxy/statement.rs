@@ -23,7 +23,7 @@ const EFFECTS: [&str; 6] = [";", "into", "insert", "update", "delete", "merge"];
 #[derive(Clone, Debug)]
 pub(super) enum Statement {
     Read(Arc<Read>),
-    /// A read that gcache cannot be asked for, because of its size or a parameter's type.
+    /// A read that cannot be looked up, because of its size or a parameter's type.
     UnsupportedRead,
     Begin,
     /// `DEALLOCATE` of one name.
