@@ -39,7 +39,7 @@ impl Sender<'_> {
     }
 
     /// Runs a statement with text arguments and binary results.
-    fn execute(&mut self, purpose: Purpose, portal: &[u8], statement: &[u8], arguments: &[String]) {
+    fn execute(&mut self, purpose: Purpose, portal: &[u8], statement: &[u8], arguments: &[&str]) {
         let (start, out) = (wire::begin(self.out, b'B'), &mut *self.out);
         for part in [
             portal,
@@ -95,7 +95,7 @@ impl Sender<'_> {
     }
 
     /// Parses and runs a statement, and leaves nothing behind.
-    pub(super) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[String]) {
+    pub(super) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[&str]) {
         self.parse(purpose, NAME, sql, &[]);
         self.execute(purpose, NAME, NAME, arguments);
         self.close(PORTAL, NAME);
@@ -109,7 +109,7 @@ impl Sender<'_> {
 
     /// Runs the check in the unnamed portal, which the client's read replaces in any case. After a hit, it is an
     /// exhausted portal like the read's own.
-    pub(super) fn check(&mut self, arguments: &[String], keeps_portal: bool) {
+    pub(super) fn check(&mut self, arguments: &[&str], keeps_portal: bool) {
         self.execute(Purpose::Check, b"", CHECK_NAME, arguments);
         if !keeps_portal {
             self.close(PORTAL, b"");

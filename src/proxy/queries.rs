@@ -192,6 +192,8 @@ pub(super) struct Check<'a> {
     pub(super) has_written: bool,
     /// Why the session differs from gcache's, apart from its settings.
     pub(super) cause: Option<Cause>,
+    /// The names of the statements that SQL's `PREPARE` has created, if they were requested.
+    pub(super) prepared: Option<Row<'a>>,
     /// The values of [`Expected::names`], as a binary array.
     pub(super) settings: &'a [u8],
     /// The argument of `AFTER`.
@@ -199,12 +201,14 @@ pub(super) struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
-    /// Takes the [arguments](Objects::arguments) of a statement's objects. Some services deny the token's functions.
+    /// Takes the [arguments](Objects::arguments) of a statement's objects, and whether to list [`Self::prepared`].
+    /// That is a subquery, so that no value gets its own plan. Some services deny the token's functions.
     pub(super) fn query(expected: &Expected, has_token: bool) -> String {
         format!(
             "SELECT {PRIVILEGES}, current_user, pg_catalog.pg_current_xact_id_if_assigned(), \
              pg_catalog.pg_is_in_recovery(), pg_catalog.current_schemas(false)::pg_catalog.text, \
-             pg_catalog.pg_my_temp_schema(), \
+             pg_catalog.pg_my_temp_schema(), CASE WHEN (SELECT $4::pg_catalog.bool) \
+             THEN ARRAY(SELECT name FROM pg_catalog.pg_prepared_statement() WHERE from_sql) END, \
              ARRAY(SELECT pg_catalog.current_setting(pg_catalog.unnest('{{{}}}'::pg_catalog.text[]), true)){}",
             expected.names().join(","),
             if has_token { TOKEN } else { "" }
@@ -220,6 +224,7 @@ impl<'a> Check<'a> {
             is_replica,
             schemas,
             temporary,
+            prepared,
             settings,
             ref token @ ..,
         ] = row(body)?[..]
@@ -245,6 +250,10 @@ impl<'a> Check<'a> {
             role: text(role)?,
             has_written: xid.is_some(),
             cause,
+            prepared: match prepared {
+                Some(names) => Some(Reader(names).elements()?.1),
+                None => None,
+            },
             settings: settings?,
             after,
         })

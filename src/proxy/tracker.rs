@@ -78,6 +78,8 @@ pub(super) struct Tracker {
     /// Whether, since the server was last idle, the client has run `BEGIN`, or anything else.
     has_begun: bool,
     has_effects: bool,
+    /// Whether a function may have run `PREPARE` since a check last looked.
+    pub(super) may_have_prepared: bool,
     is_lost: bool,
 }
 
@@ -100,6 +102,7 @@ impl Tracker {
             is_copying_in: false,
             has_begun: false,
             has_effects: true,
+            may_have_prepared: false,
             is_lost: false,
         }
     }
@@ -148,6 +151,7 @@ impl Tracker {
     pub(super) fn execute(&mut self, is_begin: bool) {
         self.has_begun |= is_begin;
         self.has_effects |= !is_begin;
+        self.may_have_prepared |= !is_begin;
     }
 
     /// The statement with this name, if the open batch succeeds. Certain only if [quiet](Self::is_quiet).

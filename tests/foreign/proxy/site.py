@@ -20,6 +20,8 @@ SLOW = "SELECT count(*) FROM large a, large b WHERE a.id <= {} AND md5((a.id + b
 EAGER = ["--threshold=0s", "--timeout=20s"]
 SERVE = ["--config=gcache.toml", "--groups=groups.toml", "--set=changes.wait=20s", "--set=changes.checks_per_second=0"]
 SERVED = ("hit", "miss", "invalidated")
+# After DDL, the proxy relays for this long.
+MAX_STALENESS_SECONDS = 3
 
 SCENARIOS = []
 
@@ -42,8 +44,7 @@ class Site(Supervisor):
         self.run(self.executable, "setup", "hidden.staff", *flags)
         self.upstream = f"postgres://{HOST}:{self.postgres.port}"
         groups = self.directory / "groups.toml"
-        # After DDL, the proxy relays for this long.
-        groups.write_text(groups.read_text() + 'max_staleness = "3s"\n')
+        groups.write_text(groups.read_text() + f'max_staleness = "{MAX_STALENESS_SECONDS}s"\n')
         return self
 
     def serve(self):

@@ -133,6 +133,9 @@ def sql_can_reuse_the_name_of_a_prepared_statement(site):
     run = [bind(name="a"), describe(), execute(), SYNC]
     prepare = "PREPARE a AS SELECT name FROM items WHERE id = 2"
     site.compare([[parse(NAME, "a"), SYNC], run, "SELECT run('DEALLOCATE a')", run, prepare, run], served=1)
+    hidden = f"SELECT run('DEALLOCATE a'), run('{prepare}')"
+    site.compare([[parse(NAME, "a"), SYNC], run, hidden, NAME, run, run], served=2)
+    site.compare([[parse(NAME, "a"), SYNC], run, f"{hidden}, run('SELECT 1 / 0')", run], served=1)
     site.compare([[parse("SELECT 'first'", "a"), SYNC], [parse(NAME, "a"), SYNC], run])
     site.compare([[parse(NAME, "a"), SYNC], run, "DISCARD ALL", run, NAME], served=2)
     long = "n" * 63

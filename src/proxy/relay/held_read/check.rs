@@ -11,7 +11,7 @@ use crate::proxy::expected::{Cause, Expected, Settings};
 use crate::proxy::lookup::Lookup;
 use crate::proxy::queries::{Access, Check, Objects};
 use crate::proxy::relay::{Action, Context, Relay};
-use crate::proxy::tracker::{IDLE, Purpose};
+use crate::proxy::tracker::{IDLE, Purpose, statement_name};
 use crate::proxy::wire::Description;
 use crate::statements::usage::Outcome;
 
@@ -51,8 +51,19 @@ impl Relay {
         drop(shared);
         let needs_parse = self.session.check != Some(form);
         held.is_sample &= !needs_parse && is_verified;
-        let none = ["{}"; 3].map(String::from);
-        let arguments = held.objects.as_ref().map_or(&none, |it| &it.arguments);
+        let [relations, functions, schemas] = (held.objects.as_ref())
+            .map_or(["{}"; 3], |it| it.arguments.each_ref().map(String::as_str));
+        let is_named = held
+            .batch
+            .statement
+            .as_ref()
+            .is_some_and(|it| !it.is_empty());
+        let lists_prepared = if is_named && self.tracker.may_have_prepared {
+            "t"
+        } else {
+            "f"
+        };
+        let arguments = [relations, functions, schemas, lists_prepared];
         let mut sender = self.sender();
         sender.describe_read(read, held.batch.statement.as_deref());
         sender.protected(|sender| {
@@ -61,12 +72,12 @@ impl Relay {
                 sender.describe_again(read);
             }
             if held.objects.is_some() && !is_verified {
-                sender.run(Purpose::Privileges, &Access::query(), arguments);
+                sender.run(Purpose::Privileges, &Access::query(), &arguments[..3]);
             }
             if needs_parse {
                 sender.prepare_check(&Check::query(expected, form.1));
             }
-            sender.check(arguments, held.batch.keeps_portal());
+            sender.check(&arguments, held.batch.keeps_portal());
         });
         sender.sync();
         if needs_parse {
@@ -101,6 +112,9 @@ impl Relay {
             return self.fail_check(causes, context);
         }
         self.session.failed_checks = 0;
+        if self.forget_replaced(held, &check) {
+            return Next::Release(Outcome::Arguments);
+        }
         let Some(description) = self.description(held, replies, context.now) else {
             return decline(held, Outcome::Arguments, context);
         };
@@ -110,7 +124,11 @@ impl Relay {
             sender.protected(|sender| {
                 // This fails unless every name of the text exists, which the query alone would not notice.
                 sender.describe_again(&held.read);
-                sender.run(Purpose::Resolve, &query, &arguments);
+                sender.run(
+                    Purpose::Resolve,
+                    &query,
+                    &arguments.each_ref().map(String::as_str),
+                );
             });
             sender.sync();
             return Next::Wait(Phase::Objects);
@@ -162,6 +180,19 @@ impl Relay {
             self.session.settings = Some((hash, expected.compare(&check.setting_values()?)?));
         }
         self.session.settings.as_ref().map(|(_, it)| it.clone())
+    }
+
+    /// Forgets the statements whose names SQL has reused. Returns whether the read's is among them.
+    fn forget_replaced(&mut self, held: &HeldRead, check: &Check<'_>) -> bool {
+        let Some(names) = &check.prepared else {
+            return false;
+        };
+        self.tracker.may_have_prepared = false;
+        names
+            .iter()
+            .flatten()
+            .for_each(|it| self.tracker.forget(it));
+        names.contains(&held.batch.statement.as_deref().map(statement_name))
     }
 
     /// The read's description, unless a hit would differ from an execution.
