@@ -24,6 +24,12 @@ const RESOLVED_FOR: Duration = Duration::from_mins(5);
 pub(super) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
     (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())";
 
+/// The functions of operators and casts that not every role may call. A statement can use them without naming them.
+pub(super) const RESTRICTED: &str = "SELECT ARRAY(SELECT oid FROM pg_catalog.pg_proc WHERE proacl IS NOT NULL \
+    AND NOT pg_catalog.has_function_privilege('public'::pg_catalog.name, oid, 'EXECUTE'::pg_catalog.text) \
+    INTERSECT (SELECT oprcode::pg_catalog.oid FROM pg_catalog.pg_operator \
+    UNION ALL SELECT castfunc FROM pg_catalog.pg_cast) ORDER BY 1)";
+
 /// The current names of the relations in `$1`, and whether the role may read all their rows, call the functions in `$2`
 /// and use the schemas in `$3`.
 const PRIVILEGES: &str = "$1::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, NOT EXISTS (\
@@ -83,6 +89,11 @@ pub(super) fn check_identity(
     }
 }
 
+/// Takes the row of [`RESTRICTED`].
+pub(super) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
+    oids(*row(body)?.first()?)
+}
+
 /// What the statements of one shape use.
 #[derive(Debug, Default)]
 pub(super) struct Objects {
@@ -127,7 +138,12 @@ impl Objects {
     }
 
     /// `None` if the row is not the current state of the catalog, or has no relation.
-    pub(super) fn parse(body: &[u8], expected: &Expected, now: Duration) -> Option<Self> {
+    pub(super) fn parse(
+        body: &[u8],
+        expected: &Expected,
+        restricted: &[u32],
+        now: Duration,
+    ) -> Option<Self> {
         let [
             relations,
             functions,
@@ -150,7 +166,7 @@ impl Objects {
         Some(Self {
             arguments: [
                 oids_text(&relations),
-                oids_text(&oids(functions)?),
+                oids_text(&[&oids(functions)?, restricted].concat()),
                 oids_text(&oids(schemas)?),
             ],
             names: text(names)?.to_owned(),

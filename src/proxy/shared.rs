@@ -103,6 +103,9 @@ pub(super) struct Shared {
     hits: Samples,
     /// Set when the database has denied a check, perhaps because of the functions of its WAL token.
     pub(super) lacks_tokens_until: Duration,
+    /// The result of [`RESTRICTED`](super::queries::RESTRICTED), which every shape needs, and until when it is used.
+    pub(super) restricted: Vec<u32>,
+    pub(super) restricted_until: Duration,
     /// The shortest time that the database has needed for a connection or a statement.
     round_trip: Option<Duration>,
     /// Since the last report: the statements without a shape, and the causes of [`Outcome::Session`].
@@ -136,6 +139,16 @@ impl Shared {
         self.shapes
             .values_mut()
             .for_each(|it| it.permissions.clear());
+    }
+
+    /// Returns whether the functions have changed, so that the known objects lack some.
+    pub(super) fn set_restricted(&mut self, functions: Vec<u32>, until: Duration) -> bool {
+        let has_changed = functions != self.restricted;
+        if has_changed {
+            self.forget_objects();
+        }
+        (self.restricted, self.restricted_until) = (functions, until);
+        has_changed
     }
 
     /// Relays all reads until gcache must have noticed a change of the schema.

@@ -52,6 +52,7 @@ pub(super) enum Purpose {
     Savepoint,
     Identity,
     Resolve,
+    Restricted,
     Privileges,
     Check,
     Control,

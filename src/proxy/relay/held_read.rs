@@ -308,12 +308,13 @@ impl Relay {
                 Err(cause) => self.fail_check(vec![(cause, Vec::new())], context),
             },
             Phase::Objects => {
+                let (mut shared, row) = (context.shared.lock(), row(Purpose::Resolve));
                 let Some(objects) =
-                    Objects::parse(row(Purpose::Resolve), &held.expected, held.sent_at)
+                    Objects::parse(row, &held.expected, &shared.restricted, held.sent_at)
                 else {
+                    drop(shared);
                     return decline(held, Outcome::Unmatched, context);
                 };
-                let mut shared = context.shared.lock();
                 let permission = shared.shape(&held.read).permission(&self.session.user);
                 (permission.objects, permission.verified_until) =
                     (Some(Arc::new(objects)), Duration::ZERO);

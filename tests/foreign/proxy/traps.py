@@ -4,7 +4,7 @@ import threading
 
 from testkit import HOST, free_ports, until
 
-from .site import COUNTER, EAGER, NAME, SLOW, is_hit, scenario
+from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, SLOW, is_hit, scenario
 from .wire import SYNC, Wire, bind, describe, error_code, execute, extended, parse, query, rows
 
 PAY = "SELECT amount FROM pay WHERE id = 1"
@@ -109,6 +109,22 @@ def the_first_revoke_on_a_built_in_function_applies_at_once(site):
     site.warm(capitalized)
     site.sql(f"REVOKE {function} FROM PUBLIC; GRANT {function} TO gcache")
     assert error_code(site.compare([capitalized] * 3)[2]) == DENIED
+
+
+@scenario
+def the_functions_of_operators_and_casts_need_their_privilege(site):
+    for expression, function in ("id % 2", "int4mod"), ("id::real", "float4(int)"):
+        read = f"SELECT {expression} FROM items WHERE id = 1"
+        site.warm(read, user="guest")
+        site.sql(
+            f"REVOKE EXECUTE ON FUNCTION {function} FROM PUBLIC; GRANT EXECUTE ON FUNCTION {function} TO app, gcache"
+        )
+        try:
+            site.sleep(MAX_STALENESS_SECONDS)
+            site.warm(read)
+            assert error_code(site.compare([read] * 3, user="guest")[2]) == DENIED
+        finally:
+            site.sql(f"GRANT EXECUTE ON FUNCTION {function} TO PUBLIC")
 
 
 @scenario

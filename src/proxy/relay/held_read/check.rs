@@ -9,7 +9,7 @@ use super::{HeldRead, Next, Phase, decline};
 use crate::proxy::exchange::Replies;
 use crate::proxy::expected::{Cause, Expected, Settings};
 use crate::proxy::lookup::Lookup;
-use crate::proxy::queries::{Access, Check, Objects};
+use crate::proxy::queries::{Access, Check, Objects, RESTRICTED, restricted_functions};
 use crate::proxy::relay::{Action, Context, Relay};
 use crate::proxy::tracker::{IDLE, Purpose, statement_name};
 use crate::proxy::wire::Description;
@@ -37,6 +37,7 @@ impl Relay {
         let (read, expected, now) = (&*held.read, &*held.expected, context.now);
         let mut shared = context.shared.lock();
         let form = (expected.id, now >= shared.lacks_tokens_until);
+        let needs_restricted = now >= shared.restricted_until;
         let permission = shared.shape(read).permission(&self.session.user);
         if held.objects.is_none() {
             held.objects = permission.objects.clone().filter(|it| now < it.expires_at);
@@ -50,7 +51,7 @@ impl Relay {
         let is_verified = is_same && now < permission.verified_until;
         drop(shared);
         let needs_parse = self.session.check != Some(form);
-        held.is_sample &= !needs_parse && is_verified;
+        held.is_sample &= !needs_parse && is_verified && !needs_restricted;
         let [relations, functions, schemas] = (held.objects.as_ref())
             .map_or(["{}"; 3], |it| it.arguments.each_ref().map(String::as_str));
         let is_named = held
@@ -70,6 +71,9 @@ impl Relay {
             // The types of its parameters date from its `Parse`, whereas gcache infers them from the current schema.
             if now > read.parsed_at() + expected.max_staleness {
                 sender.describe_again(read);
+            }
+            if needs_restricted {
+                sender.run(Purpose::Restricted, RESTRICTED, &[]);
             }
             if held.objects.is_some() && !is_verified {
                 sender.run(Purpose::Privileges, &Access::query(), &arguments[..3]);
@@ -112,9 +116,30 @@ impl Relay {
             return self.fail_check(causes, context);
         }
         self.session.failed_checks = 0;
+        if let Some(functions) = replies
+            .row(Purpose::Restricted)
+            .and_then(restricted_functions)
+        {
+            let until = held.sent_at + held.expected.max_staleness;
+            if context.shared.lock().set_restricted(functions, until) {
+                held.objects = None;
+            }
+        }
         if self.forget_replaced(held, &check) {
             return Next::Release(Outcome::Arguments);
         }
+        self.look_up(held, replies, check, settings, context)
+    }
+
+    /// Continues with a read whose session equals gcache's.
+    fn look_up(
+        &mut self,
+        held: &mut HeldRead,
+        replies: &Replies,
+        check: Check<'_>,
+        settings: Settings,
+        context: Context<'_>,
+    ) -> Next {
         let Some(description) = self.description(held, replies, context.now) else {
             return decline(held, Outcome::Arguments, context);
         };
@@ -146,6 +171,7 @@ impl Relay {
             return decline(held, Outcome::Arguments, context);
         };
         // The database applies the statement's timeout itself, once the read is released.
+        let idle_timeout = settings.idle_timeouts[usize::from(self.tracker.status != IDLE)];
         let limits = [
             settings.statement_timeout,
             idle_timeout.map(|(_, it)| it / 2),
