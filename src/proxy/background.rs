@@ -35,6 +35,13 @@ pub(super) async fn watch(worker: Arc<Worker>) {
         set_problem(&worker.state, expected.as_ref().err());
         let is_available = expected.is_ok();
         worker.state.shared.lock().set_expected(expected.ok());
+        let ddl_pause = worker.state.shared.lock().ddl_pause.take();
+        if let Some(pause) = ddl_pause {
+            tracing::info!(
+                ?pause,
+                "a client may have changed the schema, so all reads go to the database"
+            );
+        }
         if is_available && polls_until_report == 0 {
             let bytes = report(&worker, &mut logged).await;
             polls_until_report = MAX_POLLS_PER_REPORT.min(bytes / REPORT_BYTES_PER_POLL + 1);

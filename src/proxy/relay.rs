@@ -2,6 +2,7 @@
 //!
 //! Only the messages that it interprets are buffered, up to a limit. All others pass as their bytes arrive.
 
+mod ddl;
 mod held_read;
 mod replies;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::ddl::Ddl;
 use self::held_read::{HeldRead, Session};
 use super::batch::{self, Batch, Extent};
 use super::lookup::Lookup;
@@ -104,9 +106,7 @@ pub(super) struct Relay {
     is_begin_bound: bool,
     batch_wait: BatchWait,
     statements: u32,
-    has_ddl: bool,
-    /// Whether the next DDL is expected to create a temporary object.
-    is_creating_temporary: bool,
+    ddl: Ddl,
     /// Whether the proxy's own replies can no longer be told from the client's.
     pub(super) is_broken: bool,
 }
@@ -128,7 +128,7 @@ impl Relay {
         }
         Self {
             tracker,
-            session: Session::new(login.user),
+            session: Session::new(login),
             client: Input::default(),
             server: Input::default(),
             to_server: startup_message,
@@ -142,8 +142,7 @@ impl Relay {
             is_begin_bound: false,
             batch_wait: BatchWait::None,
             statements: 0,
-            has_ddl: false,
-            is_creating_temporary: false,
+            ddl: Ddl::default(),
             is_broken: false,
         }
     }
@@ -334,8 +333,7 @@ impl Relay {
                 if let Statement::Deallocate(name) = &other {
                     self.tracker.forget(name);
                 }
-                self.is_creating_temporary =
-                    matches!(other, Statement::CreateTemporary) && self.tracker.is_quiet();
+                self.ddl.send(&other, self.tracker.is_quiet());
                 (None, Outcome::Write)
             }
         };

@@ -96,7 +96,11 @@ pub(super) struct Shared {
     /// `None` while gcache is unavailable.
     expected: Option<Arc<Expected>>,
     expected_id: u64,
+    /// The name of gcache's database, once a check has identified a connection.
+    pub(super) database: Option<Box<[u8]>>,
     paused_until: Duration,
+    /// The length of a pause that DDL has started, until it is logged.
+    pub(super) ddl_pause: Option<Duration>,
     pause: Duration,
     shapes: HashMap<Arc<str>, ShapeState, RandomState>,
     shape_bytes: usize,
@@ -129,7 +133,7 @@ impl Shared {
             .map(|it| it.id)
             .filter(|it| *it != self.expected_id)
         {
-            self.expected_id = id;
+            (self.expected_id, self.database) = (id, None);
             self.forget_objects();
         }
         self.expected = expected.map(Arc::new);
@@ -152,8 +156,14 @@ impl Shared {
     }
 
     /// Relays all reads until gcache must have noticed a change of the schema.
-    pub(super) fn note_ddl(&mut self, now: Duration) {
+    pub(super) fn note_ddl(&mut self, database: &[u8], now: Duration) {
+        if self.database.as_deref().is_some_and(|it| it != database) {
+            return;
+        }
         if let Some(expected) = &self.expected {
+            if now >= self.paused_until {
+                self.ddl_pause = Some(expected.max_staleness);
+            }
             self.paused_until = self.paused_until.max(now + expected.max_staleness);
         }
         self.forget_objects();

@@ -26,6 +26,7 @@ pub(super) enum Packet<'a> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Login {
     pub(super) user: Box<[u8]>,
+    pub(super) database: Box<[u8]>,
     /// False for a replication connection, and for another version of the protocol.
     pub(super) is_cacheable: bool,
 }
@@ -45,17 +46,21 @@ impl<'a> Packet<'a> {
             version => version,
         };
         let mut login = Login {
-            user: Box::default(),
             is_cacheable: version >> 16 == 3,
+            ..Login::default()
         };
         // As in the server, the last value of a repeated parameter applies.
         while let Some(name) = reader.string().filter(|it| !it.is_empty()) {
             match (name, reader.string().unwrap_or_default()) {
                 (b"user", user) => login.user = user.into(),
+                (b"database", database) => login.database = database.into(),
                 (b"replication", b"false" | b"off" | b"no" | b"0") => {}
                 (b"replication", _) => login.is_cacheable = false,
                 _ => {}
             }
+        }
+        if login.database.is_empty() {
+            login.database.clone_from(&login.user);
         }
         Self::Startup(login)
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::values::cast_name;
 use crate::ids::as_millis;
 use crate::sql_lexer::{Kind, Token, tokenize};
+use crate::sql_names::MAX_IDENTIFIER_BYTES;
 use crate::statements::shape::Shape;
 
 /// The OID with which a client may leave a type to the server, besides 0.
@@ -28,7 +29,10 @@ pub(super) enum Statement {
     Begin,
     /// `DEALLOCATE` of one name.
     Deallocate(Box<[u8]>),
-    CreateTemporary,
+    /// With the name, if it creates a table.
+    CreateTemporary(Option<Box<str>>),
+    /// `DROP TABLE` of one name without a schema.
+    DropTable(Box<str>),
     Other,
 }
 
@@ -64,7 +68,7 @@ impl Statement {
         {
             return read;
         }
-        if is_any(&["begin", "start", "deallocate", "create", ""]) {
+        if is_any(&["begin", "start", "deallocate", "create", "drop", ""]) {
             Self::as_command(sql)
         } else {
             Self::Other
@@ -104,13 +108,20 @@ impl Statement {
         while tokens.pop_if(|it| it.is(";")).is_some() {}
         match &tokens[..] {
             [create, words @ ..] if create.is("create") => {
-                let mut words = words.iter().take(2);
-                if words.any(|it| it.is_any(&["temp", "temporary"])) {
-                    Self::CreateTemporary
+                if words
+                    .iter()
+                    .take(2)
+                    .any(|it| it.is_any(&["temp", "temporary"]))
+                {
+                    Self::CreateTemporary(table_name(&words[1..]).map(|(name, _)| name))
                 } else {
                     Self::Other
                 }
             }
+            [drop, words @ ..] if drop.is("drop") => match table_name(words) {
+                Some((name, [])) => Self::DropTable(name),
+                _ => Self::Other,
+            },
             _ if tokens.iter().any(|it| it.is(";")) => Self::Other,
             [first, ..] if first.is_any(&["begin", "start"]) => Self::Begin,
             [first, .., name] if first.is("deallocate") => name
@@ -127,6 +138,7 @@ impl Statement {
                 read.sql.len() + read.text().len() + read.shape.len() + 4 * read.types.len()
             }
             Self::Deallocate(name) => name.len(),
+            Self::CreateTemporary(Some(name)) | Self::DropTable(name) => name.len(),
             _ => 0,
         };
         text + size_of::<[Read; 2]>()
@@ -146,6 +158,16 @@ impl Read {
     pub(super) fn set_parsed_at(&self, now: Duration) {
         self.parsed_at_ms.store(as_millis(now), Ordering::Relaxed);
     }
+}
+
+/// The name after `[TEMP] TABLE [IF [NOT] EXISTS]`, and the tokens that follow it.
+fn table_name<'a, 'b>(words: &'a [Token<'b>]) -> Option<(Box<str>, &'a [Token<'b>])> {
+    let keywords = ["temp", "temporary", "table", "if", "not", "exists"];
+    let (before, rest) = words.split_at(words.iter().position(|it| !it.is_any(&keywords))?);
+    let name = rest[0]
+        .identifier()
+        .filter(|it| it.len() <= MAX_IDENTIFIER_BYTES)?;
+    (before.iter().any(|it| it.is("table"))).then(|| (name.into(), &rest[1..]))
 }
 
 /// `None` if a declared type has no cast that means the same.
@@ -221,7 +243,14 @@ mod tests {
             ("BEGIN; DELETE FROM t", "Other"),
             ("/**/ BEGIN READ ONLY;", "Begin"),
             ("DEALLOCATE PREPARE A1", "a1"),
-            ("CREATE LOCAL TEMP TABLE t ()", "CreateTemporary"),
+            (
+                "CREATE LOCAL TEMP TABLE t ()",
+                r#"CreateTemporary(Some("t"))"#,
+            ),
+            ("CREATE TEMP VIEW t AS TABLE u", "CreateTemporary(None)"),
+            ("DROP TABLE IF EXISTS T;", r#"DropTable("t")"#),
+            ("DROP TABLE t, u", "Other"),
+            ("DROP TABLE t.u", "Other"),
         ] {
             assert_eq!(classify(sql, &[]), expected, "{sql}");
         }

@@ -15,6 +15,7 @@ use crate::proxy::expected::{Cause, Expected, Settings};
 use crate::proxy::lookup::{Lookup, Reply, Skip};
 use crate::proxy::queries::{self, Objects};
 use crate::proxy::shared::Shared;
+use crate::proxy::startup::Login;
 use crate::proxy::statement::Read;
 use crate::proxy::tracker::{FAILED, IDLE, Purpose};
 use crate::proxy::verify::Comparison;
@@ -33,6 +34,7 @@ const QUERY_CANCELED: &str = "57014";
 #[derive(Default)]
 pub(super) struct Session {
     user: Box<[u8]>,
+    pub(super) database: Box<[u8]>,
     /// The body of its `BackendKeyData`.
     pub(super) key: Box<[u8]>,
     /// The ID of the [`Expected`] whose server and database this is.
@@ -48,9 +50,10 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(user: Box<[u8]>) -> Self {
+    pub(super) fn new(login: Login) -> Self {
         Self {
-            user,
+            user: login.user,
+            database: login.database,
             ..Self::default()
         }
     }
@@ -303,6 +306,7 @@ impl Relay {
             ) {
                 Ok(()) => {
                     self.session.identified = Some(held.expected.id);
+                    context.shared.lock().database = Some(self.session.database.clone());
                     self.send_check(held, context)
                 }
                 Err(cause) => self.fail_check(vec![(cause, Vec::new())], context),

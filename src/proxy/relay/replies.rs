@@ -160,21 +160,20 @@ impl Relay {
                 self.tracker.forget_if(|_| true);
                 self.session.forget_check();
             }
-            (b"CREATE", _) if std::mem::take(&mut self.is_creating_temporary) => {}
-            (b"ALTER" | b"CREATE" | b"DO" | b"DROP", _) if !tag.ends_with(b"INDEX") => {
-                self.has_ddl = true
-            }
-            (b"COMMIT", _) if self.has_ddl => context.shared.lock().note_ddl(context.now),
             _ => {}
+        }
+        if self.ddl.complete(tag) {
+            (context.shared.lock()).note_ddl(&self.session.database, context.now);
         }
     }
 
     fn observe_ready(&mut self, context: Context<'_>) {
-        if self.tracker.status == IDLE {
+        let is_idle = self.tracker.status == IDLE;
+        if is_idle {
             (self.session.is_transaction_relayed, self.portal_description) = (false, None);
-            if std::mem::take(&mut self.has_ddl) {
-                context.shared.lock().note_ddl(context.now);
-            }
+        }
+        if self.ddl.end_batch(is_idle) {
+            (context.shared.lock()).note_ddl(&self.session.database, context.now);
         }
         self.actions
             .extend(self.comparison.take().map(Action::Compare));

@@ -184,3 +184,35 @@ def a_migration_is_never_hidden(site):
             ALTER TABLE migrated RENAME TO former; ALTER TABLE replacement RENAME TO migrated""")
         assert wire.run(everything) == direct.run(everything)
         direct.run("DROP TABLE migrated; ALTER TABLE former RENAME TO migrated")
+
+
+@scenario
+def only_committed_ddl_on_shared_objects_pauses_lookups(site):
+    site.sql("CREATE DATABASE elsewhere OWNER app")
+    with site.own_proxy(*EAGER) as proxy, Wire(proxy.port) as wire, Wire(proxy.port, database="elsewhere") as other:
+        site.warm(NAME, proxy=proxy)
+
+        def is_paused():
+            before = proxy.outcomes()["unavailable"]
+            with Wire(proxy.port) as reader:
+                reader.run(NAME)
+            return proxy.outcomes()["unavailable"] > before
+
+        for session, steps in [
+            (wire, ["BEGIN", "CREATE TABLE undone ()", "ROLLBACK"]),
+            (wire, ["BEGIN", 'CREATE TEMP TABLE IF NOT EXISTS "Own" ()', 'DROP TABLE IF EXISTS "Own"', "COMMIT"]),
+            (wire, ["CREATE TEMPORARY TABLE own AS SELECT 1", extended("DROP TABLE own")]),
+            (other, ["CREATE TABLE items ()"]),
+        ]:
+            assert not any(error_code(session.run(it)) for it in steps)
+            assert not is_paused(), steps
+        for steps in [
+            ["BEGIN", "CREATE TABLE own ()", "SAVEPOINT a", "ROLLBACK TO a", "COMMIT"],
+            ["DROP TABLE own"],
+            ["CREATE TEMP TABLE own AS SELECT 1; CREATE TABLE kept ()"],
+        ]:
+            site.warm(NAME, proxy=proxy)
+            assert not any(error_code(wire.run(it)) for it in steps)
+            assert is_paused(), steps
+        site.wait_for_log(proxy.name, "changed the schema")
+    site.sql("DROP TABLE kept")
