@@ -17,7 +17,11 @@ const FIRST_TRIAL_INTERVAL: u32 = 8;
 const MAX_TRIAL_INTERVAL: u32 = 1_024;
 
 /// A statement is tried on gcache only if a hit takes less than this many executions.
-const MAX_TRIAL_RATIO: u32 = 3;
+const MAX_TRIAL_RATIO: u32 = 2;
+
+/// The executions that the long-term mean follows, and the multiple of it that one of them can count as.
+const MEAN_EXECUTIONS: usize = 64;
+const MAX_MEAN_RATIO: u32 = 4;
 
 /// The weight of one lookup in the hit ratio, and the lowest ratio that counts, so that a cold cache can warm up.
 const HIT_RATIO_WEIGHT: f64 = 1.0 / 32.0;
@@ -71,7 +75,9 @@ pub(super) enum Price {
 
 #[derive(Debug, Default)]
 pub(super) struct Route {
-    pub(super) executions: Samples,
+    executions: Samples,
+    /// Of more executions. On a busy host, several recent ones can have waited for a CPU.
+    mean: Duration,
     hits: Samples,
     miss_ratio: f64,
     paid: bool,
@@ -89,11 +95,29 @@ pub(super) struct Route {
 }
 
 impl Route {
+    /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
+    pub(super) fn record_execution(&mut self, time: Duration) -> bool {
+        self.executions.add(time);
+        let count = self.executions.count.min(MEAN_EXECUTIONS) as u32;
+        self.mean = match count {
+            1 => time,
+            _ => (self.mean * (count - 1) + time.min(self.mean * MAX_MEAN_RATIO)) / count,
+        };
+        count == 1 && time >= SLOW
+    }
+
+    /// Zero without enough evidence.
+    fn execution_time(&self) -> Duration {
+        match self.executions.estimate(1) {
+            Some(recent) if recent >= SLOW => recent,
+            Some(recent) if self.executions.count > 1 => recent.min(self.mean),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Whether this read is worth a lookup.
     pub(super) fn pays(&mut self, price: Price) -> bool {
-        let execution = (self.executions.estimate(2))
-            .or_else(|| self.executions.estimate(1).filter(|it| *it >= SLOW))
-            .unwrap_or_default();
+        let execution = self.execution_time();
         let (hit, setup) = match price {
             Price::Fixed(threshold) => return execution >= threshold,
             Price::Measured { typical, setup } => (self.hits.estimate(3).unwrap_or(typical), setup),
@@ -205,7 +229,7 @@ mod tests {
         let is_looked_up = |index: &u32| {
             let pays = route.pays(Price::Measured { typical: MS, setup });
             if !pays {
-                route.executions.add(execution(*index));
+                route.record_execution(execution(*index));
             } else if outcome == Outcome::Hit {
                 route.record_hit_time(hit);
             }
@@ -234,6 +258,10 @@ mod tests {
         let with_slow = |period| move |index| if index % period == 2 { 20 * MS } else { MS / 5 };
         assert_eq!(lookups(MS, Outcome::Hit, with_slow(10)), 0);
         assert!(lookups(MS, Outcome::Hit, with_slow(3)) > 1_900);
+        let with_stalls = |index| if index % 200 > 196 { 20 * MS } else { MS / 5 };
+        assert_eq!(lookups(MS, Outcome::Hit, with_stalls), 0);
+        let slower = |index| if index < 1_000 { MS / 5 } else { 20 * MS };
+        assert!(lookups(MS, Outcome::Hit, slower) > 950);
     }
 
     #[test]

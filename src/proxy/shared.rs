@@ -105,6 +105,8 @@ pub(super) struct Shared {
     shapes: HashMap<Arc<str>, ShapeState, RandomState>,
     shape_bytes: usize,
     hits: Samples,
+    /// A hit takes longer than its check, whose time is known even if no lookup hits.
+    pub(super) checks: Samples,
     /// Set when the database has denied a check, perhaps because of the functions of its WAL token.
     pub(super) lacks_tokens_until: Duration,
     /// The result of [`RESTRICTED`](super::queries::RESTRICTED), which every shape needs, and until when it is used.
@@ -212,7 +214,8 @@ impl Shared {
         now: Duration,
     ) -> Decision {
         let measured = || Price::Measured {
-            typical: (self.hits.estimate(3)).unwrap_or(FIRST_HIT_TIME),
+            typical: (self.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
+                .max(self.checks.estimate(3).unwrap_or_default() * 3 / 2),
             setup: SETUP_TIME * u32::from(is_new_connection),
         };
         let price = self.threshold.map_or_else(measured, Price::Fixed);

@@ -6,6 +6,7 @@ use crate::proxy::statement::Statement;
 use crate::proxy::tracker::{IDLE, Purpose, Request};
 use crate::proxy::wire::{self, HEADER_BYTES, Reader};
 use crate::sql_lexer::{Kind, tokenize};
+use crate::statements::usage::Outcome;
 
 /// The limit of a reply to one of the proxy's own requests. An error can quote a whole statement.
 const MAX_OWN_REPLY_BYTES: usize = 4 * MAX_INSPECTED_BYTES;
@@ -182,10 +183,13 @@ impl Relay {
                 context.shared.lock(),
                 context.now.saturating_sub(timer.started_at),
             );
-            shared.count(timer.read.as_deref(), timer.outcome, elapsed);
-            if let Some(read) = timer.read.filter(|_| timer.is_sample) {
-                shared.shape(&read).route.executions.add(elapsed);
-            }
+            let sampled = timer.read.as_deref().filter(|_| timer.is_sample);
+            let is_new = sampled.is_some_and(|it| shared.shape(it).route.record_execution(elapsed));
+            let outcome = match timer.outcome {
+                Outcome::Direct if is_new => Outcome::Unmatched,
+                outcome => outcome,
+            };
+            shared.count(timer.read.as_deref(), outcome, elapsed);
         }
     }
 }

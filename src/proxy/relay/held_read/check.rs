@@ -187,6 +187,13 @@ impl Relay {
                 .flatten()
                 .fold(held.expected.max_wait, Duration::min),
         };
+        if held.is_sample {
+            context
+                .shared
+                .lock()
+                .checks
+                .add(context.now.saturating_sub(held.sent_at));
+        }
         let kept = context.is_verifying.then(|| Box::new(lookup.clone()));
         self.actions.push(Action::LookUp(lookup));
         Next::Wait(Phase::Result {
