@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Formats | `wire`, `startup`, `statement`, `batch`, `values`, `lookup` |
 //! | A connection's state machine | `relay`, `tracker`, `exchange`, `queries`, `expected`, `verify` |
-//! | What is looked up | `shared`, `route` |
+//! | What is looked up | `shared`, `route`, `presumed` |
 //! | I/O | `listener`, `connection`, `sessions`, `cache`, `background`, `metrics` |
 
 mod background;
@@ -21,6 +21,7 @@ pub(crate) mod fuzz;
 mod listener;
 mod lookup;
 mod metrics;
+mod presumed;
 mod queries;
 mod relay;
 mod route;

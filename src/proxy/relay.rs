@@ -16,6 +16,7 @@ use self::ddl::Ddl;
 use self::held_read::{HeldRead, Session};
 use super::batch::{self, Batch, Extent};
 use super::lookup::Lookup;
+use super::presumed;
 use super::shared::{Decision, Shared};
 use super::startup::Login;
 use super::statement::{Read, Statement};
@@ -264,7 +265,7 @@ impl Relay {
                 break;
             };
             if is_inspected && matches!(kind, b'B' | b'Q') {
-                let statement = self.statement_of(kind, body, end == length, context.now);
+                let statement = self.statement_of(kind, body, end == length, context);
                 match self.route(statement, rest, context) {
                     Extent::Lone(count) => {
                         rest = &rest[count..];
@@ -277,19 +278,25 @@ impl Relay {
                     Extent::Other => {}
                 }
             }
-            self.track(kind, body, end == length, context.now);
+            self.track(kind, body, end == length, context);
             self.client.remaining = length;
         }
         input.len() - rest.len()
     }
 
     /// The statement of a `Query` or `Bind`.
-    fn statement_of(&self, kind: u8, body: &[u8], is_whole: bool, now: Duration) -> Statement {
+    fn statement_of(
+        &self,
+        kind: u8,
+        body: &[u8],
+        is_whole: bool,
+        context: Context<'_>,
+    ) -> Statement {
         let mut reader = Reader(body);
         let statement = match (kind, reader.string()) {
             (b'Q', Some(sql)) if is_whole => reader
                 .finish(sql)
-                .map(|it| Statement::classify(it, Vec::new(), now)),
+                .map(|it| presumed::classify(it, Vec::new(), context.shared, context.now)),
             (b'B', _) => reader
                 .string()
                 .and_then(|it| self.tracker.statement(it))
@@ -358,8 +365,14 @@ impl Relay {
         // Where comments differ, equal reads have other keys, so gcache is only asked more often.
         let key = || xxh3_64(bytes) ^ xxh3_64(read.sql.as_bytes());
         let is_new = !self.session.has_check() && self.statements < LASTING_STATEMENTS;
+        if !context.shared.lock().pays(read, is_new) {
+            return Some(Outcome::Direct);
+        }
+        let Some(read) = &presumed::confirm(read, context.shared) else {
+            return Some(Outcome::Write);
+        };
         let mut shared = context.shared.lock();
-        let decision = shared.decide(read, key, is_new, context.now);
+        let decision = shared.decide(read, key, context.now);
         if let Decision::Relay(outcome) = decision {
             return Some(outcome);
         }
@@ -386,16 +399,22 @@ impl Relay {
     }
 
     /// Registers a message of the client's. `body` may be only its start.
-    fn track(&mut self, kind: u8, body: &[u8], is_whole: bool, now: Duration) {
+    fn track(&mut self, kind: u8, body: &[u8], is_whole: bool, context: Context<'_>) {
         let mut reader = Reader(body);
         let request = match (kind, body) {
             (b'P', _) => {
-                let name = statement_name(reader.string().unwrap_or(body)).into();
+                let name: Box<[u8]> = statement_name(reader.string().unwrap_or(body)).into();
                 let text = reader
                     .string()
                     .zip(reader.list(Reader::u32))
                     .filter(|_| is_whole);
-                let statement = text.map(|(sql, types)| Statement::classify(sql, types, now));
+                let statement = text.map(|(sql, types)| {
+                    if name.is_empty() {
+                        presumed::classify(sql, types, context.shared, context.now)
+                    } else {
+                        Statement::classify(sql, types, context.now)
+                    }
+                });
                 Request::Parse(name, statement.unwrap_or(Statement::Other))
             }
             (b'B', _) => Request::Bind {

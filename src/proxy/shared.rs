@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::expected::{Cause, Expected};
 use super::lookup::Skip;
+use super::presumed::PresumedShapes;
 use super::queries::Objects;
 use super::route::{Price, Route, Samples};
 use super::statement::Read;
@@ -104,6 +105,7 @@ pub(super) struct Shared {
     pause: Duration,
     shapes: HashMap<Arc<str>, ShapeState, RandomState>,
     shape_bytes: usize,
+    pub(super) presumed: PresumedShapes,
     hits: Samples,
     /// A hit takes longer than its check, whose time is known even if no lookup hits.
     pub(super) checks: Samples,
@@ -205,23 +207,24 @@ impl Shared {
         self.shapes.get_mut(&read.shape).expect("it was inserted")
     }
 
-    /// Decides for a read that could be looked up. `key` computes the hash of its arguments.
-    pub(super) fn decide(
-        &mut self,
-        read: &Read,
-        key: impl FnOnce() -> u64,
-        is_new_connection: bool,
-        now: Duration,
-    ) -> Decision {
+    /// Whether a read is worth a lookup.
+    pub(super) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
         let measured = || Price::Measured {
             typical: (self.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
                 .max(self.checks.estimate(3).unwrap_or_default() * 3 / 2),
             setup: SETUP_TIME * u32::from(is_new_connection),
         };
         let price = self.threshold.map_or_else(measured, Price::Fixed);
-        if !self.shape(read).route.pays(price) {
-            return Decision::Relay(Outcome::Direct);
-        }
+        self.shape(read).route.pays(price)
+    }
+
+    /// Decides for a read that [pays](Self::pays). `key` computes the hash of its arguments.
+    pub(super) fn decide(
+        &mut self,
+        read: &Read,
+        key: impl FnOnce() -> u64,
+        now: Duration,
+    ) -> Decision {
         let expected = self.expected.clone().filter(|_| now >= self.paused_until);
         let shape = self.shape(read);
         let Some(expected) = expected.filter(|_| now >= shape.paused_until) else {

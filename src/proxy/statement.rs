@@ -47,6 +47,8 @@ pub(super) struct Read {
     typed: Option<Box<str>>,
     /// Identifies the texts that differ only in their values.
     pub(super) shape: Arc<str>,
+    /// Whether its shape is only [a guess](super::presumed), and its casts are missing.
+    pub(super) is_presumed: bool,
     /// When the server last analyzed the text, in milliseconds of the proxy's clock.
     parsed_at_ms: AtomicU64,
 }
@@ -56,23 +58,20 @@ impl Statement {
         let Ok(sql) = str::from_utf8(sql) else {
             return Self::Other;
         };
-        let start = sql.trim_ascii_start();
-        let word = start.split(|it: char| !it.is_ascii_alphabetic()).next();
-        let is_any = |words: &[&str]| {
-            let word = word.unwrap_or_default();
-            words.iter().any(|it| it.eq_ignore_ascii_case(word))
-        };
-        // An empty word is a comment or a parenthesis.
-        if is_any(&["select", "with", ""])
+        if Self::may_be_read(sql)
             && let Some(read) = Self::as_read(sql, types, now)
         {
             return read;
         }
-        if is_any(&["begin", "start", "deallocate", "create", "drop", ""]) {
+        if starts_with_any(sql, &["begin", "start", "deallocate", "create", "drop", ""]) {
             Self::as_command(sql)
         } else {
             Self::Other
         }
+    }
+
+    pub(super) fn may_be_read(sql: &str) -> bool {
+        starts_with_any(sql, &["select", "with", ""])
     }
 
     fn as_read(sql: &str, types: Vec<u32>, now: Duration) -> Option<Self> {
@@ -99,6 +98,7 @@ impl Statement {
             types,
             typed,
             shape: shape.into(),
+            is_presumed: false,
             parsed_at_ms: as_millis(now).into(),
         })))
     }
@@ -146,6 +146,17 @@ impl Statement {
 }
 
 impl Read {
+    pub(super) fn presumed(sql: &str, types: Vec<u32>, shape: Arc<str>, now: Duration) -> Self {
+        Self {
+            sql: sql.into(),
+            types,
+            typed: None,
+            shape,
+            is_presumed: true,
+            parsed_at_ms: as_millis(now).into(),
+        }
+    }
+
     /// The text for gcache, in which each parameter has the type that the server gives it.
     pub(super) fn text(&self) -> &str {
         self.typed.as_deref().unwrap_or(&self.sql)
@@ -158,6 +169,15 @@ impl Read {
     pub(super) fn set_parsed_at(&self, now: Duration) {
         self.parsed_at_ms.store(as_millis(now), Ordering::Relaxed);
     }
+}
+
+/// An empty word is a comment or a parenthesis.
+fn starts_with_any(sql: &str, words: &[&str]) -> bool {
+    let mut parts = sql
+        .trim_ascii_start()
+        .split(|it: char| !it.is_ascii_alphabetic());
+    let first = parts.next().unwrap_or_default();
+    words.iter().any(|it| it.eq_ignore_ascii_case(first))
 }
 
 /// The name after `[TEMP] TABLE [IF [NOT] EXISTS]`, and the tokens that follow it.

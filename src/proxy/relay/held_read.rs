@@ -208,7 +208,7 @@ impl Relay {
                 self.start_timer(Some(Arc::clone(&held.read)), outcome, context);
                 self.tracker.execute(false);
                 for message in wire::messages(&held.batch.bytes) {
-                    self.track(message.kind, message.body, true, context.now);
+                    self.track(message.kind, message.body, true, context);
                 }
                 self.to_server.extend_from_slice(&held.batch.bytes);
             }

@@ -1,6 +1,9 @@
 //! Forwards the server's replies, except for those to the proxy's own requests, and notes what they reveal. Pure.
 
+use std::time::Duration;
+
 use super::{Action, Context, MAX_INSPECTED_BYTES, Relay, consume};
+use crate::proxy::presumed;
 use crate::proxy::startup::write_authentication;
 use crate::proxy::statement::Statement;
 use crate::proxy::tracker::{IDLE, Purpose, Request};
@@ -10,6 +13,9 @@ use crate::statements::usage::Outcome;
 
 /// The limit of a reply to one of the proxy's own requests. An error can quote a whole statement.
 const MAX_OWN_REPLY_BYTES: usize = 4 * MAX_INSPECTED_BYTES;
+
+/// A slower execution gets its exact shape, so that a similar but cheap statement cannot hide it.
+const CONFIRMED_TIME: Duration = Duration::from_millis(5);
 
 /// A prepared statement keeps the meaning that its literals had under these settings.
 const PARSER_SETTINGS: [&[u8]; 5] = [
@@ -179,17 +185,19 @@ impl Relay {
         self.actions
             .extend(self.comparison.take().map(Action::Compare));
         if let Some(timer) = self.timer.take_if(|_| self.tracker.is_answered()) {
-            let (mut shared, elapsed) = (
-                context.shared.lock(),
-                context.now.saturating_sub(timer.started_at),
-            );
-            let sampled = timer.read.as_deref().filter(|_| timer.is_sample);
+            let elapsed = context.now.saturating_sub(timer.started_at);
+            let read = match timer.read {
+                Some(read) if elapsed >= CONFIRMED_TIME => presumed::confirm(&read, context.shared),
+                read => read,
+            };
+            let mut shared = context.shared.lock();
+            let sampled = read.as_deref().filter(|_| timer.is_sample);
             let is_new = sampled.is_some_and(|it| shared.shape(it).route.record_execution(elapsed));
             let outcome = match timer.outcome {
                 Outcome::Direct if is_new => Outcome::Unmatched,
                 outcome => outcome,
             };
-            shared.count(timer.read.as_deref(), outcome, elapsed);
+            shared.count(read.as_deref(), outcome, elapsed);
         }
     }
 }
