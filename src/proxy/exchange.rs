@@ -10,8 +10,8 @@ use super::wire::{self, BINARY, Description};
 /// The name of the proxy's temporary statement, portal and savepoint.
 const NAME: &[u8] = b"_gcache_proxy";
 
-/// The only statement that stays prepared.
-pub(super) const CHECK_NAME: &[u8] = b"_gcache_proxy_check";
+/// The prepared statement of the full check.
+pub(super) const CHECK_NAME: &str = "_gcache_proxy_check";
 
 /// A portal that does not exist. The server logs its name.
 const CANCELLED_PORTAL: &[u8] = b"gcache proxy: the read was cancelled";
@@ -88,6 +88,19 @@ impl Sender<'_> {
         }
     }
 
+    /// Like [`Self::describe_read`] for a simple query, whose text stays prepared as `twin`.
+    pub(super) fn prepare_twin(&mut self, read: &Read, twin: &str) {
+        self.close(STATEMENT, b"");
+        self.prepare(Purpose::Describe, twin, &read.sql);
+        self.describe(Purpose::Describe, twin.as_bytes());
+    }
+
+    /// Takes the locks of a simple query, and fails unless its description is still that of `twin`.
+    pub(super) fn describe_twin(&mut self, twin: &str) {
+        self.close(STATEMENT, b"");
+        self.describe(Purpose::DescribeTwin, twin.as_bytes());
+    }
+
     pub(super) fn describe_again(&mut self, read: &Read) {
         self.parse(Purpose::DescribeAgain, NAME, &read.sql, &read.types);
         self.describe(Purpose::DescribeAgain, NAME);
@@ -102,15 +115,21 @@ impl Sender<'_> {
         self.close(STATEMENT, NAME);
     }
 
-    pub(super) fn prepare_check(&mut self, sql: &str) {
-        self.close(STATEMENT, CHECK_NAME);
-        self.parse(Purpose::Check, CHECK_NAME, sql, &[]);
+    pub(super) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
+        self.close(STATEMENT, name.as_bytes());
+        self.parse(purpose, name.as_bytes(), sql, &[]);
     }
 
-    /// Runs the check in the unnamed portal, which the client's read replaces in any case. After a hit, it is an
+    /// Runs a check in the unnamed portal, which the client's read replaces in any case. After a hit, it is an
     /// exhausted portal like the read's own.
-    pub(super) fn check(&mut self, arguments: &[&str], keeps_portal: bool) {
-        self.execute(Purpose::Check, b"", CHECK_NAME, arguments);
+    pub(super) fn check(
+        &mut self,
+        purpose: Purpose,
+        name: &str,
+        arguments: &[&str],
+        keeps_portal: bool,
+    ) {
+        self.execute(purpose, b"", name.as_bytes(), arguments);
         if !keeps_portal {
             self.close(PORTAL, b"");
         }
@@ -175,14 +194,14 @@ impl Replies {
         self.has_any |= kind != b'Z';
         match (kind, purpose) {
             (b't', _) => self.parameters = body.into(),
-            (b'T', Purpose::Describe) => {
+            (b'T', Purpose::Describe | Purpose::DescribeTwin) => {
                 self.description = Description::parse(&self.parameters, body)
             }
             (b'T', _) => self.new_description = Description::parse(&self.parameters, body),
             (b'D', _) if self.row(purpose).is_none() => self.rows.push((purpose, body.into())),
             (b'E', _) if self.error.is_none() => self.error = Some((purpose, body.into())),
             (b'C', Purpose::Savepoint) => self.has_savepoint = true,
-            (b'N', Purpose::Describe) => self.has_notice = true,
+            (b'N', Purpose::Describe | Purpose::DescribeTwin) => self.has_notice = true,
             _ => {}
         }
     }

@@ -20,6 +20,9 @@ const EPOCH_US: i64 = 946_684_800_000_000;
 /// How long the relations of a statement without views are used. Each check notices a renamed or dropped one.
 const RESOLVED_FOR: Duration = Duration::from_mins(5);
 
+/// A statement that needs more privileges has no short check.
+const MAX_CONDITION_TERMS: usize = 128;
+
 /// What stays the same for a connection.
 pub(super) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
     (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())";
@@ -43,6 +46,9 @@ const PRIVILEGES: &str = "$1::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalo
 const TOKEN: &str = ", CASE WHEN NOT pg_catalog.pg_is_in_recovery() \
     THEN pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) END, \
     CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_current_wal_insert_lsn() END";
+
+/// The argument of `AFTER` without a token.
+const NOW: &str = "now";
 
 /// The values of a `DataRow` in the binary format.
 type Row<'a> = Vec<Option<&'a [u8]>>;
@@ -89,6 +95,37 @@ pub(super) fn check_identity(
     }
 }
 
+/// The second column of [`PRIVILEGES`] for these relations, functions and schemas.
+fn privilege_condition([relations, functions, schemas]: &[Vec<u32>; 3]) -> Option<String> {
+    let call = |name: &str, oid: &u32, rest: &str| {
+        format!("pg_catalog.{name}('{oid}'::pg_catalog.oid{rest})")
+    };
+    let mut terms = Vec::from_iter(
+        relations
+            .iter()
+            .map(|it| format!("NOT {}", call("row_security_active", it, ""))),
+    );
+    for (oids, name, privilege) in [
+        (relations, "has_table_privilege", "SELECT"),
+        (functions, "has_function_privilege", "EXECUTE"),
+        (schemas, "has_schema_privilege", "USAGE"),
+    ] {
+        let rest = format!(", '{privilege}'::pg_catalog.text");
+        terms.extend(oids.iter().map(|it| call(name, it, &rest)));
+    }
+    (terms.len() <= MAX_CONDITION_TERMS).then(|| terms.join(" AND "))
+}
+
+/// The argument of `AFTER` for a binary WAL position.
+fn after(timeline: &str, position: &[u8]) -> Option<String> {
+    let mut position = Reader(position);
+    Some(format!(
+        "{timeline}:{:X}/{:X}",
+        position.u32()?,
+        position.u32()?
+    ))
+}
+
 /// Takes the row of [`RESTRICTED`].
 pub(super) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
     oids(*row(body)?.first()?)
@@ -99,6 +136,8 @@ pub(super) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
 pub(super) struct Objects {
     /// The relations, functions and schemas, as the arguments of a check.
     pub(super) arguments: [String; 3],
+    /// The same privileges as one condition, which is cheaper to run. `None` if it would be too long.
+    condition: Option<String>,
     /// The relations' names when they were resolved.
     names: String,
     /// The user-defined types whose binary format is their text.
@@ -163,12 +202,14 @@ impl Objects {
         } else {
             RESOLVED_FOR
         };
+        let lists = [
+            relations,
+            [&oids(functions)?, restricted].concat(),
+            oids(schemas)?,
+        ];
         Some(Self {
-            arguments: [
-                oids_text(&relations),
-                oids_text(&[&oids(functions)?, restricted].concat()),
-                oids_text(&oids(schemas)?),
-            ],
+            arguments: lists.each_ref().map(|it| oids_text(it)),
+            condition: privilege_condition(&lists),
             names: text(names)?.to_owned(),
             text_types: oids(text_types)?,
             may_read_others: is_true(may_read_others),
@@ -201,6 +242,37 @@ impl Access {
     }
 }
 
+/// A check of only what another session can change: one shape's relations and privileges, and the WAL position.
+pub(super) struct ShortCheck;
+
+impl ShortCheck {
+    pub(super) fn exists(objects: &Objects) -> bool {
+        objects.condition.is_some()
+    }
+
+    pub(super) fn query(objects: &Objects, has_token: bool) -> String {
+        format!(
+            "SELECT '{}'::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, {}{}",
+            objects.arguments[0],
+            objects.condition.as_deref().unwrap_or("false"),
+            if has_token {
+                ", pg_catalog.pg_current_wal_insert_lsn()"
+            } else {
+                ""
+            }
+        )
+    }
+
+    /// The argument of `AFTER`. A primary keeps the timeline of its session's last full check.
+    pub(super) fn parse(body: &[u8], timeline: Option<&str>) -> Option<String> {
+        match (&row(body)?[..], timeline) {
+            ([_, _, Some(position)], Some(timeline)) => after(timeline, position),
+            ([_, _], _) => Some(NOW.to_owned()),
+            _ => None,
+        }
+    }
+}
+
 /// The state of a session at a read.
 #[derive(Debug)]
 pub(super) struct Check<'a> {
@@ -209,9 +281,10 @@ pub(super) struct Check<'a> {
     /// Why the session differs from gcache's, apart from its settings.
     pub(super) cause: Option<Cause>,
     /// The names of the statements that SQL's `PREPARE` has created, if they were requested.
-    pub(super) prepared: Option<Row<'a>>,
+    pub(super) prepared: Row<'a>,
     /// The values of [`Expected::names`], as a binary array.
     pub(super) settings: &'a [u8],
+    pub(super) timeline: Option<&'a str>,
     /// The argument of `AFTER`.
     pub(super) after: String,
 }
@@ -254,23 +327,23 @@ impl<'a> Check<'a> {
         } else {
             (temporary? != [0; 4]).then(|| ("temporary-table", Vec::new()))
         };
-        let after = match token {
+        let (timeline, after) = match token {
             [file, Some(position)] => {
-                let mut position = Reader(position);
                 let timeline = text(*file)?.get(..8)?;
-                format!("{timeline}:{:X}/{:X}", position.u32()?, position.u32()?)
+                (Some(timeline), after(timeline, position)?)
             }
-            _ => "now".to_owned(),
+            _ => (None, NOW.to_owned()),
         };
         Some(Self {
             role: text(role)?,
             has_written: xid.is_some(),
             cause,
             prepared: match prepared {
-                Some(names) => Some(Reader(names).elements()?.1),
-                None => None,
+                Some(names) => Reader(names).elements()?.1,
+                None => Vec::new(),
             },
             settings: settings?,
+            timeline,
             after,
         })
     }

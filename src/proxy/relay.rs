@@ -20,7 +20,7 @@ use super::presumed;
 use super::shared::{Decision, Shared};
 use super::startup::Login;
 use super::statement::{Read, Statement};
-use super::tracker::{Request, Tracker, statement_name};
+use super::tracker::{Effect, Request, Tracker, statement_name};
 use super::verify::Comparison;
 use super::wire::{self, HEADER_BYTES, Reader};
 use crate::statements::usage::Outcome;
@@ -103,8 +103,8 @@ pub(super) struct Relay {
     is_in_row: bool,
     /// The `RowDescription` of the last hit, for as long as the check's portal stands in for its own.
     portal_description: Option<Vec<u8>>,
-    /// Whether the client's unnamed portal is that of a `BEGIN`.
-    is_begin_bound: bool,
+    /// The effect of the client's unnamed portal, from its `Bind` to the next `Execute`.
+    bound: Effect,
     batch_wait: BatchWait,
     statements: u32,
     ddl: Ddl,
@@ -140,7 +140,7 @@ impl Relay {
             comparison: None,
             is_in_row: false,
             portal_description: None,
-            is_begin_bound: false,
+            bound: Effect::Unknown,
             batch_wait: BatchWait::None,
             statements: 0,
             ddl: Ddl::default(),
@@ -344,13 +344,19 @@ impl Relay {
                 (None, Outcome::Write)
             }
         };
+        let effect = match &read {
+            Some(read) if context.shared.lock().shape(read).is_matched => Effect::None,
+            _ if is_begin => Effect::Begin,
+            _ => Effect::Unknown,
+        };
         self.start_timer(read, outcome, context);
-        self.is_begin_bound = is_begin
-            && input
-                .get(..=HEADER_BYTES)
-                .is_some_and(|it| it[0] == b'B' && it[5] == 0);
-        if input[0] == b'Q' || !self.is_begin_bound {
-            self.tracker.execute(is_begin && input[0] == b'Q');
+        let is_query = input[0] == b'Q';
+        let is_unnamed = !is_query && input.get(HEADER_BYTES) == Some(&0);
+        self.bound = if is_unnamed { effect } else { Effect::Unknown };
+        // A bound `BEGIN` takes effect only with its `Execute`.
+        if self.bound != Effect::Begin {
+            self.tracker
+                .execute(if is_query { effect } else { self.bound });
         }
         Extent::Other
     }
@@ -424,8 +430,10 @@ impl Relay {
                 is_unnamed_portal: body == b"P\0",
             },
             (b'E', _) => {
-                let is_begin = std::mem::take(&mut self.is_begin_bound) && body.starts_with(&[0]);
-                self.tracker.execute(is_begin);
+                let bound = std::mem::replace(&mut self.bound, Effect::Unknown);
+                let is_unnamed = body.starts_with(&[0]);
+                self.tracker
+                    .execute(if is_unnamed { bound } else { Effect::Unknown });
                 Request::Execute
             }
             (b'C', [b'S', name @ .., _]) => Request::Close(Some(statement_name(name).into())),
@@ -433,7 +441,7 @@ impl Relay {
             (b'S', _) => Request::Sync,
             (b'Q', _) => Request::Query,
             (b'F', _) => {
-                self.tracker.execute(false);
+                self.tracker.execute(Effect::Unknown);
                 Request::FunctionCall
             }
             (b'c' | b'f', _) => Request::CopyEnd,

@@ -47,6 +47,8 @@ pub(super) enum Request {
 pub(super) enum Purpose {
     /// Describes the client's read, so its error is the read's.
     Describe,
+    /// Describes an earlier simple query of the read's shape.
+    DescribeTwin,
     /// Describes the text of a prepared statement as if it were new.
     DescribeAgain,
     Savepoint,
@@ -55,7 +57,17 @@ pub(super) enum Purpose {
     Restricted,
     Privileges,
     Check,
+    ShortCheck,
     Control,
+}
+
+/// What a statement of the client's does to its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Begin,
+    /// gcache has the statement, so it only reads.
+    None,
+    Unknown,
 }
 
 /// A reply does not fit the requests.
@@ -79,8 +91,8 @@ pub(super) struct Tracker {
     /// Whether, since the server was last idle, the client has run `BEGIN`, or anything else.
     has_begun: bool,
     has_effects: bool,
-    /// Whether a function may have run `PREPARE` since a check last looked.
-    pub(super) may_have_prepared: bool,
+    /// Whether the session's settings, role or statements may differ from those of its last full check.
+    pub(super) may_have_changed: bool,
     is_lost: bool,
 }
 
@@ -103,7 +115,7 @@ impl Tracker {
             is_copying_in: false,
             has_begun: false,
             has_effects: true,
-            may_have_prepared: false,
+            may_have_changed: true,
             is_lost: false,
         }
     }
@@ -149,10 +161,14 @@ impl Tracker {
     }
 
     /// Notes that the client runs a statement, or creates a portal for one.
-    pub(super) fn execute(&mut self, is_begin: bool) {
-        self.has_begun |= is_begin;
-        self.has_effects |= !is_begin;
-        self.may_have_prepared |= !is_begin;
+    pub(super) fn execute(&mut self, effect: Effect) {
+        self.has_begun |= effect == Effect::Begin;
+        self.has_effects |= effect != Effect::Begin;
+        self.may_have_changed |= effect != Effect::None;
+    }
+
+    pub(super) fn has_named_statements(&self) -> bool {
+        self.statements.keys().any(|it| !it.is_empty())
     }
 
     /// The statement with this name, if the open batch succeeds. Certain only if [quiet](Self::is_quiet).

@@ -4,10 +4,13 @@
 //! the session's state, the role's privileges and the WAL position. gcache's result must reflect that position.
 
 mod check;
+mod request;
+mod slots;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::slots::Slots;
 use super::{Context, Relay};
 use crate::proxy::batch::{Batch, Encoding};
 use crate::proxy::exchange::{Replies, Sender};
@@ -17,7 +20,7 @@ use crate::proxy::queries::{self, Objects};
 use crate::proxy::shared::Shared;
 use crate::proxy::startup::Login;
 use crate::proxy::statement::Read;
-use crate::proxy::tracker::{FAILED, IDLE, Purpose};
+use crate::proxy::tracker::{Effect, FAILED, IDLE, Purpose};
 use crate::proxy::verify::Comparison;
 use crate::proxy::wire;
 use crate::statements::usage::Outcome;
@@ -41,6 +44,12 @@ pub(super) struct Session {
     identified: Option<u64>,
     /// That ID for the prepared check, and whether it takes a token.
     check: Option<(u64, bool)>,
+    slots: Slots,
+    lookups: u32,
+    /// The time, role and WAL timeline of the last full check that it has passed.
+    checked_at: Duration,
+    role: String,
+    timeline: Option<String>,
     /// With the hash of their values.
     settings: Option<(u64, Settings)>,
     pub(super) is_transaction_relayed: bool,
@@ -63,7 +72,7 @@ impl Session {
     }
 
     pub(super) fn forget_check(&mut self) {
-        self.check = None;
+        (self.check, self.slots) = (None, Slots::default());
     }
 
     /// The outcome of a read whose check would probably fail.
@@ -206,7 +215,13 @@ impl Relay {
             }
             Next::Release(outcome) => {
                 self.start_timer(Some(Arc::clone(&held.read)), outcome, context);
-                self.tracker.execute(false);
+                // A failed check can mean that the text has other objects here than in gcache.
+                self.bound = if outcome == Outcome::Declined {
+                    Effect::None
+                } else {
+                    Effect::Unknown
+                };
+                self.tracker.execute(self.bound);
                 for message in wire::messages(&held.batch.bytes) {
                     self.track(message.kind, message.body, true, context);
                 }
@@ -284,9 +299,15 @@ impl Relay {
             );
             return Next::Answer(error);
         }
-        if self.session.settings.is_none() && replies.row(Purpose::Check).is_none() {
-            // The server may have skipped its `Parse`.
-            self.session.check = None;
+        let has_check = [Purpose::Check, Purpose::ShortCheck]
+            .iter()
+            .any(|it| replies.row(*it).is_some());
+        if matches!(held.phase, Phase::Check) && !has_check {
+            // The server may have skipped a `Parse`.
+            self.session.slots = Slots::default();
+            self.session
+                .check
+                .take_if(|_| self.session.settings.is_none());
         }
         if let Some((purpose, error)) = replies.error.take() {
             return self.handle_error(purpose, &error, replies.has_savepoint, context);
@@ -350,13 +371,17 @@ impl Relay {
             wire::write(&mut replies, b'E', &[error]);
             return Next::Answer(replies);
         }
-        self.session.check = None;
+        self.session.forget_check();
         // A function is denied, missing or unsupported.
         let is_denied = [&b"42501"[..], b"42883", b"0A000", b"55000"].contains(&code);
         if purpose == Purpose::Check && is_denied {
             context.shared.lock().lacks_tokens_until = context.now + TOKEN_RETRY;
         }
-        let next = self.fail_check(vec![("denied-check", Vec::new())], context);
+        let next = match purpose {
+            // A migration has changed the twin's result.
+            Purpose::DescribeTwin => Next::Release(Outcome::Unavailable),
+            _ => self.fail_check(vec![("denied-check", Vec::new())], context),
+        };
         if !is_aborted {
             return next;
         }

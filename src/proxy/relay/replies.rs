@@ -143,11 +143,14 @@ impl Relay {
                 self.session.key = body.into();
                 self.actions.push(Action::SetKey(body.into()));
             }
-            b'S' if Reader(body)
-                .string()
-                .is_some_and(|it| PARSER_SETTINGS.contains(&it)) =>
-            {
-                self.tracker.forget_if(depends_on_settings);
+            b'S' => {
+                self.tracker.may_have_changed = true;
+                if Reader(body)
+                    .string()
+                    .is_some_and(|it| PARSER_SETTINGS.contains(&it))
+                {
+                    self.tracker.forget_if(depends_on_settings);
+                }
             }
             b'Z' => self.observe_ready(context),
             _ => {}

@@ -7,7 +7,7 @@ import time
 import traceback
 from pathlib import Path
 
-from . import dialects, drivers, faults, hits, relaying, sequences, sidecars, transfers, traps, values  # noqa: F401
+from . import dialects, drivers, faults, hits, relaying, sequences, short_checks, sidecars, transfers, traps, values  # noqa: F401
 from .site import SCENARIOS, Site
 
 

@@ -21,6 +21,8 @@ CREATE TABLE accounts (id int PRIMARY KEY, balance int, version int);
 INSERT INTO accounts SELECT n, 1000, 0 FROM generate_series(0, 19) n;
 CREATE TABLE migrated (id int PRIMARY KEY, name text);
 INSERT INTO migrated VALUES (1, 'one');
+CREATE TABLE reshaped (id int PRIMARY KEY, name text);
+INSERT INTO reshaped VALUES (1, 'one');
 CREATE TABLE users (id int PRIMARY KEY, password text);
 INSERT INTO users VALUES (1, 'hunter2');
 CREATE TABLE large AS SELECT n AS id FROM generate_series(1, 3000) n;

@@ -1,4 +1,4 @@
-//! Asks the server whether a hit would equal an execution in this session, and decides by its reply. Pure.
+//! Decides by a check's replies whether a hit would equal an execution in this session. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::{HeldRead, Next, Phase, decline};
 use crate::proxy::exchange::Replies;
 use crate::proxy::expected::{Cause, Expected, Settings};
 use crate::proxy::lookup::Lookup;
-use crate::proxy::queries::{Access, Check, Objects, RESTRICTED, restricted_functions};
+use crate::proxy::queries::{Access, Check, Objects, ShortCheck, restricted_functions};
 use crate::proxy::relay::{Action, Context, Relay};
 use crate::proxy::tracker::{IDLE, Purpose, statement_name};
 use crate::proxy::wire::Description;
@@ -33,63 +33,6 @@ impl Relay {
         Next::Release(Outcome::Session)
     }
 
-    pub(super) fn send_check(&mut self, held: &mut HeldRead, context: Context<'_>) -> Next {
-        let (read, expected, now) = (&*held.read, &*held.expected, context.now);
-        let mut shared = context.shared.lock();
-        let form = (expected.id, now >= shared.lacks_tokens_until);
-        let needs_restricted = now >= shared.restricted_until;
-        let permission = shared.shape(read).permission(&self.session.user);
-        if held.objects.is_none() {
-            held.objects = permission.objects.clone().filter(|it| now < it.expires_at);
-        }
-        // Another connection may have replaced the objects that were verified.
-        let is_same = held
-            .objects
-            .as_ref()
-            .zip(permission.objects.as_ref())
-            .is_some_and(|(a, b)| Arc::ptr_eq(a, b));
-        let is_verified = is_same && now < permission.verified_until;
-        drop(shared);
-        let needs_parse = self.session.check != Some(form);
-        held.is_sample &= !needs_parse && is_verified && !needs_restricted;
-        let [relations, functions, schemas] = (held.objects.as_ref())
-            .map_or(["{}"; 3], |it| it.arguments.each_ref().map(String::as_str));
-        let is_named = held
-            .batch
-            .statement
-            .as_ref()
-            .is_some_and(|it| !it.is_empty());
-        let lists_prepared = if is_named && self.tracker.may_have_prepared {
-            "t"
-        } else {
-            "f"
-        };
-        let arguments = [relations, functions, schemas, lists_prepared];
-        let mut sender = self.sender();
-        sender.describe_read(read, held.batch.statement.as_deref());
-        sender.protected(|sender| {
-            // The types of its parameters date from its `Parse`, whereas gcache infers them from the current schema.
-            if now > read.parsed_at() + expected.max_staleness {
-                sender.describe_again(read);
-            }
-            if needs_restricted {
-                sender.run(Purpose::Restricted, RESTRICTED, &[]);
-            }
-            if held.objects.is_some() && !is_verified {
-                sender.run(Purpose::Privileges, &Access::query(), &arguments[..3]);
-            }
-            if needs_parse {
-                sender.prepare_check(&Check::query(expected, form.1));
-            }
-            sender.check(&arguments, held.batch.keeps_portal());
-        });
-        sender.sync();
-        if needs_parse {
-            (self.session.check, self.session.settings) = (Some(form), None);
-        }
-        Next::Wait(Phase::Check)
-    }
-
     /// Decides by the replies to a check.
     pub(super) fn judge(
         &mut self,
@@ -97,6 +40,25 @@ impl Relay {
         replies: &Replies,
         context: Context<'_>,
     ) -> Next {
+        let Some(row) = replies.row(Purpose::ShortCheck) else {
+            return self.judge_full(held, replies, context);
+        };
+        let is_allowed =
+            (held.objects.as_ref()).is_some_and(|it| Access::parse(row, it) == Access::Allowed);
+        let after = ShortCheck::parse(row, self.session.timeline.as_deref());
+        match after.zip(self.session.settings.as_ref()) {
+            Some((after, (_, settings))) if is_allowed && !self.tracker.may_have_changed => {
+                self.look_up(held, replies, after, settings.clone(), context)
+            }
+            _ => {
+                self.tracker.may_have_changed = true;
+                self.send_check(held, context)
+            }
+        }
+    }
+
+    fn judge_full(&mut self, held: &mut HeldRead, replies: &Replies, context: Context<'_>) -> Next {
+        self.tracker.may_have_changed = true;
         let row = replies.row(Purpose::Check).unwrap_or_default();
         let check = Check::parse(row, &held.expected);
         let Some((settings, check)) =
@@ -115,7 +77,37 @@ impl Relay {
         if !causes.is_empty() {
             return self.fail_check(causes, context);
         }
-        self.session.failed_checks = 0;
+        let session = &mut self.session;
+        (session.failed_checks, session.checked_at) = (0, held.sent_at);
+        session.timeline = check.timeline.map(str::to_owned);
+        check.role.clone_into(&mut session.role);
+        self.tracker.may_have_changed = false;
+        // SQL has reused these names.
+        check
+            .prepared
+            .iter()
+            .flatten()
+            .for_each(|it| self.tracker.forget(it));
+        if check
+            .prepared
+            .contains(&held.batch.statement.as_deref().map(statement_name))
+        {
+            self.tracker.may_have_changed = true;
+            return Next::Release(Outcome::Arguments);
+        }
+        self.look_up(held, replies, check.after, settings, context)
+    }
+
+    /// Continues with a read whose session equals gcache's.
+    fn look_up(
+        &mut self,
+        held: &mut HeldRead,
+        replies: &Replies,
+        after: String,
+        settings: Settings,
+        context: Context<'_>,
+    ) -> Next {
+        self.session.lookups = self.session.lookups.saturating_add(1);
         if let Some(functions) = replies
             .row(Purpose::Restricted)
             .and_then(restricted_functions)
@@ -125,21 +117,6 @@ impl Relay {
                 held.objects = None;
             }
         }
-        if self.forget_replaced(held, &check) {
-            return Next::Release(Outcome::Arguments);
-        }
-        self.look_up(held, replies, check, settings, context)
-    }
-
-    /// Continues with a read whose session equals gcache's.
-    fn look_up(
-        &mut self,
-        held: &mut HeldRead,
-        replies: &Replies,
-        check: Check<'_>,
-        settings: Settings,
-        context: Context<'_>,
-    ) -> Next {
         let Some(description) = self.description(held, replies, context.now) else {
             return decline(held, Outcome::Arguments, context);
         };
@@ -158,7 +135,7 @@ impl Relay {
             sender.sync();
             return Next::Wait(Phase::Objects);
         };
-        if let Some(outcome) = self.authorize(held, &objects, replies, check.role, context) {
+        if let Some(outcome) = self.authorize(held, &objects, replies, context) {
             return Next::Release(outcome);
         }
         let size = |arguments: &[Option<String>]| {
@@ -181,7 +158,7 @@ impl Relay {
             arguments,
             zone: settings.zone,
             interval_style: settings.interval_style,
-            after: check.after,
+            after,
             wait: limits
                 .into_iter()
                 .flatten()
@@ -215,19 +192,6 @@ impl Relay {
         self.session.settings.as_ref().map(|(_, it)| it.clone())
     }
 
-    /// Forgets the statements whose names SQL has reused. Returns whether the read's is among them.
-    fn forget_replaced(&mut self, held: &HeldRead, check: &Check<'_>) -> bool {
-        let Some(names) = &check.prepared else {
-            return false;
-        };
-        self.tracker.may_have_prepared = false;
-        names
-            .iter()
-            .flatten()
-            .for_each(|it| self.tracker.forget(it));
-        names.contains(&held.batch.statement.as_deref().map(statement_name))
-    }
-
     /// The read's description, unless a hit would differ from an execution.
     fn description(
         &mut self,
@@ -252,12 +216,12 @@ impl Relay {
         held: &HeldRead,
         objects: &Arc<Objects>,
         replies: &Replies,
-        role: &str,
         context: Context<'_>,
     ) -> Option<Outcome> {
-        let [unforgeable, current] =
-            [Purpose::Privileges, Purpose::Check].map(|it| replies.row(it));
-        let access = [unforgeable, current]
+        let rows =
+            [Purpose::Privileges, Purpose::Check, Purpose::ShortCheck].map(|it| replies.row(it));
+        let unforgeable = rows[0];
+        let access = rows
             .into_iter()
             .flatten()
             .map(|it| Access::parse(it, objects))
@@ -283,12 +247,14 @@ impl Relay {
                 Some(Outcome::Unavailable)
             }
             _ => {
-                (permission.denials, permission.role) =
-                    (permission.denials.saturating_add(1), role.to_owned());
+                (permission.denials, permission.role) = (
+                    permission.denials.saturating_add(1),
+                    self.session.role.clone(),
+                );
                 if permission.denials > 1 {
                     permission.denied_until = context.now + RECHECK;
                 }
-                shared.count_bypass(&[("privileges", vec![role.to_owned()])]);
+                shared.count_bypass(&[("privileges", vec![self.session.role.clone()])]);
                 Some(Outcome::Session)
             }
         }

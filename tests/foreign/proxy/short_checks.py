@@ -1,0 +1,125 @@
+"""A connection that has run only cached statements gets a short check, which must miss no change."""
+
+import threading
+
+from testkit import until
+
+from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, is_hit, scenario
+from .wire import SYNC, Wire, bind, error_code, execute, extended, parse, rows
+
+THIRD = "SELECT id::float8 / 3 FROM items WHERE id = 1"
+EVERYTHING = "SELECT * FROM reshaped WHERE id = 1"
+
+
+def settle(site, wire, step):
+    """Waits until the step is a hit with a short check."""
+    backend = f"SELECT 1 FROM pg_stat_activity WHERE pid = {wire.pid}"
+    is_short = f"{backend} AND query ~ 'AND pg_catalog.has_table_privilege'"
+    until("a hit has a short check", lambda: is_hit(site.proxy, wire, step) and site.sql(is_short))
+
+
+@scenario
+def a_change_of_privileges_applies_at_once(site):
+    trimmed, function = "SELECT rtrim(name) FROM hidden.staff WHERE id = 1", "EXECUTE ON FUNCTION rtrim(text)"
+    usage = "USAGE ON SCHEMA hidden"
+    site.sql(f"GRANT {usage} TO guest; GRANT {function} TO gcache")
+    with site.connect("guest") as wire:
+        for read, change, undo in [
+            (trimmed, "REVOKE SELECT ON hidden.staff FROM guest", "GRANT SELECT ON hidden.staff TO guest"),
+            (trimmed, f"REVOKE {function} FROM PUBLIC", f"GRANT {function} TO PUBLIC"),
+            (trimmed, f"REVOKE {usage} FROM guest", "SELECT"),
+            (NAME, "ALTER TABLE items ENABLE ROW LEVEL SECURITY", "ALTER TABLE items DISABLE ROW LEVEL SECURITY"),
+        ]:
+            settle(site, wire, read)
+            site.sql(change)
+            replies = wire.run(read)
+            site.sql(undo)
+            assert not rows(replies), (change, replies)
+
+
+@scenario
+def the_connections_own_changes_are_noticed(site):
+    site.warm(NAME, THIRD, COUNTER)
+    named = [bind(name="a"), execute(), SYNC]
+    for read, change in [
+        (NAME, ["SET search_path = other"]),
+        (NAME, [extended("SELECT use_other() FROM items WHERE id = 1")]),
+        (THIRD, ["SELECT * FROM rounded"]),
+        (NAME, ["CREATE TEMP TABLE items AS SELECT 1 AS id, 'temporary' AS name"]),
+        (COUNTER, ["BEGIN", COUNTER, COUNTER, "SELECT count_up()"]),
+        (NAME, ["BEGIN", [parse("SELECT use_other()"), bind(portal="p"), SYNC], NAME, NAME, [execute("p"), SYNC]]),
+        (named, ["SELECT run('DEALLOCATE a'), run('PREPARE a AS SELECT name FROM items WHERE id = 2')", NAME]),
+        (NAME, ["BEGIN", "SELECT run('DEALLOCATE ALL')"]),
+    ]:
+        replies = []
+        for wire in site.connect(), site.direct():
+            with wire:
+                wire.run([parse(NAME, "a"), SYNC])
+                if not replies:
+                    settle(site, wire, read)
+                replies.append([rows(wire.run(it)) for it in [*change, read, read, "ROLLBACK"]])
+        assert replies[0] == replies[1], change
+
+
+@scenario
+def a_snapshot_is_kept_after_short_checks(site):
+    with site.connect() as wire:
+        settle(site, wire, COUNTER)
+        wire.run("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        assert wire.value(COUNTER) == "0"
+        site.sql("UPDATE counters SET n = 1")
+        assert wire.value(COUNTER) == "0"
+        wire.run("COMMIT")
+        settle(site, wire, COUNTER)
+        site.sql("UPDATE counters SET n = 0")
+        assert wire.value(COUNTER) == "0"
+
+
+@scenario
+def a_reloaded_setting_is_noticed(site):
+    with site.connect() as wire, site.direct() as direct:
+        settle(site, wire, THIRD)
+        rounded = wire.value(THIRD)[:-1]
+        site.sql("ALTER SYSTEM SET extra_float_digits = 0")
+        try:
+            site.sql("SELECT pg_reload_conf()")
+            until("the setting applies", lambda: direct.value(THIRD) == rounded)
+            site.sleep(MAX_STALENESS_SECONDS)
+            assert wire.value(THIRD) == rounded
+        finally:
+            site.sql("ALTER SYSTEM RESET extra_float_digits")
+            site.sql("SELECT pg_reload_conf()")
+            until("the setting is reset", lambda: direct.value(THIRD) != rounded)
+
+
+@scenario
+def a_twin_hides_no_migration(site):
+    with site.connect() as wire, site.direct() as direct:
+        for migration, begin in ("ADD price int", []), ("ALTER name TYPE varchar(20)", ["BEGIN", NAME]):
+            settle(site, wire, EVERYTHING)
+            assert all(wire.run(it) and direct.run(it) for it in begin)
+            site.sql(f"ALTER TABLE reshaped {migration}")
+            for step in EVERYTHING, EVERYTHING, "ROLLBACK":
+                assert wire.run(step) == direct.run(step)
+        settle(site, wire, EVERYTHING)
+        direct.run("BEGIN; LOCK reshaped; UPDATE reshaped SET name = 'two'")
+        is_waiting = f"SELECT 1 FROM pg_locks WHERE pid = {wire.pid} AND NOT granted"
+        threading.Thread(
+            target=lambda: until("it waits", lambda: site.sql(is_waiting)) and direct.run("COMMIT")
+        ).start()
+        assert rows(wire.run(EVERYTHING))[0][1] == b"two"
+        settle(site, wire, EVERYTHING)
+        direct.run("""CREATE TABLE successor (LIKE reshaped); INSERT INTO successor VALUES (1, 'new', 0);
+            ALTER TABLE reshaped RENAME TO predecessor; ALTER TABLE successor RENAME TO reshaped""")
+        assert rows(wire.run(EVERYTHING))[0][1] == b"new"
+        site.sql("DROP TABLE reshaped; ALTER TABLE predecessor RENAME TO reshaped")
+
+
+@scenario
+def a_connection_keeps_few_statements(site):
+    reads = [f"SELECT name AS column_{chr(97 + it % 26)}{it // 26} FROM items WHERE id = 1" for it in range(70)]
+    with site.own_proxy(*EAGER) as proxy, Wire(proxy.port) as wire, site.direct() as direct:
+        site.warm(*reads, proxy=proxy)
+        for read in reads * 3:
+            assert not error_code(replies := wire.run(read)) and replies == direct.run(read)
+        assert 100 < int(wire.value("SELECT count(*) FROM pg_prepared_statements")) <= 1 + 2 * 64
