@@ -371,7 +371,7 @@ impl Relay {
         // Where comments differ, equal reads have other keys, so gcache is only asked more often.
         let key = || xxh3_64(bytes) ^ xxh3_64(read.sql.as_bytes());
         let is_new = !self.session.has_check() && self.statements < LASTING_STATEMENTS;
-        if !context.shared.lock().pays(read, is_new) {
+        if !context.shared.lock().pays(read, is_new, context.now) {
             return Some(Outcome::Direct);
         }
         let Some(read) = &presumed::confirm(read, context.shared) else {

@@ -1,7 +1,7 @@
 //! Chooses between the database and gcache for the reads of one shape. Pure.
 //!
-//! A read is looked up if the time that it is expected to save exceeds the time of a hit. Both are measured, and an
-//! occasional trial of the other route keeps them current. No decision here affects a result.
+//! A read is looked up if its execution takes longer than a hit, unless gcache has declined it. Both times are measured,
+//! and an occasional trial of the other route keeps them current. No decision here affects a result.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,18 +14,20 @@ const SLOW: Duration = Duration::from_millis(50);
 
 /// Trials get rarer for as long as they confirm the choice. In reads.
 const FIRST_TRIAL_INTERVAL: u32 = 8;
-const MAX_TRIAL_INTERVAL: u32 = 1_024;
+const MAX_TRIAL_INTERVAL: u32 = 4_096;
 
 /// A statement is tried on gcache only if a hit takes less than this many executions.
 const MAX_TRIAL_RATIO: u32 = 2;
 
-/// The executions that the long-term mean follows, and the multiple of it that one of them can count as.
-const MEAN_EXECUTIONS: usize = 64;
+/// The samples that the long-term mean follows, and the multiple of it that one of them can count as.
+const MEAN_SAMPLES: usize = 64;
 const MAX_MEAN_RATIO: u32 = 4;
 
-/// The weight of one lookup in the hit ratio, and the lowest ratio that counts, so that a cold cache can warm up.
-const HIT_RATIO_WEIGHT: f64 = 1.0 / 32.0;
-const MIN_HIT_RATIO: f64 = 1.0 / 3.0;
+/// A trial of gcache has this many reads, because the first are slowed by cold caches.
+const TRIAL_LOOKUPS: u32 = 4;
+
+/// The executions after which a statement counts as frequent.
+const FREQUENT: usize = 16;
 
 /// More consecutive declines than these skip the statement, whatever its arguments.
 const TOLERATED_DECLINES: u32 = 3;
@@ -43,12 +45,18 @@ const MAX_KEYS: usize = 256;
 pub(super) struct Samples {
     values: [Duration; 8],
     count: usize,
+    /// Of more samples than the recent ones, several of which can have waited for a CPU on a busy host.
+    pub(super) mean: Duration,
 }
 
 impl Samples {
     pub(super) fn add(&mut self, value: Duration) {
         self.values[self.count % self.values.len()] = value;
         self.count += 1;
+        self.mean = match self.count.min(MEAN_SAMPLES) as u32 {
+            1 => value,
+            count => (self.mean * (count - 1) + value.min(self.mean * MAX_MEAN_RATIO)) / count,
+        };
     }
 
     /// The mean without the largest, which is often a cold cache or a wait for a CPU. `None` below `min_count` samples.
@@ -76,13 +84,11 @@ pub(super) enum Price {
 #[derive(Debug, Default)]
 pub(super) struct Route {
     executions: Samples,
-    /// Of more executions. On a busy host, several recent ones can have waited for a CPU.
-    mean: Duration,
     hits: Samples,
-    miss_ratio: f64,
     paid: bool,
     trials: u32,
     reads_since_trial: u32,
+    remaining_trial_lookups: u32,
     /// When the skip of each declined set of arguments ends, and its doublings.
     declined: HashMap<u64, (Duration, u32)>,
     /// Arguments that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
@@ -98,19 +104,18 @@ impl Route {
     /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
     pub(super) fn record_execution(&mut self, time: Duration) -> bool {
         self.executions.add(time);
-        let count = self.executions.count.min(MEAN_EXECUTIONS) as u32;
-        self.mean = match count {
-            1 => time,
-            _ => (self.mean * (count - 1) + time.min(self.mean * MAX_MEAN_RATIO)) / count,
-        };
-        count == 1 && time >= SLOW
+        self.executions.count == 1 && time >= SLOW
+    }
+
+    pub(super) fn is_frequent(&self) -> bool {
+        self.executions.count >= FREQUENT
     }
 
     /// Zero without enough evidence.
     fn execution_time(&self) -> Duration {
         match self.executions.estimate(1) {
             Some(recent) if recent >= SLOW => recent,
-            Some(recent) if self.executions.count > 1 => recent.min(self.mean),
+            Some(recent) if self.executions.count > 1 => recent.min(self.executions.mean),
             _ => Duration::ZERO,
         }
     }
@@ -125,9 +130,13 @@ impl Route {
         if execution < setup {
             return false;
         }
-        let pays = execution.mul_f64((1.0 - self.miss_ratio).max(MIN_HIT_RATIO)) > hit;
+        let pays = execution > hit;
         if pays != std::mem::replace(&mut self.paid, pays) {
             (self.trials, self.reads_since_trial) = (0, 0);
+        }
+        if self.remaining_trial_lookups > 0 {
+            self.remaining_trial_lookups -= 1;
+            return true;
         }
         self.reads_since_trial += 1;
         if self.reads_since_trial < FIRST_TRIAL_INTERVAL << self.trials {
@@ -136,10 +145,11 @@ impl Route {
         self.reads_since_trial = 0;
         self.trials += u32::from(FIRST_TRIAL_INTERVAL << self.trials < MAX_TRIAL_INTERVAL);
         if pays {
-            execution >= SLOW
-        } else {
-            execution * MAX_TRIAL_RATIO > hit
+            return execution >= SLOW;
         }
+        let is_close = execution * MAX_TRIAL_RATIO > hit;
+        self.remaining_trial_lookups = (TRIAL_LOOKUPS - 1) * u32::from(is_close);
+        is_close
     }
 
     /// The outcome of a read with these arguments, if an earlier decline still applies to it.
@@ -166,10 +176,6 @@ impl Route {
     /// Takes the end of a lookup.
     pub(super) fn record(&mut self, key: u64, outcome: Outcome, skip: Option<Skip>, now: Duration) {
         let is_served = matches!(outcome, Outcome::Hit | Outcome::Miss | Outcome::Invalidated);
-        if is_served {
-            self.miss_ratio +=
-                (f64::from(outcome != Outcome::Hit) - self.miss_ratio) * HIT_RATIO_WEIGHT;
-        }
         self.cause = (!is_served).then_some(outcome);
         let (declined, chances) = (self.declined.remove(&key), self.sampled.remove(&key));
         match skip {
@@ -224,17 +230,14 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// The lookups among 2,000 reads, whose executions take `execution(index)`.
-    fn lookups(hit: Duration, outcome: Outcome, execution: impl Fn(u32) -> Duration) -> usize {
+    fn lookups(hit: Duration, execution: impl Fn(u32) -> Duration) -> usize {
         let (mut route, setup) = (Route::default(), Duration::ZERO);
         let is_looked_up = |index: &u32| {
             let pays = route.pays(Price::Measured { typical: MS, setup });
-            if !pays {
-                route.record_execution(execution(*index));
-            } else if outcome == Outcome::Hit {
-                route.record_hit_time(hit);
-            }
             if pays {
-                route.record(0, outcome, None, Duration::ZERO);
+                route.record_hit_time(hit);
+            } else {
+                route.record_execution(execution(*index));
             }
             pays
         };
@@ -243,25 +246,21 @@ mod tests {
 
     #[test]
     fn only_statements_that_are_slower_than_their_hits_are_looked_up() {
-        assert_eq!(lookups(MS, Outcome::Hit, |_| MS / 5), 0);
-        assert_eq!(lookups(MS, Outcome::Hit, |_| SLOW), 1_999);
-        assert!(lookups(MS, Outcome::Hit, |_| 3 * MS) > 1_980);
-        assert!(
-            lookups(5 * MS, Outcome::Hit, |_| 2 * MS) < 15,
-            "a large result"
-        );
-        assert!(lookups(MS, Outcome::Miss, |_| 2 * MS) < 40, "no reuse");
+        assert_eq!(lookups(MS, |_| MS / 5), 0);
+        assert_eq!(lookups(MS, |_| SLOW), 1_999);
+        assert!(lookups(MS, |_| 3 * MS) > 1_980);
+        assert!(lookups(5 * MS, |_| 2 * MS) < 15, "a large result");
     }
 
     #[test]
     fn outliers_do_not_count_but_slow_arguments_do() {
         let with_slow = |period| move |index| if index % period == 2 { 20 * MS } else { MS / 5 };
-        assert_eq!(lookups(MS, Outcome::Hit, with_slow(10)), 0);
-        assert!(lookups(MS, Outcome::Hit, with_slow(3)) > 1_900);
+        assert_eq!(lookups(MS, with_slow(10)), 0);
+        assert!(lookups(MS, with_slow(3)) > 1_900);
         let with_stalls = |index| if index % 200 > 196 { 20 * MS } else { MS / 5 };
-        assert_eq!(lookups(MS, Outcome::Hit, with_stalls), 0);
+        assert_eq!(lookups(MS, with_stalls), 0);
         let slower = |index| if index < 1_000 { MS / 5 } else { 20 * MS };
-        assert!(lookups(MS, Outcome::Hit, slower) > 950);
+        assert!(lookups(MS, slower) > 950);
     }
 
     #[test]

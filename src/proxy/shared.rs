@@ -79,6 +79,10 @@ pub(super) struct ShapeState {
 }
 
 impl ShapeState {
+    fn may_offer(&self, now: Duration) -> bool {
+        self.offered_at.is_none_or(|it| now >= it + OFFER_INTERVAL)
+    }
+
     pub(super) fn permission(&mut self, user: &[u8]) -> &mut Permission {
         if !self.permissions.contains_key(user) {
             if self.permissions.len() == MAX_USERS {
@@ -107,8 +111,10 @@ pub(super) struct Shared {
     shape_bytes: usize,
     pub(super) presumed: PresumedShapes,
     hits: Samples,
-    /// A hit takes longer than its check, whose time is known even if no lookup hits.
-    pub(super) checks: Samples,
+    /// Until when cheap reads are offered too. Each hit extends it.
+    offers_until: Duration,
+    /// A hit takes at least two such round trips, whose time is known even if no lookup hits.
+    pub(super) short_checks: Samples,
     /// Set when the database has denied a check, perhaps because of the functions of its WAL token.
     pub(super) lacks_tokens_until: Duration,
     /// The result of [`RESTRICTED`](super::queries::RESTRICTED), which every shape needs, and until when it is used.
@@ -207,15 +213,20 @@ impl Shared {
         self.shapes.get_mut(&read.shape).expect("it was inserted")
     }
 
-    /// Whether a read is worth a lookup.
-    pub(super) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
+    /// Whether a read is worth a lookup or an offer.
+    pub(super) fn pays(&mut self, read: &Read, is_new_connection: bool, now: Duration) -> bool {
         let measured = || Price::Measured {
             typical: (self.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
-                .max(self.checks.estimate(3).unwrap_or_default() * 3 / 2),
+                .max(2 * self.short_checks.mean),
             setup: SETUP_TIME * u32::from(is_new_connection),
         };
         let price = self.threshold.map_or_else(measured, Price::Fixed);
-        self.shape(read).route.pays(price)
+        let has_hits = now < self.offers_until;
+        let shape = self.shape(read);
+        // Until gcache has matched it, a cheap read causes a full check for the next lookup on its connection.
+        let is_offered =
+            has_hits && shape.route.is_frequent() && !shape.is_matched && shape.may_offer(now);
+        is_offered || shape.route.pays(price)
     }
 
     /// Decides for a read that [pays](Self::pays). `key` computes the hash of its arguments.
@@ -234,7 +245,7 @@ impl Shared {
             return (shape.route.skips(key(), now))
                 .map_or(Decision::LookUp(expected), Decision::Relay);
         }
-        if shape.offered_at.is_some_and(|it| now < it + OFFER_INTERVAL) {
+        if !shape.may_offer(now) {
             return Decision::Relay(Outcome::Unmatched);
         }
         let is_first = shape.offered_at.replace(now).is_none();
@@ -251,7 +262,7 @@ impl Shared {
         now: Duration,
     ) {
         if outcome == Outcome::Hit {
-            self.pause = Duration::ZERO;
+            (self.pause, self.offers_until) = (Duration::ZERO, now + OFFER_INTERVAL);
         }
         self.shape(read).route.record(key, outcome, skip, now);
     }

@@ -48,6 +48,10 @@ impl Relay {
         let after = ShortCheck::parse(row, self.session.timeline.as_deref());
         match after.zip(self.session.settings.as_ref()) {
             Some((after, (_, settings))) if is_allowed && !self.tracker.may_have_changed => {
+                if held.is_sample {
+                    let time = context.now.saturating_sub(held.sent_at);
+                    context.shared.lock().short_checks.add(time);
+                }
                 self.look_up(held, replies, after, settings.clone(), context)
             }
             _ => {
@@ -164,13 +168,6 @@ impl Relay {
                 .flatten()
                 .fold(held.expected.max_wait, Duration::min),
         };
-        if held.is_sample {
-            context
-                .shared
-                .lock()
-                .checks
-                .add(context.now.saturating_sub(held.sent_at));
-        }
         let kept = context.is_verifying.then(|| Box::new(lookup.clone()));
         self.actions.push(Action::LookUp(lookup));
         Next::Wait(Phase::Result {
