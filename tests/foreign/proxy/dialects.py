@@ -88,3 +88,16 @@ def generated_sql_has_one_shape(site):
     count = len(learning(site)["learned"])
     site.compare([joined(), joined(), listed(5), listed(50), long], served=5)
     assert len(learning(site)["learned"]) == count
+
+
+@scenario
+def a_new_view_needs_another_setup(site):
+    site.sql("CREATE VIEW newest AS SELECT max(id) FROM items; GRANT SELECT ON newest TO app")
+    with site.connect() as wire:
+
+        def has_remedy():
+            statements = wire.value("SELECT * FROM newest") and site.gcache.control("group", "report", "app")
+            return "repeat `gcache setup`" in str(statements)
+
+        until("the report has the remedy", has_remedy)
+    site.sql("DROP VIEW newest")

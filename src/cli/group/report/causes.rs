@@ -133,7 +133,9 @@ pub(super) fn not_learned(
 ) -> (String, &'static str) {
     let name = name_of(sql).unwrap_or_default();
     if let Some(refusal) = offers.statements.iter().find(|it| it.name == name) {
-        let remedy = if refusal.missing_tables.is_empty() {
+        let remedy = if refusal.reason.contains("permission denied for view") {
+            "repeat `gcache setup`, which lets gcache read the views over the group's tables"
+        } else if refusal.missing_tables.is_empty() {
             "rewrite the statement, or leave it uncached; if the cause is a secret column or an immutable \
              function, you can add it to the group's statements"
         } else {
