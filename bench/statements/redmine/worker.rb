@@ -11,8 +11,8 @@ Rails.application.initialize!
 ActionController::Base.allow_forgery_protection = false
 
 class Worker
-  # Feed keys, form names and object addresses are random, and recent ages change.
-  PER_REQUEST = /\h{40}|-\h{8}"|0x\h{16}|>[^<>]*minutes?</
+  # Feed keys, form names and object addresses are random. Recent ages change, and each visit reorders a menu.
+  PER_REQUEST = /\h{40}|-\h{8}"|0x\h{16}|>[^<>]*minutes?<|<strong>Recently used.*?(?=<strong>)/
 
   attr_reader :sql_seconds
 
