@@ -26,7 +26,10 @@ SELECT
   ARRAY(SELECT oid FROM functions),
   ARRAY(
     SELECT oid FROM pg_catalog.pg_namespace WHERE (nspname = ANY ($1) OR nspname = ANY ($2)) AND oid = ANY (ARRAY(
-      SELECT relnamespace FROM pg_catalog.pg_class WHERE oid = ANY (oids) UNION SELECT pronamespace FROM functions))),
+      SELECT relnamespace FROM pg_catalog.pg_class WHERE oid = ANY (oids) UNION SELECT pronamespace FROM functions
+      UNION SELECT typnamespace FROM pg_catalog.pg_type WHERE typname = ANY ($1)
+      UNION SELECT collnamespace FROM pg_catalog.pg_collation WHERE collname = ANY ($1)
+      UNION SELECT oprnamespace FROM pg_catalog.pg_operator WHERE oprname = ANY ($1)))),
   ARRAY(
     SELECT t.oid FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid = t.typsend::pg_catalog.oid
     WHERE t.oid = ANY ($3::pg_catalog.oid[]) AND (t.typtype = 'e' OR t.typtype = 'b' AND p.prosrc = 'textsend')),

@@ -13,6 +13,7 @@ INSERT INTO items SELECT n, n % 3, 'item ' || n, 'note ' || n, '2025-01-01 UTC':
 CREATE TABLE other.items AS SELECT id, shelf, 'other' AS name FROM items;
 CREATE TABLE hidden.staff (id int PRIMARY KEY, name text);
 INSERT INTO hidden.staff VALUES (1, 'private');
+CREATE COLLATION hidden.bytes FROM "C";
 CREATE TABLE pay (id int PRIMARY KEY, amount int);
 INSERT INTO pay VALUES (1, 4711);
 CREATE TABLE counters (id int PRIMARY KEY, n int);
