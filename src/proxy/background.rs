@@ -128,7 +128,8 @@ pub(super) async fn offer(worker: Arc<Worker>, read: Arc<Read>, lookup: Lookup, 
             return;
         };
         if reply.status.is_some() {
-            worker.state.shared.lock().shape(&read).is_matched = true;
+            let now = worker.state.context().now;
+            worker.state.shared.lock().shape(&read).set_matched(now);
             return;
         }
         if attempt > 0 {

@@ -185,6 +185,8 @@ pub(super) struct Replies {
     pub(super) has_savepoint: bool,
     /// Whether the read's analysis has raised a notice, which a hit would omit.
     pub(super) has_notice: bool,
+    /// Whether the server has reported a setting, which may have changed after the check.
+    pub(super) has_new_parameter: bool,
     /// False if an earlier request of the client's has failed, so that the server has skipped these.
     pub(super) has_any: bool,
 }

@@ -345,7 +345,9 @@ impl Relay {
             }
         };
         let effect = match &read {
-            Some(read) if context.shared.lock().shape(read).is_matched => Effect::None,
+            Some(read) if outcome != Outcome::Write => {
+                context.shared.lock().shape(read).effect(context.now)
+            }
             _ if is_begin => Effect::Begin,
             _ => Effect::Unknown,
         };

@@ -13,6 +13,7 @@ use super::presumed::PresumedShapes;
 use super::queries::Objects;
 use super::route::{Price, Route, Samples};
 use super::statement::Read;
+use super::tracker::Effect;
 use crate::statements::learning::literals::reported_sql;
 use crate::statements::usage::{OTHER, Outcome, Outcomes, Tally};
 
@@ -42,6 +43,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(8);
 /// The interval between offers of a statement that gcache does not have.
 pub(super) const OFFER_INTERVAL: Duration = Duration::from_secs(8);
 
+/// How long a match vouches for the reads of its shape that are relayed.
+const HARMLESS_FOR: Duration = Duration::from_secs(30);
+
 /// Where a read goes.
 #[derive(Debug)]
 pub(super) enum Decision {
@@ -70,7 +74,9 @@ pub(super) struct ShapeState {
     pub(super) route: Route,
     /// Without values.
     pub(super) sql: String,
-    pub(super) is_matched: bool,
+    is_matched: bool,
+    /// Until when a match shows that its reads have no effects. DDL can give a view or policy some.
+    harmless_until: Duration,
     offered_at: Option<Duration>,
     pub(super) paused_until: Duration,
     pub(super) has_logged_mismatch: bool,
@@ -79,6 +85,19 @@ pub(super) struct ShapeState {
 }
 
 impl ShapeState {
+    /// gcache has the statement.
+    pub(super) fn set_matched(&mut self, now: Duration) {
+        (self.is_matched, self.harmless_until) = (true, now + HARMLESS_FOR);
+    }
+
+    pub(super) fn effect(&self, now: Duration) -> Effect {
+        if now < self.harmless_until {
+            Effect::None
+        } else {
+            Effect::Unknown
+        }
+    }
+
     fn may_offer(&self, now: Duration) -> bool {
         self.offered_at.is_none_or(|it| now >= it + OFFER_INTERVAL)
     }
@@ -150,9 +169,10 @@ impl Shared {
     }
 
     fn forget_objects(&mut self) {
-        self.shapes
-            .values_mut()
-            .for_each(|it| it.permissions.clear());
+        for shape in self.shapes.values_mut() {
+            shape.permissions.clear();
+            shape.harmless_until = Duration::ZERO;
+        }
     }
 
     /// Returns whether the functions have changed, so that the known objects lack some.
@@ -224,8 +244,13 @@ impl Shared {
         let has_hits = now < self.offers_until;
         let shape = self.shape(read);
         // Until gcache has matched it, a cheap read causes a full check for the next lookup on its connection.
-        let is_offered =
-            has_hits && shape.route.is_frequent() && !shape.is_matched && shape.may_offer(now);
+        let is_offered = has_hits
+            && shape.route.is_frequent()
+            && shape.effect(now) != Effect::None
+            && shape.may_offer(now);
+        if is_offered && shape.is_matched {
+            shape.offered_at = Some(now);
+        }
         is_offered || shape.route.pays(price)
     }
 
@@ -264,7 +289,14 @@ impl Shared {
         if outcome == Outcome::Hit {
             (self.pause, self.offers_until) = (Duration::ZERO, now + OFFER_INTERVAL);
         }
-        self.shape(read).route.record(key, outcome, skip, now);
+        let shape = self.shape(read);
+        if matches!(
+            outcome,
+            Outcome::Hit | Outcome::Miss | Outcome::Invalidated | Outcome::Declined
+        ) {
+            shape.set_matched(now);
+        }
+        shape.route.record(key, outcome, skip, now);
     }
 
     pub(super) fn record_hit_time(&mut self, read: &Read, time: Duration) {

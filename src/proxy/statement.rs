@@ -29,7 +29,7 @@ pub(super) enum Statement {
     Begin,
     /// `DEALLOCATE` of one name.
     Deallocate(Box<[u8]>),
-    /// With the name, if it creates a table.
+    /// With the name, if it creates a table that outlasts the transaction.
     CreateTemporary(Option<Box<str>>),
     /// `DROP TABLE` of one name without a schema.
     DropTable(Box<str>),
@@ -113,7 +113,9 @@ impl Statement {
                     .take(2)
                     .any(|it| it.is_any(&["temp", "temporary"]))
                 {
-                    Self::CreateTemporary(table_name(&words[1..]).map(|(name, _)| name))
+                    let lasting = table_name(&words[1..])
+                        .filter(|(_, rest)| !rest.iter().any(|it| it.is("drop")));
+                    Self::CreateTemporary(lasting.map(|(name, _)| name))
                 } else {
                     Self::Other
                 }
@@ -269,6 +271,10 @@ mod tests {
             ),
             ("CREATE TEMP VIEW t AS TABLE u", "CreateTemporary(None)"),
             ("DROP TABLE IF EXISTS T;", r#"DropTable("t")"#),
+            (
+                "CREATE TEMP TABLE t () ON COMMIT DROP",
+                "CreateTemporary(None)",
+            ),
             ("DROP TABLE t, u", "Other"),
             ("DROP TABLE t.u", "Other"),
         ] {

@@ -187,7 +187,10 @@ impl Tracker {
                 _ => {}
             }
         }
-        self.statements.get(name)
+        // An earlier pending request may have replaced it.
+        self.statements
+            .get(name)
+            .filter(|_| self.pending.len() <= MAX_PREFIX)
     }
 
     pub(super) fn forget(&mut self, name: &[u8]) {

@@ -36,12 +36,20 @@ impl Ddl {
     /// Takes the tag of a completed command. Returns whether a change has been committed.
     pub(super) fn complete(&mut self, tag: &[u8]) -> bool {
         let verb = tag.split(|it| *it == b' ').next().unwrap_or_default();
+        if matches!(verb, b"DISCARD" | b"ROLLBACK") {
+            self.forget_temporary_tables();
+        }
         let is_temporary =
             !matches!(verb, b"BEGIN" | b"START") && std::mem::take(&mut self.is_next_temporary);
         self.is_recent |= matches!(verb, b"ALTER" | b"CREATE" | b"DO" | b"DROP")
             && !is_temporary
             && !tag.ends_with(b"INDEX");
         matches!(tag, b"COMMIT" | b"PREPARE TRANSACTION") && (self.is_recent || self.is_uncommitted)
+    }
+
+    /// They may no longer exist, so their names can be those of shared tables.
+    pub(super) fn forget_temporary_tables(&mut self) {
+        self.temporary_tables.clear();
     }
 
     /// Takes a `ReadyForQuery`. Returns whether a change may have been committed.

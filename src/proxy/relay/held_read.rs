@@ -33,6 +33,9 @@ const TOKEN_RETRY: Duration = Duration::from_mins(10);
 
 const QUERY_CANCELED: &str = "57014";
 
+/// A lock timeout and a deadlock.
+const LOCK_ERRORS: [&[u8]; 2] = [b"55P03", b"40P01"];
+
 /// What the checks of one connection have found.
 #[derive(Default)]
 pub(super) struct Session {
@@ -215,8 +218,8 @@ impl Relay {
             }
             Next::Release(outcome) => {
                 self.start_timer(Some(Arc::clone(&held.read)), outcome, context);
-                // A failed check can mean that the text has other objects here than in gcache.
-                self.bound = if outcome == Outcome::Declined {
+                let is_declined = outcome == Outcome::Declined;
+                self.bound = if is_declined {
                     Effect::None
                 } else {
                     Effect::Unknown
@@ -302,8 +305,8 @@ impl Relay {
         let has_check = [Purpose::Check, Purpose::ShortCheck]
             .iter()
             .any(|it| replies.row(*it).is_some());
-        if matches!(held.phase, Phase::Check) && !has_check {
-            // The server may have skipped a `Parse`.
+        if matches!(held.phase, Phase::Check) && (!has_check || replies.has_notice) {
+            // The server may have skipped a `Parse`, and a twin would not repeat its notice.
             self.session.slots = Slots::default();
             self.session
                 .check
@@ -364,6 +367,7 @@ impl Relay {
             self.tracker.status == FAILED,
         );
         if purpose == Purpose::Describe
+            || purpose == Purpose::DescribeTwin && LOCK_ERRORS.contains(&code)
             || code == QUERY_CANCELED.as_bytes()
             || is_aborted && !has_savepoint
         {

@@ -137,6 +137,7 @@ impl Relay {
             b'C' => self.observe_command(Reader(body).string().unwrap_or_default(), context),
             b'E' => {
                 self.comparison = None;
+                self.ddl.forget_temporary_tables();
                 self.timer.iter_mut().for_each(|it| it.is_sample = false);
             }
             b'K' => {
@@ -145,6 +146,9 @@ impl Relay {
             }
             b'S' => {
                 self.tracker.may_have_changed = true;
+                self.held
+                    .iter_mut()
+                    .for_each(|it| it.replies.has_new_parameter = true);
                 if Reader(body)
                     .string()
                     .is_some_and(|it| PARSER_SETTINGS.contains(&it))

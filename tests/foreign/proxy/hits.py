@@ -208,7 +208,7 @@ def only_committed_ddl_on_shared_objects_pauses_lookups(site):
             assert not is_paused(), steps
         for steps in [
             ["BEGIN", "CREATE TABLE own ()", "SAVEPOINT a", "ROLLBACK TO a", "COMMIT"],
-            ["DROP TABLE own"],
+            ["BEGIN", "CREATE TEMP TABLE own ()", "ROLLBACK", "DROP TABLE own"],
             ["CREATE TEMP TABLE own AS SELECT 1; CREATE TABLE kept ()"],
         ]:
             site.warm(NAME, proxy=proxy)

@@ -5,7 +5,7 @@ import threading
 from testkit import until
 
 from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, is_hit, scenario
-from .wire import SYNC, Wire, bind, error_code, execute, extended, parse, rows
+from .wire import SYNC, Wire, bind, close, describe, error_code, execute, extended, parse, rows
 
 THIRD = "SELECT id::float8 / 3 FROM items WHERE id = 1"
 EVERYTHING = "SELECT * FROM reshaped WHERE id = 1"
@@ -15,7 +15,7 @@ def settle(site, wire, step):
     """Waits until the step is a hit with a short check."""
     backend = f"SELECT 1 FROM pg_stat_activity WHERE pid = {wire.pid}"
     is_short = f"{backend} AND query ~ 'AND pg_catalog.has_table_privilege'"
-    until("a hit has a short check", lambda: is_hit(site.proxy, wire, step) and site.sql(is_short))
+    until(f"a hit of {step} has a short check", lambda: is_hit(site.proxy, wire, step) and site.sql(is_short))
 
 
 @scenario
@@ -123,3 +123,45 @@ def a_connection_keeps_few_statements(site):
         for read in reads * 3:
             assert not error_code(replies := wire.run(read)) and replies == direct.run(read)
         assert 100 < int(wire.value("SELECT count(*) FROM pg_prepared_statements")) <= 1 + 2 * 64
+
+
+@scenario
+def a_twin_accepts_no_invalid_literal(site):
+    for template, valid, *others in [
+        ("SELECT id FROM items WHERE name = {}", "'1'", "1", "1.5", "$1", "'a'::int"),
+        ("SELECT note FROM items WHERE shelf = {} AND id = 1", "1", "'1.0'", "1.0", "'1'", "99999999999", "''", "$1"),
+        ("SELECT id FROM items WHERE at > {} ORDER BY 1", "'2025-02-01'", "'2025-02-30'", "20250201"),
+        ("SELECT shelf FROM items WHERE id IN ({}) ORDER BY 1", "1, 2", "1, 'x'", "1, 2.5", "'1', '2.5'"),
+    ]:
+        with site.connect() as wire, site.direct() as direct:
+            for other in others:
+                settle(site, wire, template.format(valid))
+                assert wire.run(template.format(other)) == direct.run(template.format(other)), (template, other)
+
+
+@scenario
+def a_twin_hides_no_notice_or_missing_privilege(site):
+    long = f"SELECT note AS {'n' * 70} FROM items WHERE id = 1"
+    typed = "SELECT id FROM items WHERE id = 1 AND name COLLATE hidden.bytes > 'a'"
+    site.sql("REVOKE USAGE ON SCHEMA hidden FROM guest")
+    site.warm(extended(long), typed)
+    with site.connect() as wire, site.direct() as direct:
+        settle(site, wire, NAME)
+        for _ in range(40):
+            assert wire.run(long) == direct.run(long)
+            site.sleep(0.02)
+        settle(site, wire, typed)
+        for step in "SET ROLE guest", NAME, typed:
+            assert wire.run(step) == direct.run(step), step
+
+
+@scenario
+def a_long_pipeline_can_replace_a_statement(site):
+    run = {name: [bind(name=name), describe(), execute()] for name in "ab"}
+    site.warm(COUNTER, NAME)
+    with site.connect() as wire:
+        wire.run([parse(NAME, "a"), parse(NAME, "b"), SYNC])
+        settle(site, wire, COUNTER)
+        assert wire.run("BEGIN") and wire.value(COUNTER) == "0"
+        wire.run([close("S", "a"), parse("SELECT count_up()", "a"), *run["b"] * 6, *run["a"], SYNC])
+        assert wire.value(COUNTER) == "1"

@@ -85,7 +85,7 @@ impl Relay {
         (session.failed_checks, session.checked_at) = (0, held.sent_at);
         session.timeline = check.timeline.map(str::to_owned);
         check.role.clone_into(&mut session.role);
-        self.tracker.may_have_changed = false;
+        self.tracker.may_have_changed = replies.has_new_parameter;
         // SQL has reused these names.
         check
             .prepared
