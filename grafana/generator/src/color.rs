@@ -53,7 +53,7 @@ const FAILURE_METRICS: [&str; 12] = [
 ];
 
 /// Colors of series that are not failures.
-const COLORS: [(&str, &str); 52] = [
+const COLORS: [(&str, &str); 53] = [
     ("2xx", "green"),
     ("3xx", "blue"),
     ("4xx", "#8e8e8e"),
@@ -88,6 +88,7 @@ const COLORS: [(&str, &str); 52] = [
     ("negative-hit", "light-green"),
     ("not-owner", "#a6a6a6"),
     ("ok", "super-light-green"),
+    ("other reads", "purple"),
     ("peek", "super-light-blue"),
     ("primary", "orange"),
     ("raced", "yellow"),
