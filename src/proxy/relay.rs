@@ -384,7 +384,9 @@ impl Relay {
         if let Decision::Relay(outcome) = decision {
             return Some(outcome);
         }
-        let Some(batch) = Batch::new(bytes).filter(|_| self.accepts_server_input()) else {
+        // The server rejects a wrong count before it replaces the unnamed portal, which a check would have done.
+        let batch = Batch::new(bytes).filter(|it| it.argument_count() == read.parameter_count());
+        let Some(batch) = batch.filter(|_| self.accepts_server_input()) else {
             return Some(Outcome::Arguments);
         };
         if let Decision::LookUp(expected) = decision {

@@ -164,6 +164,18 @@ impl Read {
         self.typed.as_deref().unwrap_or(&self.sql)
     }
 
+    /// The number of values that a `Bind` must have.
+    pub(super) fn parameter_count(&self) -> usize {
+        let tokens = if self.sql.contains('$') {
+            tokenize(&self.sql)
+        } else {
+            Vec::new()
+        };
+        let parameters = tokens.iter().filter(|it| it.kind == Kind::Parameter);
+        let numbers = parameters.filter_map(|it| it.text[1..].parse().ok());
+        numbers.fold(self.types.len(), usize::max)
+    }
+
     pub(super) fn parsed_at(&self) -> Duration {
         Duration::from_millis(self.parsed_at_ms.load(Ordering::Relaxed))
     }
