@@ -4,7 +4,7 @@ from random import Random
 from struct import pack
 
 from .site import SERVED, scenario
-from .wire import FLUSH, SYNC, bind, close, describe, execute, extended, parse, query
+from .wire import FLUSH, SYNC, bind, close, describe, error_code, execute, extended, parse, query
 
 SEQUENCES_PER_CONNECTION = 10
 READS = [
@@ -87,8 +87,17 @@ class Generator(Random):
                 name = self.name()
                 steps += [[self.parse(name), describe("S", name), FLUSH], [self.bind(name), execute(), SYNC]]
             else:
-                steps.append(self.batch() + (self.batch() if kind < 0.2 else []))
+                first, second = self.batch(), self.batch() if kind < 0.2 else []
+                steps.append(first + [close("P")] * (first[0][0] == "Q" and second[-1:] == [SYNC]) + second)
         return steps + RESET
+
+
+def run(wire, step):
+    """Closes the portal of a failed simple query, because executing that can crash PostgreSQL."""
+    replies = wire.run(step)
+    if error_code(replies) and any(isinstance(it, tuple) and it[0] == "Q" for it in step):
+        wire.run([close("P"), SYNC])
+    return replies
 
 
 @scenario
@@ -100,7 +109,7 @@ def random_sequences_get_the_same_replies(site):
         with site.direct() as direct, site.connect() as proxied:
             for number in range(first, first + SEQUENCES_PER_CONNECTION):
                 steps = Generator(f"{options.seed} {number}").sequence()
-                expected, actual = ([wire.run(it) for it in steps] for wire in (direct, proxied))
+                expected, actual = ([run(wire, it) for it in steps] for wire in (direct, proxied))
                 for index, (wanted, replies) in enumerate(zip(expected, actual, strict=True)):
                     assert replies == wanted, "\n".join(map(str, [number, *steps[: index + 1], replies, wanted]))
     outcomes = site.proxy.outcomes() - before
