@@ -88,16 +88,19 @@ impl Sender<'_> {
         }
     }
 
+    /// A simple query does this even in an aborted transaction.
+    pub(super) fn close_unnamed(&mut self) {
+        self.close(STATEMENT, b"");
+    }
+
     /// Like [`Self::describe_read`] for a simple query, whose text stays prepared as `twin`.
     pub(super) fn prepare_twin(&mut self, read: &Read, twin: &str) {
-        self.close(STATEMENT, b"");
         self.prepare(Purpose::Describe, twin, &read.sql);
         self.describe(Purpose::Describe, twin.as_bytes());
     }
 
     /// Takes the locks of a simple query, and fails unless its description is still that of `twin`.
     pub(super) fn describe_twin(&mut self, twin: &str) {
-        self.close(STATEMENT, b"");
         self.describe(Purpose::DescribeTwin, twin.as_bytes());
     }
 

@@ -190,6 +190,9 @@ impl Relay {
     }
 
     pub(super) fn hold(&mut self, mut held: HeldRead, context: Context<'_>) {
+        if held.batch.statement.is_none() {
+            self.sender().close_unnamed();
+        }
         let next = if self.session.identified == Some(held.expected.id) {
             self.send_check(&mut held, context)
         } else {

@@ -32,6 +32,7 @@ def a_hit_replaces_the_unnamed_statement_and_portal(site):
     site.compare([write, NAME, again, COUNTER], served=1)
     site.compare(["BEGIN", [parse("SELECT count_up()"), bind(), SYNC], NAME, [execute(), SYNC]], served=1)
     site.compare([NAME, [parse("BEGIN"), bind(), execute(), parse(NAME), bind(1), execute(), SYNC], [describe(), SYNC]])
+    site.compare([[parse("BEGIN"), bind(), execute(), bind(1), execute(), SYNC, query(NAME)], [bind(1), SYNC]])
 
 
 @scenario
