@@ -16,6 +16,8 @@ HERE = Path(__file__).parent
 USERS, PROJECTS, ISSUES = 40, 10, 20_000
 # Requests of each kind per hundred.
 MIX = {"issue": 48, "issues": 21, "project": 9, "mine": 6, "projects": 4, "home": 3, "roadmap": 4, "note": 5}
+# Redmine's own bundle has a driver only if the machine's installation has a database.
+GEMFILE = 'eval_gemfile "/usr/share/redmine/Gemfile"\ngem "pg" unless dependencies.map(&:name).include?("pg")\n'
 # The newest are the most popular.
 POPULAR_ISSUES = Zipf(range(ISSUES, ISSUES - 2000, -1))
 
@@ -26,6 +28,9 @@ class RedmineServer:
     def __init__(self, supervisor: Supervisor, setup: Setup) -> None:
         url = f"postgres://app:gcache@{HOST}:{setup.database_port}/postgres?sslmode=disable&gssencmode=disable"
         env = {"DATABASE_URL": url, "RAILS_ENV": "production", "SECRET_KEY_BASE": "benchmark" * 8}
+        gemfile = supervisor.directory / "Gemfile"
+        gemfile.write_text(GEMFILE)
+        env["BUNDLE_GEMFILE"] = str(gemfile)
         pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         command = "ruby", "-W0", "-C/usr/share/redmine", HERE / "worker.rb"
         self.workers = [supervisor.spawn(*command, env=env, **pipes) for _ in range(setup.clients)]
