@@ -242,7 +242,8 @@ impl Access {
     }
 }
 
-/// A check of only what another session can change: one shape's relations and privileges, and the WAL position.
+/// A check of only what another session can change: one shape's relations and privileges, and the WAL position. That
+/// includes this session's transaction ID, because a replaced view or a new policy can make a matched read write.
 pub(super) struct ShortCheck;
 
 impl ShortCheck {
@@ -252,7 +253,8 @@ impl ShortCheck {
 
     pub(super) fn query(objects: &Objects, has_token: bool) -> String {
         format!(
-            "SELECT '{}'::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, {}{}",
+            "SELECT '{}'::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, \
+             pg_catalog.pg_current_xact_id_if_assigned() IS NULL AND {}{}",
             objects.arguments[0],
             objects.condition.as_deref().unwrap_or("false"),
             if has_token {

@@ -39,6 +39,7 @@ CREATE VIEW shelves AS SELECT shelf, count(*) AS items, max(name) AS last FROM i
 CREATE VIEW large_shelves AS SELECT * FROM shelves WHERE items > 1;
 CREATE VIEW payslips WITH (security_invoker) AS SELECT * FROM pay;
 CREATE VIEW logins AS SELECT id, password AS word FROM users;
+CREATE VIEW redefined AS SELECT id, amount AS n FROM pay;
 CREATE VIEW rounded AS SELECT set_config('extra_float_digits', '0', false) AS digits;
 CREATE FUNCTION count_up() RETURNS int LANGUAGE sql AS 'UPDATE public.counters SET n = n + 1 WHERE id = 1 RETURNING n';
 CREATE FUNCTION use_other() RETURNS text LANGUAGE sql AS $$SELECT set_config('search_path', 'other', false)$$;

@@ -62,6 +62,24 @@ def the_connections_own_changes_are_noticed(site):
 
 
 @scenario
+def a_write_by_a_replaced_view_is_noticed(site):
+    read, define = "SELECT n FROM redefined WHERE id = 1", "CREATE OR REPLACE VIEW redefined AS SELECT id, {} FROM pay"
+    site.warm(extended(read))
+    with site.connect() as wire:
+        settle(site, wire, COUNTER)
+        wire.run("BEGIN")
+        settle(site, wire, COUNTER)
+        site.sql(define.format("count_up() AS n"))
+        try:
+            # A pipeline is relayed.
+            assert rows(wire.run([*extended(read)[:-1], *extended(read)])) == [[b"1"], [b"2"]]
+            assert wire.value(COUNTER) == "2"
+        finally:
+            wire.run("ROLLBACK")
+            site.sql(define.format("amount AS n"))
+
+
+@scenario
 def a_snapshot_is_kept_after_short_checks(site):
     with site.connect() as wire:
         settle(site, wire, COUNTER)
