@@ -391,3 +391,17 @@ impl Usage {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_relayed_read_is_harmless_only_after_a_recent_match() {
+        let (mut shape, now) = (ShapeState::default(), Duration::from_secs(5));
+        assert_eq!(shape.effect(now), Effect::Unknown);
+        shape.set_matched(now);
+        assert_eq!(shape.effect(now + HARMLESS_FOR / 2), Effect::None);
+        assert_eq!(shape.effect(now + HARMLESS_FOR), Effect::Unknown);
+    }
+}

@@ -106,6 +106,7 @@ def only_reads_that_are_slower_than_a_hit_are_looked_up(site):
     cheap, slow = "SELECT shelf AS cheap FROM items WHERE id = 1", SLOW.format(100)
     with site.own_proxy("--timeout=20s") as proxy, Wire(proxy.port) as wire:
         until("the slow read is a hit", lambda: is_hit(proxy, wire, slow))
+        assert not proxy.outcomes()["direct"]
 
         def is_relayed():
             before = proxy.outcomes()
