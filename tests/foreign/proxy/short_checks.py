@@ -68,7 +68,7 @@ def a_write_by_a_replaced_view_is_noticed(site):
     with site.connect() as wire:
         settle(site, wire, COUNTER)
         wire.run("BEGIN")
-        settle(site, wire, COUNTER)
+        until("the transaction has had its full check", lambda: is_hit(site.proxy, wire, COUNTER))
         site.sql(define.format("count_up() AS n"))
         try:
             # A pipeline is relayed.
