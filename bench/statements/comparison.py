@@ -44,6 +44,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
     saved, counters = saving(baseline), result.hook_counters
     reads = max(1, sum(counters.get(counter, 0) for counter in ("hits", "misses", "uncached")))
     has_ceiling = "ceiling" in results and side.cache and not side.is_prepared and side.hook_mode == "serve"
+    client = "Hook's or proxy's" if any(SIDES[it].is_unhooked for it in results) else "Hook's"
     limit = ceiling(results["ceiling"]) if has_ceiling else None
     shares = {
         "Saved": saved,
@@ -66,7 +67,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         **{row: "" if share is None else f"{share:.0%}" for row, share in shares.items()},
         **{row: f"{figure:.1f}" if figure else "" for row, figure in figures.items()},
         **{
-            f"Hook's `{counter}`": f"{counters[counter] / count:.2f}" if counters else ""
+            f"{client} `{counter}`": f"{counters[counter] / count:.2f}" if counters else ""
             for counter in ("hits", "misses", "uncached", "errors")
         },
         **{row: f"{counters[key] / reads:.1%}" if key in counters else "" for key, row in IDENTICAL.items()},
