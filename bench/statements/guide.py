@@ -21,9 +21,9 @@ def hook_options(gcache: Gcache, mode: str) -> dict[str, object]:
     return {"mode": mode, "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
 
 
-def start_proxy(supervisor: Supervisor, gcache: Gcache, network: Network) -> Proxy:
+def start_proxy(supervisor: Supervisor, gcache: Gcache, network: Network, *flags: str) -> Proxy:
     upstream = f"postgres://{HOST}:{network.database_port}"
-    return Proxy(supervisor, gcache, upstream, f"--token-file={GROUP}.token", group=GROUP).wait_ready()
+    return Proxy(supervisor, gcache, upstream, f"--token-file={GROUP}.token", *flags, group=GROUP).wait_ready()
 
 
 def proxy_counters(proxy: Proxy) -> dict[str, float]:

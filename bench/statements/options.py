@@ -17,6 +17,7 @@ class Side(NamedTuple):
     learns: bool = False
     # Whether the application has no hook. Django then uses psycopg2.
     is_unhooked: bool = False
+    proxy_flags: tuple[str, ...] = ()
 
     @property
     def has_gcache(self) -> bool:
@@ -40,6 +41,9 @@ SIDES = {
     "psycopg2": Side("No cache, psycopg2", is_unhooked=True),
     "pgpool": Side("Pgpool-II", "pgpool", is_unhooked=True),
     "proxy": Side("Proxy", "serve", learns=True, is_unhooked=True),
+    "proxy-all": Side(
+        "Proxy, `--threshold 0s`", "serve", learns=True, is_unhooked=True, proxy_flags=("--threshold=0s",)
+    ),
     "proxy-cluster": Side("Proxy, three nodes", "cluster", learns=True, is_unhooked=True),
 }
 DEFAULT_SIDES = ",".join(name for name, side in SIDES.items() if not side.is_unhooked)

@@ -145,7 +145,7 @@ def run(
             processes = guide.start(supervisor, options.gcache, database, network, recording, side.cache == "cluster")
             gcache, cache_pids = processes[0], [it.process.pid for it in processes]
             if side.is_unhooked:
-                own = guide.start_proxy(supervisor, gcache, network)
+                own = guide.start_proxy(supervisor, gcache, network, *side.proxy_flags)
                 setup, proxy_pid = replace(plain, database_port=own.port), own.process.pid
                 read_counters = partial(guide.proxy_counters, own)
             else:
