@@ -18,6 +18,7 @@ pub mod reader;
 pub(crate) mod row_log;
 pub(crate) mod rules;
 mod snapshot;
+pub(crate) mod tags;
 pub mod takeover;
 
 pub use self::barrier::{Barrier, GroupStart, PartitionSet};
@@ -27,8 +28,8 @@ pub use self::event::{Event, Work};
 pub use self::position::{After, Lsn, Position, PositionError};
 pub use self::read_plan::{Read, ReadPlan};
 pub use self::snapshot::Snapshot;
-use crate::entry_key::EntryKind;
-use crate::ids::Millis;
+use crate::entry_key::{EntryKind, dependency_prefix};
+use crate::ids::{GroupId, Millis};
 
 // Released names.
 #[cfg(feature = "simulation")]

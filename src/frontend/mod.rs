@@ -16,6 +16,7 @@ mod route;
 mod seeds;
 mod startup;
 mod statement_costs;
+mod syncs;
 mod topology_watcher;
 mod usage;
 
@@ -208,8 +209,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         (cores.clone(), stages.pipelines.clone()),
     );
     let isolation = Isolation::start(routings.last(), caller.clone(), &shutdown);
-    let seeds = watcher.as_ref().map(TopologyWatcher::seeds);
-    start_watcher(watcher, routings.last(), &shutdown);
+    let seeds = watcher.map(|it| start_watcher(it, routings.last(), &shutdown));
     let tracer = Tracer::spawn(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
     let probe = |seeds| {
@@ -233,6 +233,7 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
         isolations,
         router,
         guard: Arc::new(request::Guard::new(entrance.access, &registry, &shutdown)),
+        syncs: Arc::new(syncs::Syncs::new(caller.clone())),
         reports: usage::Reports::start(routings.last(), caller, &shutdown),
         tracer: &tracer,
         ready: ready_for_clients,
@@ -250,13 +251,13 @@ pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Fronten
 }
 
 fn start_watcher(
-    watcher: Option<TopologyWatcher>,
+    watcher: TopologyWatcher,
     routing: watch::Receiver<Arc<nodes::Routing>>,
     shutdown: &Shutdown,
-) {
-    if let Some(watcher) = watcher {
-        shutdown.spawn_critical("topology watcher", watcher.run(routing, shutdown.clone()));
-    }
+) -> Seeds {
+    let seeds = watcher.seeds();
+    shutdown.spawn_critical("topology watcher", watcher.run(routing, shutdown.clone()));
+    seeds
 }
 
 /// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.

@@ -37,8 +37,8 @@ pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near_cache::LocalReads;
 use self::near_cache::{FillMode, near_cache_key};
-pub(super) use self::statements::Access;
 use self::statements::StatementMetrics;
+pub(super) use self::statements::{Access, local};
 use super::gate::{Gate, WhenFull};
 use super::isolation::Isolation;
 use super::nodes::Routing;
@@ -115,7 +115,7 @@ struct Metrics {
 /// Routes calls. Shared by all requests of one core; its limits apply to the whole frontend.
 #[derive(Clone)]
 pub(super) struct Router {
-    routing: watch::Receiver<Arc<Routing>>,
+    pub(super) routing: watch::Receiver<Arc<Routing>>,
     isolation: Isolation,
     budget: Arc<RetryBudget>,
     gate: Arc<Gate>,

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::changes::distrust::{Distrust, Mismatches};
+use crate::changes::tags::TagLog;
 use crate::changes::{Coverage, GroupStart, KeyScope, Lsn};
 use crate::clock::Clock;
 use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
@@ -57,6 +58,8 @@ struct TrackerState {
     recent: Mutex<VecDeque<ChangedKey>>,
     mismatches: Mutex<Mismatches>,
     records: Mutex<Records>,
+    /// That of the last term in which this node was the reader.
+    tags: Mutex<TagLog>,
     /// Closed unless this node is the reader.
     row_requests: Mutex<mpsc::Sender<RowRequest>>,
 }
@@ -89,6 +92,7 @@ impl ChangeTracker {
             recent: Mutex::default(),
             mismatches: Mutex::default(),
             records: Mutex::default(),
+            tags: Mutex::default(),
             row_requests: Mutex::new(mpsc::channel(1).0),
         }))
     }
@@ -101,6 +105,11 @@ impl ChangeTracker {
     /// Locks the records of the results that can be revalidated.
     pub(super) fn records(&self) -> MutexGuard<'_, Records> {
         self.0.records.lock()
+    }
+
+    /// Locks the tags of the commits that this node has decoded as the reader.
+    pub(super) fn tags(&self) -> MutexGuard<'_, TagLog> {
+        self.0.tags.lock()
     }
 
     /// Schedules a barrier request as soon as possible, and returns its number. The request is sent after this call,

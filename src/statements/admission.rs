@@ -42,6 +42,11 @@ impl Admissions {
         self.statements.get(name)
     }
 
+    /// The IDs of the statements.
+    pub(crate) fn statement_ids(&self) -> impl Iterator<Item = u64> {
+        self.statements.values().map(|it| it.id)
+    }
+
     /// Whether a node may serve keys with this ID.
     pub(crate) fn contains(&self, id: u64) -> bool {
         self.ids.binary_search(&id).is_ok()

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use super::derivation::Derivation;
 use super::learning::Learning;
 use super::long_requests::LongRequests;
-use super::matching::{ShapeIndex, TextRead};
+use super::matching::{ShapeIndex, Source, TextRead};
 use crate::sql_lexer::{Kind, tokenize};
 
 /// The command version that introduces statement groups.
@@ -118,6 +118,15 @@ impl Statements {
     /// Returns the key, as in a read by name, whose result equals that of `read`.
     pub(crate) fn key_of(&self, derivation: &Derivation, read: TextRead<'_>) -> Option<String> {
         self.index().key_of(derivation, read)
+    }
+
+    /// Where `read` has each parameter of the statement that it matches. `None` if only some values would match.
+    pub(crate) fn sources_of(
+        &self,
+        derivation: &Derivation,
+        read: TextRead<'_>,
+    ) -> Option<Vec<Source>> {
+        self.index().sources_of(derivation, read)
     }
 
     /// The name of a statement that `sql` matches with some values.

@@ -28,6 +28,14 @@ pub(crate) struct TextRead<'a> {
     pub(crate) interval_style: Option<IntervalStyle>,
 }
 
+/// The values of a client's SQL that make up one parameter of a listed statement.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Source {
+    pub(super) values: Vec<Value>,
+    /// Whether they are the elements of an `IN` list, whose parameter is an array.
+    pub(super) is_list: bool,
+}
+
 /// The names and holes of a group's statements, by shape.
 #[derive(Debug)]
 pub(super) struct ShapeIndex {
@@ -110,6 +118,35 @@ impl ShapeIndex {
     }
 
     pub(super) fn key_of(&self, derivation: &Derivation, read: TextRead<'_>) -> Option<String> {
+        let key = self.unify(derivation, read, |name, unifier| {
+            let arguments = unifier.arguments.iter().flatten();
+            let texts = arguments.map(|it| it.text.as_deref());
+            request_key(name, read.zone, read.interval_style, texts)
+        });
+        key.filter(|it| it.len() <= MAX_LONG_REQUEST_BYTES)
+    }
+
+    pub(super) fn sources_of(
+        &self,
+        derivation: &Derivation,
+        read: TextRead<'_>,
+    ) -> Option<Vec<Source>> {
+        self.unify(derivation, read, |_, unifier| {
+            let sources = unifier.arguments.iter().flatten().map(|it| Source {
+                values: it.items.iter().map(|item| item.value.clone()).collect(),
+                is_list: it.is_list,
+            });
+            (!unifier.needs_these_values).then(|| sources.collect())
+        })?
+    }
+
+    /// Passes the name and the complete arguments of the matching statement to `finish`.
+    fn unify<T>(
+        &self,
+        derivation: &Derivation,
+        read: TextRead<'_>,
+        finish: impl Fn(&str, &Unifier<'_>) -> T,
+    ) -> Option<T> {
         let known = self.find(read.sql)?;
         let candidates = &known.candidates;
         let unify = |(name, holes): &(String, Vec<Hole>), may_convert: bool| {
@@ -125,25 +162,29 @@ impl ShapeIndex {
                 remaining_bytes: MAX_LONG_REQUEST_BYTES,
                 targets: vec![None; read.arguments.len()],
                 arguments: vec![None; derived.parameters.len()],
+                needs_these_values: false,
             };
             pairs().try_for_each(|(listed, sent)| unifier.hole(listed, sent))?;
-            let arguments = unifier
-                .arguments
-                .iter()
-                .map(|it| Some(it.as_ref()?.0.as_deref()));
-            let arguments: Vec<Option<&str>> = arguments.collect::<Option<_>>()?;
             // PostgreSQL rejects an argument that the statement does not use.
-            let is_complete = unifier.targets.iter().all(Option::is_some);
-            is_complete.then(|| request_key(name, read.zone, read.interval_style, arguments))
+            let is_complete = unifier.targets.iter().all(Option::is_some)
+                && unifier.arguments.iter().all(Option::is_some);
+            is_complete.then(|| finish(name, &unifier))
         };
         // A statement with the client's own types goes first.
         let exact = candidates
             .iter()
             .filter(|_| candidates.len() > 1)
             .find_map(|it| unify(it, false));
-        let key = exact.or_else(|| candidates.iter().find_map(|it| unify(it, true)));
-        key.filter(|it| it.len() <= MAX_LONG_REQUEST_BYTES)
+        exact.or_else(|| candidates.iter().find_map(|it| unify(it, true)))
     }
+}
+
+/// The argument of a listed parameter, and the client's values that it was made from.
+#[derive(Clone)]
+struct Assigned<'a> {
+    text: Option<String>,
+    items: &'a [Item],
+    is_list: bool,
 }
 
 /// Assigns the values of a client's text to the parameters of a listed statement. Methods return `None` on a conflict.
@@ -158,8 +199,9 @@ struct Unifier<'a> {
     remaining_bytes: usize,
     /// The listed value that each bound argument stands for.
     targets: Vec<Option<&'a Value>>,
-    /// The argument of each listed parameter, and the client's values that it was made from.
-    arguments: Vec<Option<(Option<String>, &'a [Item])>>,
+    arguments: Vec<Option<Assigned<'a>>>,
+    /// Whether the SQL could mean another statement with other arguments.
+    needs_these_values: bool,
 }
 
 impl<'a> Unifier<'a> {
@@ -174,11 +216,12 @@ impl<'a> Unifier<'a> {
                     elements.dedup();
                 }
                 self.check_list(index, is_cast || target.cast.is_some(), &elements)?;
-                self.assign(
-                    index,
-                    Some(array_literal(elements.into_iter())),
-                    &sent.items,
-                )
+                let argument = Assigned {
+                    text: Some(array_literal(elements.into_iter())),
+                    items: &sent.items,
+                    is_list: true,
+                };
+                self.assign(index, argument)
             }
             (Form::Scalar, Form::Repeat(first), [target]) => {
                 let is_same = self.holes[first].items[0].parameter() == Some(target.parameter()?);
@@ -195,7 +238,14 @@ impl<'a> Unifier<'a> {
     fn value(&mut self, target: &'a Item, item: &'a Item) -> Option<()> {
         let text = self.text(target, item)?;
         match target.parameter() {
-            Some(index) => self.assign(index, text.map(str::to_owned), std::slice::from_ref(item)),
+            Some(index) => {
+                let argument = Assigned {
+                    text: text.map(str::to_owned),
+                    items: std::slice::from_ref(item),
+                    is_list: false,
+                };
+                self.assign(index, argument)
+            }
             None => (target == item).then_some(()),
         }
     }
@@ -255,17 +305,21 @@ impl<'a> Unifier<'a> {
             }
             (_, Some(NumberType::Numeric)) => is_numeric,
             // The other side of the comparison determines its type.
-            (_, None) => text.is_none(),
+            (_, None) => {
+                self.needs_these_values = true;
+                text.is_none()
+            }
         };
         is_same.then_some(text)
     }
 
-    fn assign(&mut self, index: usize, text: Option<String>, source: &'a [Item]) -> Option<()> {
+    fn assign(&mut self, index: usize, argument: Assigned<'a>) -> Option<()> {
         let element = self.derived.parameters.get(index)?.element;
-        let Some((earlier, earlier_source)) = &self.arguments[index] else {
-            self.arguments[index] = Some((text, source));
+        let Some(earlier) = &self.arguments[index] else {
+            self.arguments[index] = Some(argument);
             return Some(());
         };
+        let (source, earlier_source) = (argument.items, earlier.items);
         // Separate values each get their own type, such as `text` and `citext`, whereas the listed parameter has one.
         let is_one_parameter = matches!((source, earlier_source), ([one], [other])
             if one.parameter().is_some() && one.value == other.value);
@@ -273,7 +327,7 @@ impl<'a> Unifier<'a> {
             |items: &[Item]| items.iter().all(|it| matches!(it.value, Value::Integer(_)));
         let has_one_meaning =
             element.is_integer() && is_integer(source) && is_integer(earlier_source);
-        (*earlier == text && (is_one_parameter || has_one_meaning)).then_some(())
+        (earlier.text == argument.text && (is_one_parameter || has_one_meaning)).then_some(())
     }
 }
 

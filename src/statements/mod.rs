@@ -22,6 +22,7 @@ mod list;
 mod long_requests;
 mod matching;
 mod outer_joins;
+pub(crate) mod recipe;
 pub(crate) mod request;
 pub(crate) mod revalidation;
 pub(crate) mod roster;

@@ -68,6 +68,7 @@ pub(super) struct Core {
     pub(super) router: Router,
     pub(super) guard: Arc<Guard>,
     pub(super) reports: Arc<super::usage::Reports>,
+    pub(super) syncs: Arc<super::syncs::Syncs>,
     pub(super) metrics: Metrics,
     pub(super) log: AccessLog,
     pub(super) tracer: Tracer,

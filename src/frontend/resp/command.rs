@@ -30,6 +30,8 @@ pub(super) enum Verb {
     Expire,
     Query,
     QueryWithStatus,
+    /// `GCACHE.SYNC`. Its only key is the cursor.
+    Sync,
 }
 
 impl Verb {
@@ -46,6 +48,7 @@ impl Verb {
             Self::Unlink => "UNLINK",
             Self::Expire => "GCACHE.EXPIRE",
             Self::Query | Self::QueryWithStatus => "GCACHE.QUERY",
+            Self::Sync => "GCACHE.SYNC",
         }
     }
 
@@ -71,7 +74,8 @@ impl Verb {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyCommand<'a> {
     pub(super) verb: Verb,
-    /// At least one, each as `group:key`. For a query: all its arguments, which [`Query`] parses.
+    /// At least one, each as `group:key`. For a query: all its arguments, which [`Query`] parses. For a sync: the
+    /// group and the cursor.
     pub(super) keys: Args<'a>,
     /// The argument of `AFTER`.
     pub(super) after: Option<&'a [u8]>,
@@ -103,6 +107,8 @@ pub(super) enum Command<'a> {
     Info,
     /// `GCACHE.SESSION` for this group.
     Session(&'a [u8]),
+    /// `GCACHE.RECIPE`, with the arguments of a query.
+    Recipe(Args<'a>),
     /// `GCACHE.REPORT`, with the group and the report.
     Report(Args<'a>),
     /// `SELECT 0` and `CLIENT SETINFO`, which have no effect.
@@ -160,6 +166,8 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         b"gcache.get" if !args.is_empty() => return get_with_status(args),
         b"gcache.query" if Query::parse(args)?.has_status => (keys(Verb::QueryWithStatus), true),
         b"gcache.query" => (keys(Verb::Query), true),
+        b"gcache.sync" => (keys(Verb::Sync), args.len() == 2),
+        b"gcache.recipe" => (Command::Recipe(args), args.len() >= 2),
         b"gcache.session" => (Command::Session(args.at(0)), args.len() == 1),
         b"gcache.report" => (Command::Report(args), args.len() == 2),
         b"hello" => return hello(args).map(Command::Hello),

@@ -1,4 +1,4 @@
-//! Executes the operations that a connection's [`Schedule`] issues. Reads are batched; each invalidation, query or
+//! Executes the operations that a connection's [`Schedule`] issues. Reads are batched; each invalidation, query, sync or
 //! traced read runs in a separate future.
 
 use std::sync::Arc;
@@ -14,9 +14,12 @@ use tokio::time::Instant;
 use super::command::Verb;
 use super::record::Recorder;
 use super::schedule::Schedule;
+use super::store::describe_sync;
+use crate::changes::tags::Cursor;
 use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{Core, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Access, Lookups, Routed};
+use crate::ids::GroupId;
 use crate::overload::permits::Permits;
 use crate::rpc::proto::Op;
 use crate::topology::model::group::CacheGroup;
@@ -30,6 +33,7 @@ const BURST_PAUSE: Duration = Duration::from_millis(10);
 enum Completion {
     Read(Result<Routed, RouteError>),
     Invalidation(Result<(), Problem>),
+    Sync(Option<Bytes>),
 }
 
 /// Executes the commands of one connection. Dropping it cancels them.
@@ -90,6 +94,7 @@ impl<'a> Executor<'a> {
             match completion {
                 Completion::Read(result) => schedule.on_read(tag, result),
                 Completion::Invalidation(result) => schedule.on_invalidation(tag, result),
+                Completion::Sync(reply) => schedule.on_sync(tag, reply),
             }
             results += 1;
         }
@@ -102,6 +107,12 @@ impl<'a> Executor<'a> {
         let core = self.core;
         let (slot, progress, context) = self.schedule.find(tag);
         let (verb, mode, key) = (progress.verb, progress.mode, slot.key.clone());
+        if verb == Verb::Sync {
+            let (group, deadline) = (slot.group.id, now + self.read_timeout);
+            return self
+                .futures
+                .push(Box::pin(sync(core, tag, group, key, deadline)));
+        }
         if !verb.is_invalidation() && !verb.is_query() && context.span.is_none() {
             return self.lookups.push(tag, &slot.group, key, mode);
         }
@@ -157,6 +168,24 @@ impl<'a> Executor<'a> {
             }),
         });
     }
+}
+
+async fn sync(
+    core: &Core,
+    tag: u64,
+    group: GroupId,
+    cursor: Bytes,
+    deadline: Instant,
+) -> (u64, Completion) {
+    let cursor = Cursor::parse(&cursor);
+    let point = (core
+        .syncs
+        .sync(&core.router.routing, group, cursor, deadline))
+    .await;
+    (
+        tag,
+        Completion::Sync(point.map(|it| describe_sync(&it, cursor))),
+    )
 }
 
 /// The invalidation of one key.

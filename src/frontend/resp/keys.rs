@@ -11,9 +11,11 @@ use http::StatusCode;
 use super::command::{KeyCommand, Verb, split_key};
 use super::errors::{ErrorReply, excerpt};
 use super::query::{ColumnsId, Query, require_statements};
+use super::store::check_cursor;
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
 use crate::topology::model::group::CacheGroup;
+use crate::topology::view::View;
 
 /// The size of the allocations that a connection's keys share.
 const KEY_BUFFER_BYTES: usize = 1_024;
@@ -81,7 +83,7 @@ fn visit<'a>(
     buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
-    if command.verb.is_query() {
+    if command.verb.is_query() || command.verb == Verb::Sync {
         return visit_query(core, credential, command, counts_token, on_key);
     }
     let scope = if command.verb.is_invalidation() {
@@ -159,7 +161,7 @@ fn read_mode(verb: Verb) -> ReadMode {
     }
 }
 
-/// A query has the key of the statement that it matches, or no key.
+/// A query has the key of the statement that it matches, or no key. A sync has its cursor.
 fn visit_query<'a>(
     core: &'a Core,
     credential: &Credential,
@@ -167,7 +169,8 @@ fn visit_query<'a>(
     is_executed: bool,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
-    let query = Query::parse(command.keys)?;
+    // Before the group, which is then at least as new.
+    let epoch = core.router.with_view(View::epoch);
     let authorize = if is_executed {
         Core::admit
     } else {
@@ -177,9 +180,22 @@ fn visit_query<'a>(
         core,
         credential,
         Scope::Read,
-        &String::from_utf8_lossy(query.group),
+        &String::from_utf8_lossy(command.keys.at(0)),
     )?;
     require_statements(&group)?;
+    let mut resolved = ResolvedCommand {
+        mode: ReadMode::Unmarked,
+        wait_ms: None,
+        known_columns: None,
+        token: core.guard.name(grant),
+        skipped: None,
+    };
+    if command.verb == Verb::Sync {
+        check_cursor(command.keys.at(1))?;
+        on_key(&group, Bytes::copy_from_slice(command.keys.at(1)));
+        return Ok(resolved);
+    }
+    let query = Query::parse(command.keys)?;
     let after = query
         .after
         .map(|token| core.parse_after(&group, token))
@@ -194,13 +210,14 @@ fn visit_query<'a>(
     } else {
         read_mode(command.verb)
     };
-    Ok(ResolvedCommand {
-        mode: mode.after(after),
-        wait_ms: query.wait_ms,
-        known_columns: query.known_columns,
-        token: core.guard.name(grant),
-        skipped: None,
-    })
+    // A read by text that may not use the cache is declined.
+    resolved.mode = if epoch < query.epoch {
+        ReadMode::BYPASS
+    } else {
+        mode.after(after)
+    };
+    (resolved.wait_ms, resolved.known_columns) = (query.wait_ms, query.known_columns);
+    Ok(resolved)
 }
 
 fn without_group(name: &[u8]) -> ErrorReply {

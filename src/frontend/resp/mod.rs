@@ -23,6 +23,7 @@ mod reply;
 mod schedule;
 mod session;
 mod stats;
+mod store;
 mod window;
 
 pub(super) use self::closing::CloseSources;

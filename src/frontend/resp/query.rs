@@ -10,7 +10,7 @@ use super::errors::ErrorReply;
 use super::parser::Args;
 use crate::frontend::payoff::{Advice, Skip};
 use crate::frontend::request::Core;
-use crate::ids::as_millis;
+use crate::ids::{Epoch, as_millis};
 use crate::origin::OUTPUT_SETTINGS;
 use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
 use crate::statements::keys::{IntervalStyle, MAX_LONG_REQUEST_BYTES};
@@ -54,13 +54,14 @@ impl ColumnsId {
 
 /// The arguments of `GCACHE.QUERY`.
 pub(super) struct Query<'a> {
-    pub(super) group: &'a [u8],
     sql: &'a [u8],
     pub(super) after: Option<&'a [u8]>,
     pub(super) has_status: bool,
     pub(super) is_cached_only: bool,
     pub(super) wait_ms: Option<NonZeroU16>,
     pub(super) known_columns: Option<ColumnsId>,
+    /// The oldest view that may answer.
+    pub(super) epoch: Epoch,
     zone: Option<&'a [u8]>,
     interval_style: Option<IntervalStyle>,
     /// The zero-based positions of the arguments that are NULL, in ascending order.
@@ -90,21 +91,22 @@ impl<'a> Query<'a> {
             value
         };
         let columns = has_status.then(|| option("columns")).flatten();
+        let epoch = option("epoch");
         let (zone, intervals, nulls) = (option("zone"), option("intervals"), option("nulls"));
         if is_at(next, "args") {
             next += 1;
         } else if next != args.len() {
-            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [COLUMNS id] [ZONE name] [INTERVALS style] [NULLS n,...] [ARGS value ...]";
+            let usage = "syntax error; expected GCACHE.QUERY group sql [AFTER token|now] [STATUS] [CACHED] [WAIT ms] [COLUMNS id] [EPOCH n] [ZONE name] [INTERVALS style] [NULLS n,...] [ARGS value ...]";
             return Err(ErrorReply::generic(usage));
         }
         Ok(Self {
-            group: args.at(0),
             sql: args.at(1),
             after: has_after.then(|| if is_at(3, "now") { b"now" } else { args.at(3) }),
             has_status,
             is_cached_only,
             wait_ms,
             known_columns: columns.map(ColumnsId::parse).transpose()?,
+            epoch: epoch.map_or(Ok(Epoch(0)), parse_epoch)?,
             zone,
             interval_style: intervals.map_or(Ok(None), parse_interval_style)?,
             nulls: nulls.map_or(Ok(Vec::new()), |it| parse_nulls(it, args.len() - next))?,
@@ -159,6 +161,11 @@ fn parse_interval_style(text: &[u8]) -> Result<Option<IntervalStyle>, ErrorReply
     }
 }
 
+fn parse_epoch(text: &[u8]) -> Result<Epoch, ErrorReply> {
+    let number = str::from_utf8(text).ok().and_then(|it| it.parse().ok());
+    (number.map(Epoch)).ok_or_else(|| ErrorReply::generic("EPOCH must be that of a GCACHE.SYNC"))
+}
+
 fn parse_wait(text: &[u8]) -> Result<NonZeroU16, ErrorReply> {
     let ms = str::from_utf8(text)
         .ok()
@@ -211,12 +218,13 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
         "schemas": &*database.schemas,
         "max_staleness_ms": as_millis(group.definition.follow.as_ref()?.max_staleness),
         "max_wait_ms": MAX_WAIT_MS,
+        "ttl_ms": as_millis(group.definition.ttl),
         "settings": settings.collect::<Value>(),
         "comparison": derivation.comparison.as_deref().map(describe_comparison),
     });
     if routing.view.allows_any_arguments() {
         session["max_argument_bytes"] = MAX_LONG_REQUEST_BYTES.into();
-        let mut features = vec!["columns", "nulls", "report", "zone"];
+        let mut features = vec!["columns", "nulls", "report", "sync", "zone"];
         features.extend(routing.view.allows_interval_styles().then_some("intervals"));
         session["features"] = features.into();
     }

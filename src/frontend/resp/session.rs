@@ -9,8 +9,9 @@ use super::errors::ErrorReply;
 use super::keys;
 use super::output::{self, Version};
 use super::parser::Args;
-use super::query;
+use super::query::Query;
 use super::stats::{KeyCounts, REDIS_VERSION, Stats};
+use super::{query, store};
 use crate::config::Scope;
 use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem, RouteError};
 use crate::frontend::response_budget::Reservation;
@@ -176,10 +177,14 @@ impl<'a> Session<'a> {
             }
             Command::Session(name) => {
                 let group = self.statement_group(name)?;
-                match query::describe_session(self.core, &group) {
-                    Some(session) => output::bulk(&mut reply, session.as_bytes()),
-                    None => output::null(&mut reply, self.version),
-                }
+                self.json(&mut reply, query::describe_session(self.core, &group));
+            }
+            Command::Recipe(args) => {
+                let (group, query) = (self.statement_group(args.at(0))?, Query::parse(args)?);
+                self.json(
+                    &mut reply,
+                    store::describe_recipe(self.core, &group, &query),
+                );
             }
             Command::Report(args) => {
                 let group = self.statement_group(args.at(0))?;
@@ -208,6 +213,13 @@ impl<'a> Session<'a> {
             reply.extend_from_slice(OK);
         }
         Ok(Action::Reply(reply))
+    }
+
+    fn json(&self, reply: &mut Vec<u8>, text: Option<String>) {
+        match text {
+            Some(text) => output::bulk(reply, text.as_bytes()),
+            None => output::null(reply, self.version),
+        }
     }
 
     fn statement_group(&self, name: &[u8]) -> Result<Arc<CacheGroup>, ErrorReply> {

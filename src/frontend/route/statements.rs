@@ -72,6 +72,13 @@ impl Router {
         key.map(Bytes::from)
     }
 
+    /// Records that a client uses a statement, which may be a learned one.
+    pub(in crate::frontend) fn record_use(&self, group: &CacheGroup, name: &str) {
+        if group.learned.is_some() {
+            self.offers.read(group.id, name, self.clock.now());
+        }
+    }
+
     /// Reads a statement's result by its name and arguments, under one permit. In a read by text, a result that is
     /// invalid or declined is absent, because the client can query the database itself. Cancel-safe.
     pub(in crate::frontend) async fn read_statement(
@@ -157,9 +164,7 @@ impl StatementRead<'_> {
             }
         };
         let started_at = router.clock.now();
-        if group.learned.is_some() {
-            router.offers.read(group.id, request.name, started_at);
-        }
+        router.record_use(group, request.name);
         let (served, routed) = match self.cached(&request).await? {
             Some(routed) if matches!(routed.reply.answer.via(), Via::Hit | Via::Stale) => {
                 (ResultLabel::Hit, routed)
@@ -393,7 +398,7 @@ fn worse(first: Mark, second: Mark) -> Mark {
 }
 
 /// A response that the frontend makes itself.
-fn local(status: Status, message: String) -> Routed {
+pub(in crate::frontend) fn local(status: Status, message: String) -> Routed {
     let answer = Answer {
         status: status.into(),
         via: Via::Miss.into(),

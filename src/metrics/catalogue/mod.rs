@@ -171,6 +171,7 @@ pub(crate) const GRPC_METHODS: &[&str] = &[
     "Settle",
     "Status",
     "Subscribe",
+    "Sync",
     "Transfer",
     "Verify",
     "Watch",

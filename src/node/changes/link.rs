@@ -53,7 +53,7 @@ pub(in crate::node) fn start(
         tracker: context.tracker.clone(),
         clock: context.clock,
     };
-    let invalidator = Invalidator::new(context.path, registry);
+    let invalidator = Invalidator::new(context.path.clone(), registry);
     let versions = VersionLookup {
         me: context.me.clone(),
         cache: context.cache.clone(),
@@ -92,6 +92,7 @@ pub(in crate::node) fn start(
         views: context.view,
         hub: context.hub,
         tracker: context.tracker,
+        path: context.path,
         lag: lag.clone(),
         checker,
         versions,

@@ -20,10 +20,11 @@ use crate::net::{AllowedRoles, Gate, speaks_for};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::diagnostics::audit::omit_unreadable_tables;
 use crate::node::diagnostics::inspect::Inspector;
+use crate::node::request::read::ReadPath;
 use crate::origin::Timelines;
 use crate::rpc::changes::wire::changes_server::Changes;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
-use crate::rpc::changes::{NodeMessage, usage, wire};
+use crate::rpc::changes::{NodeMessage, sync, usage, wire};
 use crate::statements::learning::literals::mask_reported;
 use crate::topology::view::View;
 
@@ -40,6 +41,7 @@ pub(in crate::node) struct Service {
     pub(super) views: watch::Receiver<Arc<View>>,
     pub(super) hub: Hub,
     pub(super) tracker: ChangeTracker,
+    pub(super) path: ReadPath,
     pub(super) lag: Lag,
     pub(super) checker: Arc<ConsistencyChecker>,
     pub(super) versions: VersionLookup,
@@ -174,6 +176,16 @@ impl Changes for Service {
         self.gate.admit(&request, AllowedRoles::Nodes)?;
         let response = self.tracker.changed_rows(request.into_inner());
         Ok(Response::new(response.await))
+    }
+
+    async fn sync(
+        &self,
+        request: Request<wire::SyncRequest>,
+    ) -> Result<Response<wire::SyncResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Servers)?;
+        let request = request.get_ref();
+        let point = self.path.sync(&request.cluster, request.into()).await;
+        Ok(Response::new(point.map(sync::to_wire).unwrap_or_default()))
     }
 
     async fn add_usage(

@@ -14,6 +14,7 @@ mod lag;
 mod lookup;
 mod reload;
 mod statement_hit;
+mod sync;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 pub(crate) mod learning;
 pub(crate) mod statements;
+pub(crate) mod sync;
 pub(crate) mod usage;
 pub(crate) mod verify;
 

@@ -13,8 +13,10 @@ use tonic::Status;
 use super::outbox::OutboxStream;
 use crate::cache::Entry;
 use crate::changes::After;
+use crate::changes::tags::SyncPoint;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
+use crate::rpc::changes::sync::SyncQuery;
 use crate::rpc::proto::{Call, PipelineReply, PipelineRequest};
 use crate::rpc::wire::{Reply, ResponseItem};
 
@@ -38,6 +40,9 @@ pub(crate) trait LocalService: Send + Sync {
     /// Returns a version or result of a statement group, if it is an ordinary hit that needs no barrier. Otherwise the
     /// read has no effect, and must be sent on a pipeline.
     fn serve_statement_hit(&self, read: StatementEntry<'_>) -> Option<ResponseItem>;
+
+    /// Implements `Changes.Sync`. Cancel-safe.
+    fn sync<'a>(&'a self, cluster: &'a str, query: SyncQuery) -> BoxFuture<'a, Option<SyncPoint>>;
 }
 
 /// The read of a statement group's version or result.

@@ -6,7 +6,7 @@ use super::Schedule;
 use crate::frontend::request::{Outcome, Problem, RouteError};
 use crate::frontend::resp::command::Verb;
 use crate::frontend::resp::errors::ErrorReply;
-use crate::frontend::route::Routed;
+use crate::frontend::route::{Routed, local};
 use crate::rpc::proto::Status;
 
 impl Schedule<'_> {
@@ -77,6 +77,19 @@ impl Schedule<'_> {
         progress.value_bytes += bytes;
         slot.response = Some(routed);
         Ok(())
+    }
+
+    /// Handles the reply to a sync, which is null if the group cannot be synced.
+    pub(in crate::frontend::resp) fn on_sync(&mut self, tag: u64, reply: Option<Bytes>) {
+        let Some(reply) = reply.filter(|_| !self.is_abandoned) else {
+            return self.finish(tag, Outcome::Ok, None);
+        };
+        let mut routed = local(Status::Ok, String::new());
+        routed.reply.value = reply;
+        match self.store_response(tag, routed) {
+            Ok(()) => self.finish(tag, Outcome::Ok, None),
+            Err(problem) => self.fail(tag, &problem),
+        }
     }
 
     /// Handles the result of an invalidation.

@@ -5,8 +5,10 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 
 use super::{Features, Service};
+use crate::changes::tags::SyncPoint;
 use crate::node::request::cluster_check::ExpectedCluster;
 use crate::node::request::read::Caller;
+use crate::rpc::changes::sync::SyncQuery;
 use crate::rpc::pipeline::local::{LocalReads, LocalService, StatementEntry};
 use crate::rpc::pipeline::outbox::OutboxStream;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
@@ -40,6 +42,10 @@ impl LocalService for Service {
 
     fn serve_statement_hit(&self, read: StatementEntry<'_>) -> Option<ResponseItem> {
         self.path.statement_hit(read)
+    }
+
+    fn sync<'a>(&'a self, cluster: &'a str, query: SyncQuery) -> BoxFuture<'a, Option<SyncPoint>> {
+        Box::pin(self.path.sync(cluster, query))
     }
 
     fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem)) {

@@ -51,6 +51,7 @@ impl Driver {
                 group.starter.abort();
             }
         }
+        (self.context.tracker.tags()).retain_groups(|id| followed.contains_key(&id));
         self.context.hub.update_status(|status| {
             status.groups.retain(|id, _| followed.contains_key(id));
         });

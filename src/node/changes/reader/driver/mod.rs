@@ -32,6 +32,7 @@ use super::progress::Stopwatch;
 use super::setup::OpenedStream;
 use super::spare_reports::SpareReports;
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use crate::changes::tags::TagLog;
 use crate::changes::takeover::{SlotCopy, is_stuck};
 use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
@@ -103,6 +104,7 @@ impl Driver {
             timeline: opened.database.history.timeline,
             max_pending: context.max_pending_bytes,
         };
+        *context.tracker.tags() = TagLog::new(settings.term, settings.timeline, fastrand::u64(..));
         let machine = Reader::new(settings, &ReaderView::of(&context.view(), session.stream));
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let shared = StreamContext {
@@ -307,6 +309,9 @@ impl Driver {
         for xid in self.stream.extractor().take_migrations() {
             self.machine.announce_migration(xid);
         }
+        let mut tags = self.context.tracker.tags();
+        events.iter().for_each(|event| tags.record(event));
+        drop(tags);
         for event in events.drain(..) {
             if let Event::Commit { end, .. } = &event {
                 self.commits.start(*end);

@@ -18,6 +18,7 @@ mod report;
 mod revalidation;
 mod settings;
 mod sharing;
+mod sync;
 mod tokens;
 mod upgrade;
 mod wal_cost;
