@@ -1,7 +1,7 @@
 //! Bugs that the simulation must catch. Each is injected at the boundary of the production code, as a wrong input or a
 //! misused output.
 
-use super::{Run, admissions, run, statements};
+use super::{Run, admissions, run, statements, store};
 
 /// The number of histories within which each bug must cause a violation.
 const HISTORIES: u64 = 600;
@@ -129,6 +129,30 @@ bugs! {
         CoveredBeforeFirstRevision: covering_unrestored_statements_is_caught,
         /// A revision leaves the start in its term, so that an earlier reader's slot can continue it.
         RevisionKeepsTerm: continuing_a_revision_from_an_older_copy_is_caught,
+    }
+    store::run => "stale" {
+        /// A cursor is the end of the tag log instead of the barrier's position.
+        CursorAtEndOfLog: a_cursor_beyond_its_barrier_is_caught,
+        /// A sync uses a barrier with pending partitions.
+        SyncAtPartialBarrier: a_sync_at_a_partial_barrier_is_caught,
+        /// A sync succeeds while the group is behind.
+        SyncWhileBehind: a_sync_while_behind_is_caught,
+        /// A sync joins a request that was sent before it arrived.
+        SyncJoinsRunningRequest: joining_a_running_sync_is_caught,
+        /// Merged syncs ask for the tags after the newest of their cursors.
+        MergedAtNewestCursor: merging_at_the_newest_cursor_is_caught,
+        /// The era survives a takeover, and with it the loss of the log.
+        EraOfStartOnly: an_era_across_a_takeover_is_caught,
+        /// The era survives a gap too.
+        ConstantEra: an_era_across_a_gap_is_caught,
+        /// A hook keeps the results of a withdrawn statement.
+        WithdrawnResult: keeping_a_withdrawn_result_is_caught,
+        /// A hook numbers an entry when it stores it.
+        NumberedAfterRead: numbering_an_entry_after_its_read_is_caught,
+        /// A frontend serves a fill although its view is older than the sync.
+        FillFromOlderView: a_fill_from_an_older_view_is_caught,
+        /// A hook reads from gcache without its cursor's position.
+        FillWithoutPosition: a_fill_without_the_position_is_caught,
     }
     admissions::learning::run => "forbidden" {
         /// An update of the learned statements is committed under any definition.

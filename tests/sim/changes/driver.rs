@@ -19,6 +19,7 @@ use super::bugs::Bug;
 use super::database::{Record, Source, Table, Update};
 use super::nodes::SpareSlot;
 use super::statements::version_key;
+use super::store::tags::TagLog;
 use super::world::{ACCOUNTS, GROUPS, World, node_id};
 use crate::queue::{MILLISECOND, Micros};
 
@@ -28,6 +29,7 @@ const TICK: Micros = 40 * MILLISECOND;
 pub(super) struct Session {
     pub(super) node: usize,
     pub(super) reader: Reader,
+    pub(super) tags: TagLog,
     pub(super) stream: u64,
     /// The run of the database that its connections belong to.
     pub(super) run: u64,
@@ -102,10 +104,10 @@ impl Session {
                             self.admitter.as_ref().filter(|_| *group == ACCOUNTS)
                         {
                             for work in admitter.work(xid, update) {
-                                self.reader.event(Event::Change {
-                                    xid: xid as u32,
-                                    work,
-                                });
+                                let xid = xid as u32;
+                                let event = Event::Change { xid, work };
+                                self.tags.record(&event);
+                                self.reader.event(event);
                             }
                         } else if extracted.source.tables().contains(&update.table) {
                             let (xid, work) = (xid as u32, work(*group, update, has_statements));
@@ -115,9 +117,11 @@ impl Session {
                 }
                 Record::Commit(xid) if index >= self.skips_until => {
                     let (xid, end) = (xid as u32, Lsn(index as u64 + 1));
+                    self.tags.record(&Event::Commit { xid, end });
                     self.reader.event(Event::Commit { xid, end });
                 }
                 Record::Commit(xid) | Record::Abort(xid) => {
+                    self.tags.record(&Event::Abort { xid: xid as u32 });
                     self.reader.event(Event::Abort { xid: xid as u32 });
                 }
                 Record::Restart | Record::Other => {}
@@ -193,6 +197,7 @@ impl World {
         let mut session = Session {
             node,
             reader: Reader::new(settings, &view),
+            tags: TagLog::new(term, settings.timeline, term),
             stream,
             run: self.database.run,
             slot: None,

@@ -106,7 +106,23 @@ const UNNOTICED_DDL: [(u64, Fault); 3] = [
     (2501, Fault::SetRoles(1, 2)),
 ];
 
+/// The owner of all keys stays current while it misses a migration of an idle database.
+const LATE_WITHDRAWAL: [(u64, Fault); 3] = [
+    (1500, Fault::PauseWrites(5000)),
+    (2990, Fault::StallLog(3, 1500)),
+    (3000, Fault::Alter(Source::Accounts)),
+];
+
 impl World {
+    /// Plans the faults of a history with stores.
+    pub(super) fn plan_store_faults(&mut self) {
+        if self.dice.chance(900) {
+            return self.plan_admission_faults();
+        }
+        (0..SHARDS).for_each(|shard| self.move_shard(shard, 3));
+        self.schedule(&LATE_WITHDRAWAL);
+    }
+
     /// Plans the faults of a history with admissions.
     pub(super) fn plan_admission_faults(&mut self) {
         match self.dice.within(0..10) {

@@ -6,7 +6,7 @@
 //! `database` is PostgreSQL, `driver` the reader's task, `nodes` the subscribers and the spare, `reads` the cache and its
 //! clients, `near_cache` a frontend's stream leases, `oracle` the guarantees. `bugs` shows that the oracle catches each bug
 //! that the protocol is there to prevent. `statements` has separate histories, in which the groups are statement groups.
-//! In those of `admissions`, one group gains and loses single statements.
+//! In those of `admissions`, one group gains and loses single statements, and in those of `store`, hooks keep its results.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
@@ -29,6 +29,7 @@ mod nodes;
 mod oracle;
 mod reads;
 mod statements;
+mod store;
 mod world;
 
 use gcache::changes::{After, Coverage, KeyScope, Read, ReadPlan};

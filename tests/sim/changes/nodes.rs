@@ -292,6 +292,7 @@ impl World {
         match self.nodes[node].coverage.record(&barrier, applied) {
             Recorded::Counted => {
                 self.near.record_pending(&barrier.pending);
+                self.barrier_counted(node, &barrier);
                 self.wake_reads(node);
             }
             Recorded::Void => self.count("void barrier"),

@@ -22,6 +22,7 @@ use super::nodes::Node;
 use super::oracle::{MAX_STALENESS, Oracle};
 use super::reads::Cache;
 use super::statements::Statements;
+use super::store::Stores;
 use crate::cluster;
 use crate::dice::Dice;
 use crate::queue::{MILLISECOND, Micros, Queue, SECOND};
@@ -90,6 +91,7 @@ pub(super) struct World {
     pub(super) cache: Cache,
     pub(super) near: NearCache,
     pub(super) statements: Statements,
+    pub(super) stores: Stores,
     pub(super) oracle: Oracle,
     ends_at: Micros,
     counts: Counts,
@@ -204,15 +206,28 @@ impl World {
 
     /// A history of one group with admissions.
     pub(super) fn with_admissions(seed: u64, bug: Option<Bug>) -> Self {
-        Self::with_faults(seed, bug, Self::enable_admissions)
+        Self::with_faults(seed, bug, |world| {
+            world.enable_admissions();
+            world.plan_admission_faults();
+        })
     }
 
     /// The same for a group that learns.
     pub(super) fn with_learning(seed: u64, bug: Option<Bug>) -> Self {
         Self::with_faults(seed, bug, |world| {
             world.enable_admissions();
+            world.plan_admission_faults();
             world.statements.has_learning = true;
             world.plan_upgrade();
+        })
+    }
+
+    /// The same with hooks that store results.
+    pub(super) fn with_stores(seed: u64, bug: Option<Bug>) -> Self {
+        Self::with_faults(seed, bug, |world| {
+            world.enable_admissions();
+            world.plan_store_faults();
+            world.start_hooks();
         })
     }
 
@@ -221,7 +236,6 @@ impl World {
         // Revisions can be slow.
         self.is_disturbed = true;
         self.workload.groups = vec![ACCOUNTS];
-        self.plan_admission_faults();
     }
 
     /// A history whose only fault is a link to one node that needs `batch_time` for each batch of keys.
@@ -262,6 +276,7 @@ impl World {
             is_disturbed: false,
             cache: Cache::default(),
             statements: Statements::default(),
+            stores: Stores::default(),
             ends_at: HISTORY_ENDS,
             counts: Counts::new(),
             queue: Queue::new(),

@@ -9,6 +9,7 @@ use crate::changes::bugs::Bug;
 use crate::changes::database::Source;
 use crate::changes::oracle::Expectation;
 use crate::changes::reads::{Client, Key, Payload};
+use crate::changes::store::Fill;
 use crate::changes::world::{NODES, World};
 
 /// The marks of a response, from the best to the worst.
@@ -60,6 +61,7 @@ pub(super) struct StatementRead {
     versions: Versions,
     /// The worst mark of the versions.
     mark: Mark,
+    fill: Option<Fill>,
 }
 
 impl World {
@@ -69,6 +71,17 @@ impl World {
         after: Option<After>,
         expected: Expectation,
     ) {
+        self.read_source(request, after, expected, None);
+    }
+
+    /// Reads a random statement, or the one whose result a hook will store.
+    pub(in crate::changes) fn read_source(
+        &mut self,
+        request: Key,
+        after: Option<After>,
+        expected: Expectation,
+        fill: Option<(Source, Fill)>,
+    ) {
         if after.is_some() && self.now() < self.statements.tokens_paused_until {
             return;
         }
@@ -77,9 +90,16 @@ impl World {
         let Some(mut derivation) = derivation(&self.nodes[node].applied, request.group) else {
             return self.count("uncached read");
         };
+        let epoch = self.nodes[node].applied.view.epoch();
+        if fill.as_ref().is_some_and(|it| epoch.0 < it.1.epoch) && !self.has(Bug::FillFromOlderView)
+        {
+            return self.count("uncached read");
+        }
         let mut admission = None;
         if self.statements.has_admissions {
-            derivation = self.dice.pick(&Source::ALL).expect("a statement");
+            let chosen = fill.as_ref().map(|(source, _)| *source);
+            derivation =
+                chosen.unwrap_or_else(|| self.dice.pick(&Source::ALL).expect("a statement"));
             if self.statements.has_learning {
                 self.report_read(node, derivation);
             }
@@ -95,12 +115,13 @@ impl World {
         let (read, tables) = (self.statements.reads.len(), derivation.tables());
         self.statements.reads.push(StatementRead {
             after,
-            epoch: self.nodes[node].applied.view.epoch(),
+            epoch,
             expected,
             responses: vec![None; tables.len()],
             outstanding: tables.len(),
             versions: Versions::default(),
             mark: Mark::None,
+            fill: fill.map(|(_, fill)| fill),
         });
         let after = after.filter(|_| !self.has(Bug::VersionsWithoutToken));
         for (index, table) in tables.iter().enumerate() {
@@ -235,6 +256,10 @@ impl World {
             return self.count("unvouched result");
         }
         self.oracle.check(value, expected, mark != Mark::None);
+        if let Some(fill) = self.statements.reads[step.read].fill.take() {
+            self.count("fill from gcache");
+            self.store_result(fill, value);
+        }
         match (response.is_hit, mark, expected.rows_until) {
             (true, Mark::None, None) => self.count("plain result hit"),
             (true, Mark::None, Some(_)) => self.count("strict result hit"),
