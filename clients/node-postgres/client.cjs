@@ -1,7 +1,9 @@
 // Sends commands to gcache, behind a circuit breaker.
+const freshness = require("./freshness.cjs");
 const { counts, warnOnce } = require("./report.cjs");
 const { ReplyError, RespPool } = require("./resp.cjs");
 const { Expected } = require("./settings.cjs");
+const { MAX_AGE_MS, Store, digest } = require("./store.cjs");
 const { Usage } = require("./usage.cjs");
 const { SLEEPER, StalledError, Wait, WaiterError } = require("./waiting.cjs");
 
@@ -9,7 +11,11 @@ const SESSION_MS = 1000;
 const RETRY_MS = 1000;
 // For how long WAIT is omitted after a frontend has rejected it.
 const OLD_FRONTEND_MS = 10000;
-const MAX_UNMATCHED = 2048;
+// After a sync has failed this slowly, as during a lag of the stream, the next one waits for RETRY_MS.
+const FUTILE_SYNC_MS = 50;
+// The size of the remembered replies to GCACHE.RECIPE, counting at least the second figure for each.
+const MAX_RECIPE_CHARS = 512 << 10;
+const MIN_RECIPE_CHARS = 128;
 const MAX_KNOWN_COLUMNS = 2048;
 // Errors of one statement, which say nothing about gcache's health.
 const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
@@ -30,15 +36,16 @@ const TOKEN_ERROR = /^(?:(NOAUTH)|WRONGPASS|NOPERM) /;
  * @property {Answer | null} answer
  * @property {string} skip That of gcache's status, or `stalled` if the reply was overdue.
  * @property {number | null} loadMs
+ * @property {number} ageMs At least that of the answer.
  * @property {string} outcome For the report.
  */
 
 /** @type {(skip: string, outcome: string) => Reply} */
-const decline = (skip, outcome) => ({ answer: null, skip, loadMs: null, outcome });
+const decline = (skip, outcome) => ({ answer: null, skip, loadMs: null, ageMs: 0, outcome });
 /** @type {(error: unknown) => string} The detail of a query's error can quote an argument. */
 const reasonOf = (error) => String(Object(error).message).split(/[:'"]/)[0];
-/** @type {(error: unknown) => boolean} */
-const rejectsWait = (error) => reasonOf(error).startsWith("ERR syntax error");
+/** @type {(error: unknown) => boolean} Whether an older frontend has rejected a command or an option. */
+const isUnsupported = (error) => /^ERR (syntax error|unknown command)/.test(reasonOf(error));
 
 /**
  * Empty if the error may be an outage.
@@ -58,8 +65,14 @@ function adviceOf(status) {
 
 /** Methods decline or return null instead of failing. */
 class Gcache {
-  /** @type {Set<number>} The keys of texts, which can be long. A collision only sends a read to the database. */
-  unmatched = new Set();
+  /** @type {Map<string, {recipe: import("./recipes.cjs").Recipe, askedAt: number}>} By the digest of a text. */
+  #recipes = new Map();
+  #recipeChars = 0;
+  /** @type {{ticket: freshness.Ticket, done: Promise<boolean>} | null} */
+  #sync = null;
+  /** @type {Promise<boolean> | null} Starts once `#sync` has ended. */
+  #nextSync = null;
+  #syncAgainAt = 0;
   /** @type {Map<number, {id: string, columns: Answer["columns"]}>} After a collision, gcache sends the columns again. */
   #columns = new Map();
   #pool;
@@ -77,6 +90,8 @@ class Gcache {
   /** @param {Required<import("./types.cjs").Options>} options */
   constructor(options) {
     this.options = options;
+    this.isServing = options.mode === "serve";
+    this.store = new Store(options.shareTokens && options.mode !== "record" ? options.storeBytes : 0);
     this.#sessionCommand = ["GCACHE.SESSION", options.group];
     this.#pool = new RespPool(options);
     this.usage = new Usage(options, this.#pool);
@@ -118,14 +133,86 @@ class Gcache {
     this.#session = null;
   }
 
+  get maySync() {
+    const isSupported = this.#session?.features.includes("sync") ?? true;
+    return this.options.shareTokens && isSupported && performance.now() >= this.#syncAgainAt;
+  }
+
+  /**
+   * Returns whether the store now reflects what this process can know. Concurrent calls share a command.
+   * @param {boolean} isNew Whether it must also reflect what other processes have committed before this call.
+   * @returns {Promise<boolean>}
+   */
+  sync(isNew = false) {
+    if (!this.#sync) {
+      const ticket = freshness.ticket();
+      return (this.#sync = { ticket, done: this.#sendSync(ticket).finally(() => (this.#sync = null)) }).done;
+    }
+    if (!isNew && freshness.isValid(this.#sync.ticket)) return this.#sync.done;
+    return (this.#nextSync ??= this.#sync.done.then(() => {
+      this.#nextSync = null;
+      return this.sync();
+    }));
+  }
+
+  /** @param {freshness.Ticket} ticket */
+  async #sendSync(ticket) {
+    const [command, sentAt] = [["GCACHE.SYNC", this.options.group], performance.now()];
+    if (!this.maySync || this.#failure) return false;
+    try {
+      const reply = await this.#pool.send([...command, this.store.cursor.text]);
+      if (reply) {
+        this.store.apply(JSON.parse(String(reply)));
+        freshness.recordSync(ticket);
+        return true;
+      }
+      if (performance.now() >= sentAt + FUTILE_SYNC_MS) this.#syncAgainAt = performance.now() + RETRY_MS;
+    } catch (error) {
+      if (!isUnsupported(error)) await this.#fail([...command, "0"], error);
+    }
+    return false;
+  }
+
+  /** @param {string} key */
+  stored(key) {
+    return this.#session && this.store.get(key, this.#session.ttlMs);
+  }
+
+  /**
+   * Null if no statement matches or gcache fails, and empty if the results must not be stored.
+   * @param {Statement} statement
+   * @returns {Promise<import("./recipes.cjs").Recipe | null>}
+   */
+  async recipe(statement) {
+    const [key, askedAt] = [digest(statement.text), performance.now()];
+    const known = this.#recipes.get(key);
+    const lifetimeMs = this.store.statements.has(known?.recipe.statement ?? "") ? MAX_AGE_MS : RETRY_MS;
+    if (known && askedAt < known.askedAt + lifetimeMs) return known.recipe;
+    try {
+      const reply = await this.#pool.send(["GCACHE.RECIPE", ...this.#command(statement).slice(1)]);
+      if (typeof reply !== "string") return null;
+      const recipe = JSON.parse(reply);
+      if ((this.#recipeChars += Math.max(reply.length, MIN_RECIPE_CHARS)) > MAX_RECIPE_CHARS) {
+        [this.#recipes, this.#recipeChars] = [new Map(), reply.length];
+      }
+      this.#recipes.set(key, { recipe, askedAt });
+      return recipe;
+    } catch (error) {
+      if (isUnsupported(error)) return {};
+      await this.#fail(this.#command(statement, "STATUS", "CACHED"), error);
+      return null;
+    }
+  }
+
   /**
    * Rejects only with a WaiterError.
    * @param {Statement} statement
    * @param {string} after
    * @param {import("./waiting.cjs").Waiter | null} waiter
+   * @param {string} epoch That of its sync, for a result that will be stored.
    * @returns {Promise<Reply>}
    */
-  async query(statement, after, waiter = null) {
+  async query(statement, after, waiter = null, epoch = "") {
     const { mode, timeoutMs } = this.options;
     // Without WAIT, gcache also loads what does not pay, which `verify` needs.
     const mayWait = waiter && mode === "serve" && performance.now() >= this.#omitWaitUntil;
@@ -136,9 +223,16 @@ class Gcache {
     // Only with WAIT, so that both are omitted after an older frontend has rejected either.
     const columns = limitMs && this.#session?.features.includes("columns") ? ["COLUMNS", known?.id ?? "0"] : [];
     try {
-      const command = this.#command(statement, "AFTER", after, "STATUS", ...option, ...columns);
+      const command = this.#command(
+        statement,
+        "AFTER",
+        after,
+        "STATUS",
+        ...option,
+        ...columns,
+        ...(epoch ? ["EPOCH", epoch] : []),
+      );
       const reply = await this.#pool.send(command, wait);
-      this.#setMatched(statement, Array.isArray(reply));
       if (!Array.isArray(reply)) return decline("arguments", "unmatched");
       const { skip, loadMs } = adviceOf(reply[1]);
       if (!reply[0]) return decline(skip || "briefly", skip === "briefly" ? "unavailable" : "declined");
@@ -146,25 +240,16 @@ class Gcache {
       let table = JSON.parse(reply[0]);
       if (known && Array.isArray(table)) table = { columns: known.columns, rows: table };
       else this.#rememberColumns(statement, table.columns, reply[1]);
-      return { answer: { columns: table.columns, rows: table.rows, isHit: outcome === "hit" }, skip, loadMs, outcome };
+      const answer = { columns: table.columns, rows: table.rows, isHit: outcome === "hit" };
+      // The age is rounded down.
+      return { answer, skip, loadMs, ageMs: 1000 * (Number(reply[2]) + Number(answer.isHit)), outcome };
     } catch (error) {
       if (error instanceof WaiterError) throw error;
-      if (!limitMs || !rejectsWait(error)) return this.#fail(statement, error);
+      if (epoch && isUnsupported(error)) return decline("briefly", "unavailable");
+      if (!limitMs || !isUnsupported(error)) return this.#fail(this.#command(statement, "STATUS", "CACHED"), error);
       this.#omitWaitUntil = performance.now() + OLD_FRONTEND_MS;
       return this.query(statement, after, waiter);
     }
-  }
-
-  /**
-   * Whether the group lists the statement. It loads nothing.
-   * @param {Statement} statement
-   */
-  async matches(statement) {
-    await this.#pool.send(this.#command(statement, "STATUS", "CACHED")).then(
-      (reply) => this.#setMatched(statement, Array.isArray(reply)),
-      (error) => this.#fail(statement, error),
-    );
-    return !this.unmatched.has(statement.textKey);
   }
 
   /**
@@ -191,16 +276,6 @@ class Gcache {
 
   /**
    * @param {Statement} statement
-   * @param {boolean} isMatched
-   */
-  #setMatched({ textKey }, isMatched) {
-    if (isMatched) return void this.unmatched.delete(textKey);
-    if (this.unmatched.size >= MAX_UNMATCHED) this.unmatched.clear();
-    this.unmatched.add(textKey);
-  }
-
-  /**
-   * @param {Statement} statement
    * @param {string[]} waitOption
    */
   async #findLoad(statement, waitOption) {
@@ -214,7 +289,7 @@ class Gcache {
    */
   #probe(command) {
     return this.#pool.send(command).catch((error) => {
-      if (!skipFor(error) && !rejectsWait(error)) throw error;
+      if (!skipFor(error) && !isUnsupported(error)) throw error;
     });
   }
 
@@ -227,15 +302,13 @@ class Gcache {
   }
 
   /**
-   * @param {Statement} statement
+   * @param {string[]} probe It must need a node, because a frontend without working nodes answers GCACHE.SESSION.
    * @param {unknown} error
    */
-  async #fail(statement, error) {
+  async #fail(probe, error) {
     counts.errors++;
     const skip = skipFor(error);
     if (skip) return decline(skip, skip === "arguments" ? "declined" : "unavailable");
-    // A frontend without working nodes still answers GCACHE.SESSION.
-    const probe = this.#command(statement, "STATUS", "CACHED");
     if (!(error instanceof ReplyError && (await this.#isWorking(probe)))) this.#openBreaker(probe, reasonOf(error));
     return decline("briefly", "unavailable");
   }

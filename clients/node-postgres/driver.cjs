@@ -1,10 +1,10 @@
 // Finds every copy of pg in the process, checks that the hook works with it, and hooks its clients.
 const { Module } = require("./builtins.cjs");
+const freshness = require("./freshness.cjs");
 const { Interceptor } = require("./interceptor.cjs");
 const { reportFailure, warnOnce } = require("./report.cjs");
 const { decode, queueOf, serialize, toMessages } = require("./results.cjs");
 const { bind } = require("./scopes.cjs");
-const tokens = require("./tokens.cjs");
 
 /** @import { Gcache } from "./client.cjs" */
 /** @import { Client, ClientClass, LoadedModule, Pg, PoolClass } from "./internals.cjs" */
@@ -90,12 +90,12 @@ function hookClient(Client, gcache, isRequested = false) {
   }
   prototype.query = function (...args) {
     // Another copy's reads must still see this client's commits.
-    if (!intercept(this, args) && !this._ending && this._queryable !== false) tokens.setUnobserved(this, true);
+    if (!intercept(this, args) && !this._ending && this._queryable !== false) freshness.setUnobserved(this, true);
     return query.apply(this, args);
   };
   prototype.emit = function (event, ...args) {
-    if (event === "notification") tokens.invalidate();
-    else if (event === "drain" || event === "end" || event === "error") tokens.setUnobserved(this, false);
+    if (event === "notification") freshness.invalidate();
+    else if (event === "drain" || event === "end" || event === "error") freshness.setUnobserved(this, false);
     return emit.call(this, event, ...args);
   };
 }

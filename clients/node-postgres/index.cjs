@@ -22,7 +22,8 @@ const { middleware, scope, stats } = first;
  */
 function install(pg, options) {
   const { mode, group = "", roles = [], file = "", recordLiterals = false, ...rest } = options;
-  const { url = "redis://127.0.0.1:9379", timeoutMs = 500, shareTokens = true, ...unknown } = rest;
+  const { url = "redis://127.0.0.1:9379", timeoutMs = 500, shareTokens = true, ...others } = rest;
+  const { storeBytes = 32 << 20, ...unknown } = others;
   check(!isInstalled, "the hook is already installed");
   check(typeof pg?.Client === "function", "the first argument must be the pg module");
   check(Object.keys(unknown).length === 0, `unknown option ${Object.keys(unknown)}`);
@@ -32,8 +33,9 @@ function install(pg, options) {
   check(/^rediss?:/.test(url) && URL.canParse(url), "url must be a redis:// or rediss:// URL");
   check(timeoutMs > 0, "timeoutMs must be positive");
   check(typeof shareTokens === "boolean", "shareTokens must be true or false");
+  check(Number.isSafeInteger(storeBytes) && storeBytes >= 0, "storeBytes must be a number of bytes, or 0 for no store");
   isInstalled = true;
-  first.start(pg, { mode, group, roles, file, recordLiterals, url, timeoutMs, shareTokens });
+  first.start(pg, { mode, group, roles, file, recordLiterals, url, timeoutMs, shareTokens, storeBytes });
 }
 
 /**
@@ -54,7 +56,7 @@ function start(pg, options) {
     if (options.shareTokens && options.mode !== "record") scopes.watchUnscopedCode();
   } catch (error) {
     options.shareTokens = false;
-    report.warnOnce(`gcache shares no tokens, because it cannot observe this runtime: ${error}`);
+    report.warnOnce(`gcache has no scopes, because it cannot observe this runtime: ${error}`);
   }
 }
 

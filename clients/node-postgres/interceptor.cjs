@@ -5,9 +5,10 @@
 const { stripComments } = require("./comments.cjs");
 const { masked } = require("./literals.cjs");
 const { remember } = require("./memo.cjs");
+const { Read } = require("./reads.cjs");
 const { counts, nameUncached, record, reportFailure } = require("./report.cjs");
-const { decode, serialize, toMessages } = require("./results.cjs");
-const { keyOf, routeOf } = require("./routes.cjs");
+const { contents, decode, serialize, toMessages } = require("./results.cjs");
+const { routeOf } = require("./routes.cjs");
 const { bind } = require("./scopes.cjs");
 const { Session } = require("./session.cjs");
 const { customNames } = require("./settings.cjs");
@@ -18,7 +19,6 @@ const { WaiterError } = require("./waiting.cjs");
 const { Wire } = require("./wire.cjs");
 
 /** @import { Gcache, Statement } from "./client.cjs" */
-/** @import { Read } from "./session.cjs" */
 /** @import { Client, ClientClass, Message, Query } from "./internals.cjs" */
 /**
  * @typedef {object} Call What the hook has found out about one query.
@@ -77,11 +77,8 @@ class Interceptor {
       try {
         this.#inspect(call);
         if (call.statement && this.#mayRead(call)) {
-          const { route } = routeOf(call.statement.text);
-          call.read = { route, key: keyOf(call.statement), budget: this.#session.budget, outcome: "session" };
-          const cause = this.#session.bypassCause(call.read, timeoutMs);
-          if (!cause) return void this.#read(call, call.statement, call.read);
-          call.read.outcome = cause;
+          call.read = new Read(this.#gcache, this.#session, routeOf(call.statement.text).route, call.statement);
+          if (call.read.shouldLookUp(timeoutMs)) return void this.#read(call, call.read);
         }
       } catch (error) {
         reportFailure(error);
@@ -138,26 +135,27 @@ class Interceptor {
 
   /**
    * @param {Call} call
-   * @param {Statement} statement
    * @param {Read} read
    */
-  async #read(call, statement, read) {
+  async #read(call, read) {
     const [wire, { usage }, startedAt] = [this.#wire, this.#gcache, performance.now()];
     /** @type {Message[] | undefined} */
     let response;
     try {
-      const found = await this.#session.read(statement, read);
-      if (found) {
-        const isVerifying = this.#gcache.options.mode === "verify";
+      const answer = await read.lookUp();
+      if (answer) {
+        const isVerifying = !this.#gcache.isServing;
         const sent = isVerifying && mark();
-        // The session does not see a verified read, which thus leaves the shared token as a served one would.
-        response = isVerifying ? await wire.exchange(() => this.#send(call)) : toMessages(found.answer, wire.status);
-        counts[found.answer.isHit ? "hits" : "misses"]++;
-        const outcome = sent && found.answer.isHit ? "verified-hit" : read.outcome;
-        usage.add(call.sql, outcome, sent ? read.route.stopwatch.msSince(sent) : found.databaseMs);
+        // The session does not see a verified read, which thus leaves the sync as a served one would.
+        response = isVerifying ? await wire.exchange(() => this.#send(call)) : toMessages(answer, wire.status);
+        read.store(answer);
+        counts[answer.isHit ? "hits" : "misses"]++;
+        if (read.stored) counts.storeHits++;
+        const outcome = sent && answer.isHit ? "verified-hit" : read.outcome;
+        usage.add(call.sql, outcome, sent ? read.route.stopwatch.msSince(sent) : read.databaseMs);
         if (isVerifying && wire.status) {
           const config = { rowMode: call.query._rowMode, types: call.query._result._types };
-          await verify(this.#gcache, { statement, ...found }, response, (it) => decode(this.#Client, config, it));
+          await verify(read, answer, response, (it) => decode(this.#Client, config, it));
         }
       }
     } catch (error) {
@@ -183,19 +181,15 @@ class Interceptor {
    */
   #run(call) {
     if (call.readText || call.effect === Effect.READ) counts.uncached++;
+    // gcache has proved that an admitted read cannot write, and could have loaded it. So it does not end the sync.
+    if (call.read?.stamp) call.effect = Effect.NONE;
     if (call.effect) this.#session.budget.recordDatabase(Boolean(call.read?.isDiverted));
+    this.#wire.copied = call.read?.stamp && this.#session.mayFill ? [] : null;
     call.sent = mark();
-    const { stream } = this.#client.connection;
-    stream.cork?.();
-    try {
-      const error = this.#send(call);
-      if (!this.#client.pipeline) this.#running.length = 0;
-      if (!error) this.#running.push(call);
-      if (!error && call.read) this.#session.attachToken(call.read);
-      return error;
-    } finally {
-      stream.uncork?.();
-    }
+    const error = this.#send(call);
+    if (!this.#client.pipeline) this.#running.length = 0;
+    if (!error) this.#running.push(call);
+    return error;
   }
 
   /** @param {Call} call */
@@ -214,6 +208,8 @@ class Interceptor {
   /** @param {unknown} error */
   #onEnd(error) {
     const call = this.#wire.status ? this.#running.shift() : this.#running[0];
+    const { copied } = this.#wire;
+    this.#wire.copied = null;
     this.#session.observe(call?.effect ?? (this.#client.hasExecuted ? Effect.UNKNOWN : Effect.NONE));
     if (!call?.sent) return;
     if (!this.#wire.status) {
@@ -222,15 +218,16 @@ class Interceptor {
       call.readText = undefined;
       return;
     }
-    const { outcome } = call.read ?? call;
+    const outcome = copied && call.read?.outcome === "declined" ? "miss" : (call.read ?? call).outcome;
     this.#gcache.usage.add(call.sql, outcome, call.stopwatch?.msSince(call.sent) ?? 0);
     if (outcome === "session") this.#gcache.usage.addBypass(this.#session.bypasses.causes);
     if (!call.readText) return;
     const ms = performance.now() - call.sent.at;
     call.read?.route.recordTime(call.read.key, ms);
-    call.read?.cost?.recordDatabase(ms);
+    if (call.read?.isTimed) call.read.route.cost.recordDatabase(ms);
     const { options } = this.#gcache;
     try {
+      if (copied) call.read?.store(contents(copied));
       if (call.statement && options.mode === "record") record(call.readText, options);
       else if (options.mode !== "serve") nameUncached(call.readText, call.effect === Effect.UNKNOWN);
     } catch (error) {

@@ -6,7 +6,17 @@ const { remember } = require("./memo.cjs");
 const SUMMARY_MS = 60000;
 const MAX_LOGGED_CHARS = 16384;
 
-const counts = { hits: 0, misses: 0, uncached: 0, errors: 0, mismatches: 0, reordered: 0, raced: 0, stale: 0 };
+const counts = {
+  hits: 0,
+  storeHits: 0,
+  misses: 0,
+  uncached: 0,
+  errors: 0,
+  mismatches: 0,
+  reordered: 0,
+  raced: 0,
+  stale: 0,
+};
 const sightings = remember(() => ({ count: 0 }));
 
 /** @type {typeof import("./types.cjs").stats} */

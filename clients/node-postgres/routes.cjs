@@ -1,4 +1,4 @@
-// Remembers what gcache has declined, so that those reads cost no round trip and no token.
+// Remembers what gcache has declined, so that those reads cost no round trip, and what is worth storing.
 const { Cost } = require("./costs.cjs");
 const { hasPrivateLiterals, parameterize, redact } = require("./literals.cjs");
 const { remember } = require("./memo.cjs");
@@ -11,6 +11,10 @@ const FIRST_SKIP_READS = 16;
 const FIRST_SKIP_MS = 250;
 const MAX_DOUBLINGS = 5;
 const MAX_KEYS = 256;
+// A statement's credit for storing results: the first and greatest, and what a hit and any read earn.
+const MAX_FILL_CREDIT = 256;
+const FILLS_PER_HIT = 4;
+const FILLS_PER_READ = 1 / 32;
 
 /** The reads of one statement. A key stands for its arguments. */
 class Route {
@@ -27,6 +31,7 @@ class Route {
   #declines = 0;
   #skippedReads = 0;
   #skipUntil = 0;
+  #fillCredit = MAX_FILL_CREDIT;
   #shape;
   #sql = "";
 
@@ -53,6 +58,20 @@ class Route {
     if (declined && now < declined.until) return declined.cause;
     if (now >= this.#skipUntil || this.#sampled.has(key) || this.slow.has(key) || this.#skippedReads-- <= 0) return "";
     return this.cause || "declined";
+  }
+
+  /** Called once for each read. Storing results that are never read again only costs time. */
+  shouldStore() {
+    this.#fillCredit = Math.min(this.#fillCredit + FILLS_PER_READ, MAX_FILL_CREDIT);
+    return this.#fillCredit > 0;
+  }
+
+  recordFill() {
+    this.#fillCredit -= 1;
+  }
+
+  recordStoreHit() {
+    this.#fillCredit += FILLS_PER_HIT;
   }
 
   /**

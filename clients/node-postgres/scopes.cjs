@@ -1,7 +1,7 @@
-// A scope is a read-only request or job, whose reads may share a token.
+// A scope is a read-only request or job, whose reads may use the store and share a sync.
 const { asyncHooks, net } = require("./builtins.cjs");
 const { Budget } = require("./costs.cjs");
-const tokens = require("./tokens.cjs");
+const freshness = require("./freshness.cjs");
 
 const SAFE_METHODS = ["GET", "HEAD", "OPTIONS"];
 // For how long a request bypasses gcache after a futile wait.
@@ -13,8 +13,8 @@ const PAUSE_MS = 10000;
  * @property {boolean} isOpen Timers and sockets keep the context after it has ended.
  * @property {Budget} [budget]
  */
-/** @type {import("node:async_hooks").AsyncLocalStorage<Context>} */
-const storage = new asyncHooks.AsyncLocalStorage();
+/** @type {{getStore(): Context | undefined, run<T>(context: Context, callback: () => T): T}} */
+let storage = new asyncHooks.AsyncLocalStorage();
 /** @type {Set<Context>} The requests in progress that may write, unless they are waiting for a scope. */
 const writers = new Set();
 /** @type {WeakSet<object>} The sockets whose messages the hook interprets itself. */
@@ -31,15 +31,36 @@ function currentBudget() {
   return context?.isOpen ? (context.budget ??= new Budget(PAUSE_MS)) : null;
 }
 
-/** A POST's read can arrive in a GET's scope, so the token must be newer than whatever the POST has learned. */
+/** A POST's read can arrive in a GET's scope, so the sync must be newer than whatever the POST has learned. */
 function watchUnscopedCode() {
-  // Prisma and DataLoader run a batch in the context of its first caller. The others await it with a new promise.
+  const [{ executionAsyncResource }, key] = [asyncHooks, Symbol("gcache")];
+  // One hook also passes the context on, because AsyncLocalStorage would add a second before Node.js 24.
   // With v8.promiseHooks, a stack overflow would end the process.
-  asyncHooks.createHook({ init: (_, type) => type === "PROMISE" && !isInScope() && tokens.invalidate() }).enable();
+  const hook = asyncHooks.createHook({
+    init(_id, type, _trigger, resource) {
+      const context = (Object(resource)[key] = Object(executionAsyncResource())[key]);
+      // Prisma and DataLoader run a batch in the context of its first caller. The others await it with a new promise.
+      if (type === "PROMISE" && !(context?.isScope && context.isOpen)) freshness.invalidate();
+    },
+  });
+  hook.enable();
+  storage = {
+    getStore: () => Object(executionAsyncResource())[key],
+    run(context, callback) {
+      const resource = Object(executionAsyncResource());
+      const outer = resource[key];
+      resource[key] = context;
+      try {
+        return callback();
+      } finally {
+        resource[key] = outer;
+      }
+    },
+  };
   // A callback runs in the context that opened its client's socket, or that released its lock.
   const { push } = net.Socket.prototype;
   net.Socket.prototype.push = function (/** @type {Parameters<typeof push>} */ ...args) {
-    if (!ownSockets.has(this) && (writers.size || isInScope())) tokens.invalidate();
+    if (!ownSockets.has(this) && (writers.size || isInScope())) freshness.invalidate();
     return push.apply(this, args);
   };
 }
@@ -61,7 +82,7 @@ function bind(callback) {
 async function scope(job) {
   const [outer, inner] = [storage.getStore(), { isScope: true, isOpen: true }];
   const wasWriter = outer && writers.delete(outer);
-  tokens.invalidate();
+  freshness.invalidate();
   try {
     // Knex and Drizzle start a query only when it is awaited, which must happen inside.
     return await storage.run(inner, async () => await job());
@@ -75,7 +96,7 @@ async function scope(job) {
 function middleware(request, response, next) {
   const inner = { isScope: SAFE_METHODS.includes(Object(request).method), isOpen: !Object(response).closed };
   if (!inner.isScope && inner.isOpen) writers.add(inner);
-  tokens.invalidate();
+  freshness.invalidate();
   response.once("close", () => {
     inner.isOpen = false;
     writers.delete(inner);

@@ -1,40 +1,24 @@
-// Tracks a database connection, and decides whether and after which token gcache may answer for it.
+// Tracks a database connection, and decides whether a cached result may stand in for its own.
 const { Bypasses, causesOfCheck } = require("./bypasses.cjs");
 const { Budget } = require("./costs.cjs");
 const extensions = require("./extensions.cjs");
+const freshness = require("./freshness.cjs");
 const { contents } = require("./results.cjs");
-const { currentBudget, isInScope } = require("./scopes.cjs");
+const { currentBudget } = require("./scopes.cjs");
 const { MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, optionNames, timeouts, zoneOf } = require("./settings.cjs");
 const { Effect } = require("./sql.cjs");
 const { Stopwatch, mark } = require("./stopwatch.cjs");
-const tokens = require("./tokens.cjs");
 
-/** @import { Gcache, Reply, Statement } from "./client.cjs" */
-/** @import { Cost } from "./costs.cjs" */
+/** @import { Gcache, Statement } from "./client.cjs" */
 /** @import { Client, Message } from "./internals.cjs" */
 /** @import { Expected } from "./settings.cjs" */
 /** @import { Wire } from "./wire.cjs" */
-/**
- * @typedef {object} Read
- * @property {import("./routes.cjs").Route} route
- * @property {number} key
- * @property {Budget} budget
- * @property {Cost} [cost] Set if the measured times decide between gcache and the database.
- * @property {boolean} [isDiverted]
- * @property {string} outcome For the report.
- */
 
 // Reveals a write that the text did not, such as one by a function in a view.
 const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
-// The hook joins the parts, because operators and casts are slow to parse. Each token has its own timeline, because a
-// pooler can move the connection to a promoted server.
-const TOKEN = `CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END AS wal_file,
-  CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END AS token`;
-// Cheaper than TOKEN, but has no row on a replica.
-const TOKEN_QUERY = `SELECT ${WROTE}, pg_walfile_name(pg_current_wal_insert_lsn()) AS wal_file,
-  pg_current_wal_insert_lsn() AS token WHERE NOT pg_is_in_recovery()`;
 const FACTS = `session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
   pg_my_temp_schema() AS temporary_schema, current_setting('TimeZone') AS time_zone, pg_backend_pid() AS pid,
+  current_setting('search_path') AS path,
   pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role`;
 // Half of a check's cost on a new connection, and the same for all sessions with equal `identityKey`.
 const IDENTITY = `(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
@@ -48,7 +32,7 @@ const RECHECK_MS = 1000;
 // Hits use up at most this share of an idle timeout. A pooler's timeout for transactions is unknown.
 const IDLE_SHARE = 0.01;
 const MAX_IDLE_IN_TRANSACTION_MS = 1000;
-// A read can wait for GCACHE.SESSION, for a token and for its result.
+// Between two keep-alives, a read can wait for another read's sync, for its own, and for a recipe.
 const MAX_WAITS = 3;
 // For how long a connection outside any request bypasses gcache after a futile wait.
 const CONNECTION_PAUSE_MS = 1000;
@@ -56,10 +40,13 @@ const CONNECTION_PAUSE_MS = 1000;
 const TIME_OUT = "SET LOCAL statement_timeout = 1; SELECT pg_catalog.pg_sleep(10)";
 
 let lastDdlAt = -Infinity;
-const [ownQueries, hits] = [new Stopwatch(), new Stopwatch()];
+const ownQueries = new Stopwatch();
 
 class Session {
   bypasses = new Bypasses();
+  timeouts = timeouts(["0", "0", "0"]);
+  /** Whether its own results may be stored. */
+  mayFill = true;
   #client;
   #wire;
   #gcache;
@@ -72,13 +59,8 @@ class Session {
   #bypassUntil = 0;
   #isSuitable = false;
   #maySleep = false;
-  #hasPooler = false;
-  /** @type {{ticket: tokens.Ticket, row?: Record<string, string>} | null} For the running statement. */
-  #attached = null;
   #budget = new Budget(CONNECTION_PAUSE_MS);
-  #tokenSql = TOKEN;
   #customNames;
-  #timeouts = timeouts(["0", "0", "0"]);
 
   /**
    * @param {Client} client
@@ -108,12 +90,11 @@ class Session {
    * @param {number} effect
    */
   observe(effect) {
-    const [{ status }, attached] = [this.#wire, this.#attached];
-    this.#attached = null;
+    const { status } = this.#wire;
     if (effect !== Effect.READ) this.bypasses.afterCommand();
     this.#transaction = Math.max(this.#transaction, effect);
     this.#mayHoldLock ||= effect >= Effect.UNKNOWN;
-    if (this.#transaction) tokens.invalidate(attached?.ticket);
+    if (this.#transaction) freshness.invalidate();
     if (this.#transaction >= Effect.WRITE && (status !== "T" || effect >= Effect.UNKNOWN)) {
       this.#checkedAgainst = null;
       if (this.#transaction === Effect.DDL) {
@@ -122,37 +103,15 @@ class Session {
       }
     }
     if (status === "I") this.#transaction = Effect.NONE;
-    if (attached?.row?.wrote === "f") {
-      this.#transaction = Effect.NONE;
-      tokens.shareAttached(attached.ticket, tokenOf(attached.row));
-    }
-  }
-
-  /**
-   * Sends a token query behind an uncached read, if its token is likely to be used. Call it in the tick of the read.
-   * @param {Read} read
-   */
-  attachToken({ route: { cost }, budget }) {
-    const expected = this.#gcache.session();
-    if (!(this.#mayShare && this.#isSuitable && expected && this.#isChecked(expected))) return;
-    // Some poolers release the server after the first of two responses.
-    if (this.#transaction >= Effect.WRITE || this.#hasPooler) return;
-    const attached = (this.#attached = { ticket: tokens.ticket(), row: {} });
-    budget.carrier = { cost, ticket: attached.ticket };
-    if (!cost.wantsToken()) return;
-    this.#gcache.usage.add("", "token", 0);
-    this.#wire.append(TOKEN_QUERY, (messages) => {
-      if (!contents(messages).error) attached.row = rowOf(messages);
-      else this.#checkedAgainst = null;
-    });
   }
 
   get budget() {
     return currentBudget() ?? this.#budget;
   }
 
-  get #mayShare() {
-    return this.#gcache.options.shareTokens && this.#tokenSql === TOKEN && isInScope();
+  /** Empty for UTC. It is known once the session has been checked. */
+  get zone() {
+    return zoneOf(this.#wire.timeZone);
   }
 
   /**
@@ -164,81 +123,59 @@ class Session {
   }
 
   /**
-   * The outcome of a read that is not to try gcache, and else empty.
-   * @param {Read} read
+   * The outcome of a read that must go to the database, and else empty. It sends no query.
+   * @param {number} now
    * @param {number} timeoutMs The read's `query_timeout`.
    */
-  bypassCause(read, timeoutMs) {
-    const [{ route, key, budget }, now, isServing] = [read, performance.now(), this.#gcache.options.mode === "serve"];
-    const skipped = isServing && route.skips(key, now);
-    if (skipped) return skipped;
-    if (this.#gcache.isDown() || now < budget.pausedUntil) return "unavailable";
-    if (isServing && now < budget.laggingUntil && route.isFast(key)) return "unavailable";
+  bypassCause(now, timeoutMs) {
     if (this.#transaction >= Effect.WRITE || !["I", "T"].includes(this.#wire.status)) return "transaction";
     if (now < this.#bypassUntil || this.bypasses.isInTenantSchema(now)) return "session";
-    if (!this.#canWait(timeoutMs, "query_timeout")) return "session";
-    const hasToken = !this.#transaction && tokens.shared();
-    if (this.#mayShare && (hasToken || budget.affordsToken(route.cost))) return "";
-    read.cost = route.cost;
-    read.isDiverted = isServing && !route.slow.has(key) && !route.cost.prefersCache();
-    return read.isDiverted ? route.cause || "direct" : "";
+    return this.#canWait(timeoutMs, "query_timeout") ? "" : "session";
   }
 
-  /**
-   * Returns gcache's answer, if any, whether its token was older than the read, and the database's part of the wait.
-   * It sets the read's outcome.
-   * @param {Statement} statement
-   * @param {Read} read
-   */
-  async read(statement, read) {
-    const [gcache, startedAt, mayShare] = [this.#gcache, performance.now(), this.#mayShare];
-    const expected = gcache.session();
+  /** Whether `prepare` would send nothing, and return no outcome. */
+  isPrepared() {
+    const [expected, now] = [this.#gcache.session(), performance.now()];
+    if (!expected || now < lastDdlAt + expected.maxStalenessMs || this.#gcache.needsRefresh) return false;
+    const isSuitable = this.#isChecked(expected) && this.#isSuitable && !this.#transaction && this.#canUseZone();
+    return isSuitable && now <= this.#wire.activeAt + (this.#idleLimit() ?? -Infinity);
+  }
+
+  /** Like `bypassCause`, with the queries that must precede a cached read. */
+  async prepare() {
+    const [gcache, expected] = [this.#gcache, this.#gcache.session()];
     // The check precedes any wait for gcache, because it reads the timeouts.
-    let token = await this.#after(statement, expected, mayShare);
+    let cause = await this.#confirm(expected);
     if (gcache.needsRefresh) {
-      if (!this.#checkedAgainst) this.#timeouts = timeouts(Object.values(await this.#send(SELECT_TIMEOUTS)));
-      if (await this.#keepAlive()) await gcache.refresh();
-      if (gcache.session() !== expected) token = await this.#after(statement, gcache.session(), mayShare);
+      if (!this.#checkedAgainst) this.timeouts = timeouts(Object.values(await this.#send(SELECT_TIMEOUTS)));
+      if (await this.keepAlive()) await gcache.refresh();
+      if (gcache.session() !== expected) cause = await this.#confirm(gcache.session());
     }
-    const { after, hasSharedToken = false, cause = "session" } = token;
-    read.outcome = this.#transaction >= Effect.WRITE ? "transaction" : cause;
-    if (!after && gcache.unmatched.has(statement.textKey)) {
-      read.route.recordAdvice(read.key, "arguments", (read.outcome = "unmatched"));
-    }
-    if (!after || !(await this.#keepAlive())) return null;
-    statement.zone = zoneOf(this.#wire.timeZone);
-    if (statement.zone && !gcache.session()?.features.includes("zone")) {
-      if (gcache.session()) this.bypasses.note("time-zone");
-      else read.outcome = "unavailable";
-      return null;
-    }
-    const sent = mark();
-    const reply = await gcache.query(statement, after, this.#maySleep ? this.#waiter(read) : null);
-    read.budget.recordCache(read.route.cost, Boolean(reply.answer), hasSharedToken);
-    record(read, reply, after, startedAt, sent.at);
-    const isLoad = reply.answer && !reply.answer.isHit;
-    const databaseMs = isLoad ? read.route.stopwatch.msSince(sent, gcache.usage.typicalHitMs(after)) : 0;
-    if (reply.answer?.isHit) gcache.usage.recordHit(after, hits.msSince(sent));
-    read.outcome = reply.answer ? "unavailable" : reply.outcome;
-    // The wait has already applied the timeout to a load that reports its time.
-    const isLate = performance.now() - startedAt > this.#timeouts.statement;
-    if (!reply.answer || (isLate && (reply.answer.isHit || reply.loadMs === null))) return null;
-    await this.#keepAlive();
-    read.outcome = reply.outcome;
-    return { answer: reply.answer, hasSharedToken, databaseMs };
+    return cause || ((await this.keepAlive()) && this.#canUseZone() ? "" : "session");
+  }
+
+  #canUseZone() {
+    if (!this.zone || this.#checkedAgainst?.features.includes("zone")) return true;
+    this.bypasses.note("time-zone");
+    return false;
   }
 
   /**
-   * It sleeps in the database, where a cancel request reaches the session and no idle timeout does.
-   * @param {Read} read
-   * @returns {import("./waiting.cjs").Waiter}
+   * Asks gcache. Meanwhile it sleeps in the database, where a cancel request reaches the session and no idle timeout
+   * does. Rejects with a WaiterError as the running statement would fail.
+   * @param {Statement} statement
+   * @param {string} after
+   * @param {string} epoch
+   * @param {boolean} isFast
    */
-  #waiter({ route, key }) {
-    return {
-      statementTimeoutMs: this.#timeouts.statement,
-      pause: (ms) => this.#send(`SELECT pg_catalog.pg_sleep(${(ms / 1000).toFixed(4)})`, true),
-      timeOut: route.isFast(key) ? null : () => this.#send(TIME_OUT, true),
+  async query(statement, after, epoch, isFast) {
+    await this.keepAlive();
+    const waiter = {
+      statementTimeoutMs: this.timeouts.statement,
+      pause: (/** @type {number} */ ms) => this.#send(`SELECT pg_catalog.pg_sleep(${(ms / 1000).toFixed(4)})`, true),
+      timeOut: isFast ? null : () => this.#send(TIME_OUT, true),
     };
+    return this.#gcache.query(statement, after, this.#maySleep ? waiter : null, epoch);
   }
 
   /**
@@ -254,57 +191,36 @@ class Session {
   /** How long reads may leave the session idle. Null if an idle timeout leaves no time to wait for gcache. */
   #idleLimit() {
     const inTransaction = this.#wire.status === "T";
-    const timeout = inTransaction ? this.#timeouts.idleInTransaction : this.#timeouts.idle;
+    const timeout = inTransaction ? this.timeouts.idleInTransaction : this.timeouts.idle;
     const name = inTransaction ? "idle_in_transaction_session_timeout" : "idle_session_timeout";
     if (!this.#canWait(timeout, name)) return null;
     return Math.min(timeout * IDLE_SHARE, inTransaction ? MAX_IDLE_IN_TRANSACTION_MS : Infinity);
   }
 
   /** Keeps reads from looking like idleness to the server. Returns whether there is time to wait for gcache. */
-  async #keepAlive() {
+  async keepAlive() {
     const limit = this.#idleLimit();
     if (limit && performance.now() > this.#wire.activeAt + limit) await this.#send("");
     return Boolean(limit);
   }
 
   /**
-   * Returns the argument of AFTER, or none to bypass gcache.
-   * @param {Statement} statement
+   * Checks the session, and whether an earlier read of its transaction has written, if either is in doubt.
    * @param {Expected | null} expected
-   * @param {boolean} mayShare
-   * @returns {Promise<{after?: string | null, hasSharedToken?: boolean, cause?: string}>}
    */
-  async #after(statement, expected, mayShare) {
-    if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return { cause: "unavailable" };
-    if (!expected.accepts(statement)) return { cause: "arguments" };
-    if (!this.#isChecked(expected)) return { after: await this.#takeToken(this.#check(expected)) };
-    if (!this.#isSuitable || !this.#idleLimit()) return {};
-    if (!this.#transaction) {
-      if (!mayShare) return { after: "now" };
-      const shared = tokens.shared();
-      const after = shared && (await shared);
-      if (after) return { after, hasSharedToken: true };
-    }
-    // An unlisted statement is not worth a token, and gcache rejects it without a database query.
-    const isUnlisted = this.#gcache.unmatched.has(statement.textKey);
-    if (isUnlisted && (await this.#keepAlive()) && !(await this.#gcache.matches(statement))) return {};
-    const text = this.#tokenSql === TOKEN ? TOKEN_QUERY : `SELECT ${WROTE}, ${this.#tokenSql}`;
-    return { after: await this.#takeToken(this.#send(text)) };
-  }
-
-  /** @param {Promise<Record<string, string>>} query */
-  async #takeToken(query) {
-    tokens.share(query.then((row) => (this.#isSuitable ? tokenOf(row) : null)));
-    const row = await query;
-    if (this.#isSuitable && !row.wrote) this.bypasses.note("replica");
-    if (!this.#isSuitable || !row.wrote) return null;
+  async #confirm(expected) {
+    if (!expected || performance.now() < lastDdlAt + expected.maxStalenessMs) return "unavailable";
+    const isChecked = this.#isChecked(expected);
+    if (isChecked && !(this.#isSuitable && this.#idleLimit())) return "session";
+    if (isChecked && !this.#transaction) return "";
+    const row = await (isChecked ? this.#send(`SELECT ${WROTE}`) : this.#check(expected));
+    if (!this.#isSuitable) return "session";
     this.#transaction = row.wrote === "t" ? Effect.WRITE : Effect.NONE;
-    if (this.#transaction) return null;
-    return this.#tokenSql === TOKEN ? tokenOf(row) : "now";
+    return this.#transaction ? "transaction" : "";
   }
 
   /**
-   * Compares the session with gcache's, and takes a token in the same statement.
+   * Compares the session with gcache's.
    * @param {Expected} expected
    */
   async #check(expected) {
@@ -312,10 +228,10 @@ class Session {
     const locks = this.#mayHoldLock ? LOCKS : "false AS advisory_lock";
     const columns = `${WROTE}, ${FACTS}, ${expected.column(this.#customNames)}, ${locks}`;
     const { since, identities } = expected.identities(performance.now());
-    let row = identities.size ? await this.#selectWithToken(columns) : {};
+    let row = identities.size ? await this.#trySelect(columns) : {};
     if (!identities.has(identityKey(row))) {
       // Behind a pooler, a second statement can reach another server, so it repeats all columns.
-      row = await this.#selectWithToken(`${columns}, ${IDENTITY}`);
+      row = await this.#trySelect(`${columns}, ${IDENTITY}`);
       if (row.user) identities.set(identityKey(row), row);
     }
     let causes = [["denied-check"]];
@@ -324,24 +240,19 @@ class Session {
       const { differences, limits } = expected.compare(this.#customNames, row.settings);
       causes = causesOfCheck(row, expected, this.#gcache.options.roles);
       if (!causes.length) causes = differences;
-      [this.#timeouts, this.#maySleep, this.#wire.timeZone] = [limits, row.may_sleep === "t", row.time_zone];
-      this.#hasPooler = row.pid !== String(this.#client.processID);
+      [this.timeouts, this.#maySleep, this.#wire.timeZone] = [limits, row.may_sleep === "t", row.time_zone];
+      // A pooler can send a read to a replica, and another process can create a missing schema.
+      const named = row.path.split(",").filter((it) => !it.includes("$user"));
+      this.mayFill = row.pid === String(this.#client.processID) && named.length <= row.schemas.split(",").length;
     }
     this.bypasses.recordCheck(causes, expected);
+    if (causes.length && this.#isSuitable && this.#checkedAgainst) this.#gcache.store.distrustedAt = performance.now();
     [this.#isSuitable, this.#mayHoldLock] = [!causes.length, row.advisory_lock !== "f"];
     this.#failedChecks = causes.length ? this.#failedChecks + 1 : 0;
     this.#bypassUntil = this.#failedChecks > 1 ? performance.now() + RECHECK_MS : 0;
     [this.#checkedAgainst, this.#checkedAt] = [expected, since];
     if (this.#isSuitable) await extensions.lookUpIfDue((it) => this.#trySelect(it), expected.maxStalenessMs);
     return row;
-  }
-
-  /** @param {string} columns */
-  async #selectWithToken(columns) {
-    const row = await this.#trySelect(`${this.#tokenSql}, ${columns}`);
-    if (row.user) return row;
-    this.#tokenSql = "'now' AS token"; // Some services deny the WAL functions.
-    return this.#trySelect(`${this.#tokenSql}, ${columns}`);
   }
 
   /** @param {string} columns */
@@ -377,28 +288,6 @@ class Session {
 function rowOf(messages) {
   const { columns, rows } = contents(messages);
   return Object.fromEntries(columns.map(({ name }, index) => [name, rows[0]?.[index] ?? ""]));
-}
-
-/** @param {Record<string, string>} row */
-function tokenOf({ wal_file, token }) {
-  return wal_file && token ? `${wal_file.slice(0, 8)}:${token}` : null;
-}
-
-/**
- * @param {Read} read
- * @param {Reply} reply
- * @param {string} after
- * @param {number} startedAt
- * @param {number} sentAt
- */
-function record({ route, key, budget, cost }, reply, after, startedAt, sentAt) {
-  const [{ answer, skip, loadMs }, now] = [reply, performance.now()];
-  route.recordAdvice(key, skip, answer ? "" : reply.outcome);
-  if (answer) route.cost.recordAnswer(answer.isHit);
-  if (cost) cost.recordCache(now - startedAt, reply);
-  else if (answer?.isHit) budget.recordHit(after, sentAt, now);
-  if (!answer) budget.recordDecline(skip, sentAt, now);
-  else if (loadMs !== null || !answer.isHit) route.recordTime(key, loadMs ?? now - sentAt);
 }
 
 module.exports = { Session };

@@ -36,6 +36,7 @@ class Expected {
     this.reply = reply;
     this.maxStalenessMs = Number(max_staleness_ms);
     this.maxWaitMs = Number(fields.max_wait_ms ?? 0);
+    this.ttlMs = Number(fields.ttl_ms ?? 0);
     this.maxArgumentBytes = Number(fields.max_argument_bytes ?? MAX_CHARS);
     /** @type {string[]} */
     this.features = fields.features ?? [];

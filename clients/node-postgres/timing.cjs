@@ -1,6 +1,6 @@
 // Estimates the database's part of a wait, without the network and the time spent waiting for a CPU.
 
-// The database's time for a token query. The rest of the fastest ones is the round trip.
+// The database's time for one of the hook's own queries. The rest of the fastest ones is the round trip.
 const TOKEN_MS = 0.1;
 // The factor by which a statement's fastest time ages with each execution.
 const FASTEST_GROWTH = 1.05;

@@ -8,6 +8,7 @@ export interface Options {
   file?: string;
   recordLiterals?: boolean;
   shareTokens?: boolean;
+  storeBytes?: number;
 }
 
 export type Counter = "hits" | "misses" | "uncached" | "errors" | "mismatches" | "reordered" | "raced";
@@ -29,4 +30,4 @@ export function middleware(
 ): void;
 
 /** This process's counters, and the share of its reads that were hits. */
-export function stats(): Record<Counter | "stale" | "hitRatio", number>;
+export function stats(): Record<Counter | "storeHits" | "stale" | "hitRatio", number>;

@@ -3,6 +3,8 @@ const { ownSockets } = require("./scopes.cjs");
 
 /** @import { Connection, Message } from "./internals.cjs" */
 
+// Storing a result with more values would cost more than its hits are likely to save.
+const MAX_COPIED_VALUES = 20000;
 const RESPONSES = new Set(["rowDescription", "dataRow", "commandComplete", "emptyQuery", "error", "readyForQuery"]);
 
 /** @param {Message} message */
@@ -20,8 +22,8 @@ class Wire {
   #emit;
   /** @type {{messages: Message[], done: (messages: Message[]) => void} | null} */
   #capture = null;
-  /** @type {((messages: Message[]) => void) | null} Gets the response that follows the running statement's. */
-  #appended = null;
+  /** @type {Message[] | null} While it is set, it gets the application's rows, unless they are too many. */
+  copied = null;
 
   /**
    * @param {Connection} connection
@@ -43,41 +45,13 @@ class Wire {
         if (event === "readyForQuery") this.#endCapture();
         return true;
       }
-      if (event === "readyForQuery" && this.#appended) return this.#captureAppended(message, this.#appended);
+      const isCopied = this.copied && (event === "rowDescription" || event === "dataRow");
+      if (isCopied && Number(this.copied?.push(message)) * message.fieldCount > MAX_COPIED_VALUES) this.copied = null;
       // The server's last error is the reason why it closed the connection.
       if (isClosing) this.deliver(this.#endCapture().filter(({ name }) => name === "error"));
       if (hasEnded) onEnd(message);
       return this.#emit(event, ...args);
     };
-  }
-
-  /**
-   * Delays the end of the application's statement until the appended query has ended.
-   * @param {Message} ready
-   * @param {(messages: Message[]) => void} onResponse
-   */
-  #captureAppended(ready, onResponse) {
-    /** @param {Message[]} messages */
-    const done = (messages) => {
-      if (this.isClosed) return;
-      const [{ status }, error] = [this, messages.find(({ name }) => name === "error")];
-      onResponse(messages);
-      // The application must learn why its transaction has failed.
-      if (error && ready.status === "T") this.#connection.emit("errorMessage", error);
-      this.#connection.emit("readyForQuery", Object.assign(ready, { status }));
-    };
-    [this.#appended, this.#capture] = [null, { messages: [], done }];
-    return true;
-  }
-
-  /**
-   * Sends a query behind the application's statement, and withholds its response from the client.
-   * @param {string} text
-   * @param {(messages: Message[]) => void} onResponse
-   */
-  append(text, onResponse) {
-    this.#connection.query(text);
-    this.#appended = onResponse;
   }
 
   #endCapture() {

@@ -5,26 +5,33 @@ import math
 import os
 import re
 import time
+from collections.abc import Hashable
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import Any, Literal, NamedTuple
 
+from . import freshness
 from .failures import is_interruption
-from .memo import remember
+from .memo import digest
 from .options import Options
 from .polling import Steps, Task
 from .report import count, log, warn_once
-from .resp import Command, ReplyError, RespPool, encode
+from .resp import Command, ReplyError, RespPool
 from .settings import Expected
 from .sql import MAX_CHARS
+from .store import MAX_AGE_SECONDS, Store
 from .usage import Usage
 from .waiting import SLEEPER, StalledError, Wait, Waiter
 
 SESSION_SECONDS = 1
 RETRY_SECONDS = 1
+# After a sync has failed this slowly, as during a lag of the stream, the next one waits for RETRY_SECONDS.
+FUTILE_SYNC_SECONDS = 0.05
 # For how long WAIT is omitted after a frontend has rejected it.
 OLD_FRONTEND_SECONDS = 10
-MAX_UNMATCHED = 2048
+# The size of the remembered replies to GCACHE.RECIPE, counting at least the second figure for each.
+MAX_RECIPE_BYTES = 512 << 10
+MIN_RECIPE_BYTES = 128
 MAX_KNOWN_COLUMNS = 2048
 FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeError)
 # Errors of one statement, which say nothing about gcache's health.
@@ -55,7 +62,8 @@ class Answer(NamedTuple):
     types: tuple[int, ...]
     rows: list[list[str | None]]
     is_hit: bool
-    size: int
+    is_stored: bool = False
+    age_seconds: float = 0
     skip: str = ""
     load_seconds: float | None = None
     # For the report.
@@ -64,13 +72,13 @@ class Answer(NamedTuple):
 
 
 class Columns(NamedTuple):
-    # The encoded option COLUMNS. gcache omits the columns if they have its ID.
-    option: bytes
+    # gcache omits the columns if they have this ID.
+    identifier: str
     names: tuple[str, ...]
     types: tuple[int, ...]
 
 
-UNKNOWN_COLUMNS = Columns(encode("COLUMNS", "0"), (), ())
+UNKNOWN_COLUMNS = Columns("0", (), ())
 
 
 @dataclass(frozen=True)
@@ -91,8 +99,11 @@ class Client:
     def __init__(self, options: Options) -> None:
         self._pool = RespPool(options.url, options.timeout)
         self.options, self.usage = options, Usage(options, self._pool)
-        # The hashes of texts, which can be long. A collision only sends a read to the database.
-        self._unmatched: set[int] = set()
+        self.is_serving, self._may_share = options.mode == "serve", options.share_tokens
+        self.store = Store(options.store_bytes if options.share_tokens and options.mode != "record" else 0)
+        # By the digest of a text: its recipe, and when that was requested.
+        self._recipes: dict[bytes, tuple[dict[str, Any], float]] = {}
+        self._recipe_bytes, self._synced_at, self._sync_again_at = 0, -math.inf, 0.0
         # By the hash of a text. After a collision, gcache sends the columns again.
         self._columns: dict[int, Columns] = {}
         self._session: Expected | None = None
@@ -140,64 +151,95 @@ class Client:
             session = None
         self._session, self._session_expires_at = session, time.monotonic() + SESSION_SECONDS
 
-    def query(self, statement: Statement, after: str, waiter: Waiter | None = None) -> Answer | Decline:
-        return self.query_all([statement], after, waiter)[0]
+    def may_sync(self) -> bool:
+        is_supported = not self._session or "sync" in self._session.features
+        return self._may_share and is_supported and time.monotonic() >= self._sync_again_at
 
-    def query_all(self, statements: list[Statement], after: str, waiter: Waiter | None) -> list[Answer | Decline]:
-        """Takes one round trip. Only the first statement may be loaded. Raises the waiter's errors."""
-        first, timeout, session, limit = statements[0], self.options.timeout, self._session, 0.0
+    def sync(self) -> bool:
+        """Returns whether the store now reflects every commit before this call. Concurrent calls share a command."""
+        called_at, lock = time.monotonic(), self.store.sync_lock
+        if not lock.acquire(timeout=self.options.timeout):
+            return False
+        try:
+            if self._synced_at <= called_at and self.may_sync() and not self._failure:
+                ticket, sent_at = freshness.ticket(), time.monotonic()
+                if reply := self._pool.send(("GCACHE.SYNC", self.options.group, self.store.cursor.text)):
+                    self.store.apply(DECODE_JSON(reply.decode())[0])
+                    self._synced_at = sent_at
+                    freshness.record_sync(ticket)
+                elif time.monotonic() >= sent_at + FUTILE_SYNC_SECONDS:
+                    self._sync_again_at = time.monotonic() + RETRY_SECONDS
+        except FAILURES as error:
+            if not _is_unsupported(error):
+                self._fail(("GCACHE.SYNC", self.options.group, "0"), error)
+        finally:
+            lock.release()
+        return self._synced_at > called_at
+
+    def stored(self, key: Hashable) -> bytes | None:
+        session = self._session
+        return self.store.get(key, session.ttl) if session and key is not None else None
+
+    def recipe(self, statement: Statement) -> dict[str, Any] | None:
+        """None if no statement matches or gcache fails, and empty if the results must not be stored."""
+        key, now = digest(statement.text), time.monotonic()
+        recipe, asked_at = self._recipes.get(key, ({}, -math.inf))
+        if now < asked_at + (MAX_AGE_SECONDS if recipe.get("statement") in self.store.cursor.statements else 1):
+            return recipe
+        try:
+            if not (reply := self._pool.send(("GCACHE.RECIPE", self.options.group, statement.text, *_tail(statement)))):
+                return None
+            recipe = dict(DECODE_JSON(reply.decode())[0])
+        except FAILURES as error:
+            if _is_unsupported(error):
+                return {}
+            self._fail(self._command(statement, "STATUS", "CACHED"), error)
+            return None
+        if (size := self._recipe_bytes + max(len(reply), MIN_RECIPE_BYTES)) > MAX_RECIPE_BYTES:
+            self._recipes, size = {}, len(reply)
+        self._recipes[key], self._recipe_bytes = (recipe, now), size
+        return recipe
+
+    def query(
+        self, statement: Statement, after: str, waiter: Waiter | None = None, epoch: str = ""
+    ) -> Answer | Decline:
+        """A result that will be stored needs the epoch of its sync. Raises the waiter's errors."""
+        timeout, session, limit = self.options.timeout, self._session, 0.0
         # Without WAIT, gcache also loads what does not pay, which `verify` needs.
-        if waiter and session and self.options.mode == "serve" and time.monotonic() >= self._omit_wait_until:
+        if waiter and session and self.is_serving and time.monotonic() >= self._omit_wait_until:
             limit = min(session.max_wait, waiter.statement_timeout + timeout)
+        columns, options = self._columns.get(hash(statement.text), UNKNOWN_COLUMNS), _wait_option(limit)
         # Only with WAIT, so that both are omitted after an older frontend has rejected either.
-        sends_columns = bool(limit and session and "columns" in session.features)
-        known, requests = list[Columns](), list[bytes]()
-        for statement in statements:
-            known.append(columns := self._columns.get(hash(statement.text), UNKNOWN_COLUMNS))
-            length, options = _options(after, bool(requests), limit)
-            if sends_columns:
-                length, options = length + 2, options + columns.option
-            head, tail = _head(statement.text, self.options.group), _tail(statement)
-            requests.append(b"*%d\r\n%b%b%b" % (3 + length + len(tail), head, options, encode(*tail)))
+        if limit and session and "columns" in session.features:
+            options += ("COLUMNS", columns.identifier)
+        options += ("EPOCH", epoch) if epoch else ()
         sent_at = time.monotonic()
 
         def wait() -> Wait:
-            return Wait(waiter or SLEEPER, partial(self._find_load, first, limit), sent_at, timeout, limit)
+            return Wait(waiter or SLEEPER, partial(self._find_load, statement, limit), sent_at, timeout, limit)
 
         try:
-            replies = self._pool.send_all(requests, wait)
-            seconds = time.monotonic() - sent_at
-            self._set_matched(first, replies[0] is not None)
-            answers = list(map(self._decode, statements, known, replies))
-            if (answer := answers[0]) and not answer.is_hit:
-                answers[0] = answer._replace(database_seconds=self.usage.beyond_hit(after, seconds))
-            elif answer and len(answers) == 1:
-                self.usage.record_hit(after, seconds)
-            return answers
+            reply = self._pool.send(self._command(statement, "AFTER", after, "STATUS", *options), wait)
+            seconds, answer = time.monotonic() - sent_at, self._decode(statement, columns, reply)
         except FAILURES as error:
-            if limit and _rejects_wait(error):
+            if epoch and _is_unsupported(error):
+                return Decline("briefly", "unavailable")
+            if limit and _is_unsupported(error):
                 self._omit_wait_until = time.monotonic() + OLD_FRONTEND_SECONDS
-                return self.query_all(statements, after, waiter)
-            return [self._fail(first, error)] * len(statements)
-
-    def matches(self, statement: Statement) -> bool:
-        """Whether the group lists the statement. It loads nothing."""
-        try:
-            self._set_matched(statement, self._pool.send(self._command(statement, "STATUS", "CACHED")) is not None)
-        except FAILURES as error:
-            self._fail(statement, error)
-        return not self.is_unmatched(statement)
-
-    def is_unmatched(self, statement: Statement) -> bool:
-        """Whether the last reply for this text was that nothing matches."""
-        return hash(statement.text) in self._unmatched
+                return self.query(statement, after, waiter)
+            return self._fail(self._command(statement, "STATUS", "CACHED"), error)
+        if answer and not answer.is_hit:
+            return answer._replace(database_seconds=self.usage.beyond_hit(after, seconds))
+        if answer:
+            self.usage.record_hit(after, seconds)
+        return answer
 
     def _command(self, statement: Statement, *options: str) -> Command:
         return ("GCACHE.QUERY", self.options.group, statement.text, *options, *_tail(statement))
 
     def _decode(self, statement: Statement, columns: Columns, reply: Any) -> Answer | Decline:
         """`columns` are those whose ID was sent."""
-        if not reply or isinstance(reply, ReplyError):
+        if not reply:
             return Decline("arguments", "unmatched")
         result, status = reply[0], reply[1]
         skip, load_seconds = _advice(status) if b"; skip=" in status or b"; load=" in status else ("", None)
@@ -208,7 +250,7 @@ class Client:
             # Inside a JSON string, these quotes would be escaped.
             header, _, rows = rows[:-1].partition(',"rows":')
             identifier = status.partition(b"; columns=")[2].partition(b";")[0]
-            columns = Columns(encode("COLUMNS", identifier), *_columns(header))
+            columns = Columns(identifier.decode(), *_columns(header))
             if len(self._columns) >= MAX_KNOWN_COLUMNS:
                 self._columns.clear()
             if identifier:
@@ -217,14 +259,9 @@ class Client:
         if statement.added_types and not statement.added_types.isdisjoint(names):
             return Decline("arguments", "arguments")
         outcome = "hit" if b"; hit" in status else "invalidated" if b"; reload" in status else "miss"
-        return Answer(names, types, DECODE_JSON(rows)[0], outcome == "hit", len(result), skip, load_seconds, outcome)
-
-    def _set_matched(self, statement: Statement, is_matched: bool) -> None:
-        if is_matched:
-            return self._unmatched.discard(hash(statement.text))
-        if len(self._unmatched) >= MAX_UNMATCHED:
-            self._unmatched.clear()
-        self._unmatched.add(hash(statement.text))
+        # The age is rounded down.
+        is_hit, age = outcome == "hit", int(reply[2]) + (outcome == "hit")
+        return Answer(names, types, DECODE_JSON(rows)[0], is_hit, False, age, skip, load_seconds, outcome)
 
     def _find_load(self, statement: Statement, limit: float) -> Steps[float | None]:
         reply = yield from self._probe(self._command(statement, "STATUS", "CACHED", *_wait_option(limit)))
@@ -248,12 +285,11 @@ class Client:
             return _proves_working(error)
         return True
 
-    def _fail(self, statement: Statement, error: Exception) -> Decline:
+    def _fail(self, probe: Command, error: Exception) -> Decline:
+        """`probe` must need a node, because a frontend without working nodes still answers GCACHE.SESSION."""
         _count(error)
         if skip := _skip_for(error):
             return Decline(skip, "declined" if skip == "arguments" else "unavailable")
-        # A frontend without working nodes still answers GCACHE.SESSION.
-        probe = self._command(statement, "STATUS", "CACHED")
         if not (isinstance(error, ReplyError) and self._is_working(probe)):
             self._open_breaker(probe, _reason(error))
         return Decline("briefly", "unavailable")
@@ -271,18 +307,6 @@ class Client:
         if self._failure is probe:  # A late probe says nothing about a newer failure.
             self._failure = None
             log.warning("gcache is available again")
-
-
-@remember
-def _head(text: str, group: str) -> bytes:
-    return encode("GCACHE.QUERY", group, text)
-
-
-@lru_cache(16)
-def _options(after: str, is_prefetch: bool, limit: float) -> tuple[int, bytes]:
-    """The number of elements, and their encoding."""
-    options = ("AFTER", after, "STATUS", *(["CACHED"] if is_prefetch else []), *_wait_option(limit))
-    return len(options), encode(*options)
 
 
 def _wait_option(limit: float) -> tuple[str, ...]:
@@ -319,12 +343,13 @@ def _skip_for(error: Exception) -> str:
     return "arguments" if STATEMENT_ERROR.search(_reason(error)) else ""
 
 
-def _rejects_wait(error: Exception) -> bool:
-    return str(error).startswith("ERR syntax error")
+def _is_unsupported(error: Exception) -> bool:
+    """Whether an older frontend has rejected a command or an option."""
+    return str(error).startswith(("ERR syntax error", "ERR unknown command"))
 
 
 def _proves_working(error: Exception) -> bool:
-    return isinstance(error, ReplyError) and bool(_skip_for(error) or _rejects_wait(error))
+    return isinstance(error, ReplyError) and bool(_skip_for(error) or _is_unsupported(error))
 
 
 def _advice(status: bytes) -> tuple[str, float | None]:

@@ -1,6 +1,7 @@
 """A psycopg cursor that records, verifies or serves its reads."""
 
 import time
+from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -8,20 +9,20 @@ from typing import Any, Self, cast
 
 import psycopg
 from psycopg import pq
-from psycopg.abc import PQGen
-from psycopg.errors import error_from_result
 from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
 from . import failures, report, scopes, settings, verify
-from .binding import bind
+from .binding import bind, plain_key
 from .client import Answer, Statement
 from .comments import strip_comments
 from .costs import Budget
 from .literals import reported
+from .memo import digest
+from .reads import Read
 from .results import CachedResult, RowLoader
 from .routes import inspect, key_of, masked
-from .session import Read, Session
+from .session import Session
 from .sql import Effect
 from .waiting import WaiterError
 
@@ -46,9 +47,9 @@ class Call:
     effect: Effect = Effect.UNKNOWN
     is_read: bool = False
     statement: Statement | None = None
+    is_bound: bool = False
     read: Read | None = None
     answer: Answer | None = None
-    has_shared_token: bool = False
     # For the report. A read has its own outcome.
     outcome: str = "write"
     sql: str = ""
@@ -56,44 +57,48 @@ class Call:
     def database_outcome(self) -> str:
         if self.answer:
             return "verified-hit" if self.answer.is_hit else self.answer.outcome
+        if self.read and self.read.stamp and self.read.session.may_fill and self.read.outcome == "declined":
+            return "miss"
         return self.read.outcome if self.read else self.outcome
 
 
 class CachingCursor(psycopg.Cursor[Any]):
-    # The running call, if a token query can be appended to its text.
-    _carrier: Call | None = None
-
     def execute(self, query: Any, params: Any = None, **kwargs: Any) -> Self:
         session: Session | None = vars(self.connection).get("gcache")
         if not session:
             return super().execute(query, params, **kwargs)
         call, mode = Call(query, params, scopes.budget(session.budget)), session.client.options.mode
-        usage, started_at = session.client.usage, time.monotonic()
+        usage, started_at, was_usable = session.client.usage, time.monotonic(), session.is_usable
         if started_at >= usage.poll_at:
             session.client.send_report()
         try:
             self._look_up(session, call, kwargs)
             if call.answer and mode == "serve":
                 self.serve(call.answer, query, params)
+            if call.answer and call.read:
+                call.read.store_answer(call.answer)
         except WaiterError as error:
             usage.add(call.sql, "miss", time.monotonic() - started_at)
             raise error.args[0] from None
         except Exception as error:
             # The connection or transaction has failed, and the read would only report a consequence of that.
-            if call.statement and call.read and not session.is_usable:
+            if was_usable and not session.is_usable:
                 raise
             call.answer = None
+            if call.read:
+                call.read.outcome = "unavailable"
             failures.absorb(error)
         if call.is_read:
             report.count("uncached" if not call.answer else "hits" if call.answer.is_hit else "misses")
+        if call.answer and call.answer.is_stored:
+            report.count("store_hits")
         if call.answer and mode == "serve":
             usage.add(call.sql, call.answer.outcome, 0 if call.answer.is_hit else call.answer.database_seconds)
             return self
-        # A verified read must leave the shared token as a served one would.
-        session.running, started_at = Effect.NONE if call.answer else call.effect, time.monotonic()
-        # Only the simple query protocol allows a second statement.
-        if session.running is Effect.READ and isinstance(self, psycopg.ClientCursor) and not kwargs.get("binary"):
-            self._carrier = call
+        # gcache has proved that an admitted read cannot write, and could have loaded it. So it does not end the sync.
+        if call.answer or (call.read and call.read.stamp):
+            call.effect = Effect.NONE
+        session.running, started_at = call.effect, time.monotonic()
         try:
             super().execute(query, params, **kwargs)
         except psycopg.Error as error:
@@ -104,35 +109,28 @@ class CachingCursor(psycopg.Cursor[Any]):
                 verify.report_difference("mismatches", call.statement)
             raise
         finally:
-            session.running, self._carrier, seconds = None, None, time.monotonic() - started_at
+            session.running, seconds = None, time.monotonic() - started_at
             usage.add(call.sql, outcome := call.database_outcome(), seconds)
             if outcome == "session":
                 usage.add_bypass(session.bypasses.causes)
-        if (read := call.read) and self.pgresult:
-            read.route.record_time(read.key, seconds)
-            if read.ticket:
-                call.budget.carrier = read.route.cost, read.ticket
-            if read.cost:
-                read.cost.record_database(seconds)
-        if call.effect:
-            call.budget.record_database(read is not None and read.is_diverted)
-        if mode != "serve":
-            try:
-                self._record_or_verify(session, call)
-            except Exception as error:
-                failures.absorb(error)
+        try:
+            self._finish(session, call, seconds)
+        except Exception as error:
+            failures.absorb(error)
         return self
 
-    def _maybe_prepare_gen(self, pgq: Any, *args: Any, **kwargs: Any) -> PQGen[None]:
-        """psycopg sends the statement here, after any BEGIN."""
-        if (call := self._carrier) and call.read and self.format == pq.Format.TEXT:
-            self._query = pgq
-            if results := (yield from vars(self.connection)["gcache"].execute(pgq.query, call.text, call.read)):
-                if results[0].status == pq.ExecStatus.FATAL_ERROR:
-                    raise error_from_result(results[0], encoding=self.connection.info.encoding)
-                self._results = results
-                return self._select_current_result(0)
-        yield from super()._maybe_prepare_gen(pgq, *args, **kwargs)
+    def _finish(self, session: Session, call: Call, seconds: float) -> None:
+        """Called after the database has run a statement."""
+        if (read := call.read) and self.pgresult:
+            read.route.record_time(read.key, seconds)
+            if read.is_timed:
+                read.route.cost.record_database(seconds)
+            if read.stamp and not call.answer:
+                read.store_result(self.pgresult)
+        if call.effect:
+            call.budget.record_database(read is not None and read.is_diverted)
+        if not session.client.is_serving:
+            self._record_or_verify(session, call)
 
     def executemany(self, query: Any, *args: Any, **kwargs: Any) -> None:
         if (session := vars(self.connection).get("gcache")) and isinstance(query, str):
@@ -154,23 +152,32 @@ class CachingCursor(psycopg.Cursor[Any]):
                 session.watch(settings.custom_names(original, call.params))
                 session.bypasses.before_write(text)
             return
-        if session.client.options.mode == "record":
-            call.statement = self._bind(session, call, options)
-            return
-        read = call.read = Read(route, key_of(text, call.params), call.budget)
-        # The reported SQL has the casts of a statement, so even a read that bypasses gcache may need one.
-        should_ask = session.should_ask(read)
-        if (should_ask or not route.sql) and (statement := self._bind(session, call, options)):
-            route.sql = reported(statement.text, session.client.options.record_literals)
-            call.statement = statement if should_ask else None
-        call.sql = route.sql or masked(text)
-        if call.statement:
-            call.answer, call.has_shared_token = session.read(call.statement, read)
+        zone = session.zone
+        is_text = not (
+            self.closed or self.connection.closed or self.format == pq.Format.BINARY or options.get("binary")
+        )
 
-    def _bind(self, session: Session, call: Call, options: dict[str, Any]) -> Statement | None:
-        if self.closed or self.connection.closed or self.format == pq.Format.BINARY or options.get("binary"):
-            return None
-        return bind(self, call.text, call.params, session.zone)
+        def bind_once() -> Statement | None:
+            if is_text and not call.is_bound:
+                call.is_bound, call.statement = True, bind(self, text, call.params, zone)
+            return call.statement
+
+        def store_key() -> Hashable:
+            if key := is_text and plain_key(self, text, call.params, zone):
+                return key
+            return (digest(it.text), zone, it.arguments) if (it := bind_once()) else None
+
+        if session.client.options.mode == "record":
+            bind_once()
+            return
+        # The reported SQL has the casts of a statement, so even a read that bypasses gcache may need one.
+        if not route.sql and (statement := bind_once()):
+            route.sql = reported(statement.text, session.client.options.record_literals)
+        call.sql = route.sql or masked(text)
+        call.read = Read(session, route, key_of(text, call.params), call.budget, zone, bind_once)
+        call.answer = call.read.look_up(store_key)
+        if call.answer and not session.client.is_serving:
+            bind_once()
 
     def _text(self, query: Any) -> str | None:
         text = query.as_string(self) if isinstance(query, Composable) else query
@@ -183,10 +190,10 @@ class CachingCursor(psycopg.Cursor[Any]):
         options = session.client.options
         if call.statement and options.mode == "record":
             report.record(call.statement.text, options.file, options.record_literals)
-        elif call.statement and (answer := call.answer):
+        elif call.statement and call.read and (answer := call.answer):
             served = CachingCursor(self.connection, row_factory=tuple_row)
             served._adapters = self.adapters
-            verify.compare_text(session.client, call.statement, answer, self, call.has_shared_token)
+            verify.compare_text(call.read, call.statement, answer, self)
             verify.compare_values(call.statement, answer, self, lambda: served.serve(answer, "", None).fetchall())
         elif call.is_read:
             report.name_uncached(call.text[: report.MAX_LOGGED_CHARS], call.effect == Effect.UNKNOWN)

@@ -1,4 +1,4 @@
-"""Remembers what gcache has declined, so that those reads cost no round trip and no token."""
+"""Remembers what gcache has declined, so that those reads cost no round trip, and what is worth storing."""
 
 import re
 import time
@@ -17,6 +17,10 @@ FIRST_SKIP_READS = 16
 FIRST_SKIP_SECONDS = 0.25
 MAX_DOUBLINGS = 5
 MAX_KEYS = 256
+# A statement's credit for storing results: the first and greatest, and what a hit and any read earn.
+MAX_FILL_CREDIT = 256
+FILLS_PER_HIT = 4
+FILLS_PER_READ = 1 / 32
 # How much of a text over MAX_CHARS is reported.
 PREFIX_CHARS = 2048
 FROM = re.compile(r"\bfrom\b", re.I)
@@ -37,6 +41,7 @@ class Route:
         # Keys that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
         self._sampled: dict[int, int] = {}
         self._declines = self._skipped_reads = 0
+        self._fill_credit: float = MAX_FILL_CREDIT
         self._skip_until = 0.0
 
     def skips(self, key: int, now: float) -> str:
@@ -47,6 +52,17 @@ class Route:
             return ""
         self._skipped_reads -= 1
         return self.cause or "declined"
+
+    def should_store(self) -> bool:
+        """Called once for each read. Storing results that are never read again only costs time."""
+        self._fill_credit = min(self._fill_credit + FILLS_PER_READ, MAX_FILL_CREDIT)
+        return self._fill_credit > 0
+
+    def record_fill(self) -> None:
+        self._fill_credit -= 1
+
+    def record_store_hit(self) -> None:
+        self._fill_credit += FILLS_PER_HIT
 
     def is_fast(self, key: int) -> bool:
         """Whether the last execution was fast, and none with these arguments was slow."""

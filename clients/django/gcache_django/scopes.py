@@ -1,4 +1,4 @@
-"""A scope is a read-only request or job, whose reads may share a token."""
+"""A scope is a read-only request or job, whose reads may use the store and share a sync."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -9,9 +9,8 @@ from typing import Any
 from asgiref.sync import iscoroutinefunction
 from django.utils.decorators import sync_and_async_middleware
 
-from . import tokens
+from . import freshness
 from .costs import Budget
-from .prefetch import Answers
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 # For how long a request bypasses gcache after a futile wait.
@@ -22,20 +21,14 @@ PAUSE_SECONDS = 10
 class Scope:
     is_open: bool
     budget: Budget = field(default_factory=lambda: Budget(PAUSE_SECONDS))
-    _answers: Answers | None = None
-
-    def answers(self, token: str) -> Answers:
-        if not ((answers := self._answers) and answers.serves(token)):
-            answers = self._answers = Answers(token, answers)
-        return answers
 
 
 _current: ContextVar[Scope | None] = ContextVar("gcache_scope", default=None)
 
 
-def current() -> Scope | None:
+def is_open() -> bool:
     found = _current.get()
-    return found if found and found.is_open else None
+    return bool(found and found.is_open)
 
 
 def budget(default: Budget) -> Budget:
@@ -46,7 +39,7 @@ def budget(default: Budget) -> Budget:
 
 @contextmanager
 def _enter(inner: Scope) -> Iterator[None]:
-    tokens.invalidate()
+    freshness.invalidate()
     reset = _current.set(inner)
     try:
         yield

@@ -18,7 +18,7 @@ from . import (  # noqa: F401
     modes,
     reports,
     sessions,
-    tokens,
+    store,
     transfers,
     transparency,
     waiting,

@@ -3,15 +3,18 @@
 import contextlib
 import json
 import os
+import re
 import select
+import socket
 import subprocess
 import sys
+import time
 
 import hiredis
 import psycopg
 from testkit import HOST, Relay
 
-from .site import prefix
+from .site import RELEASED, prefix
 
 LANGUAGES = {"django": ["python", "django_app.py"], "node": ["node", "node_app.mjs"]}
 TIMEOUT_SECONDS = 120
@@ -33,6 +36,7 @@ class Application(contextlib.ExitStack):
         env = {"PYTHONPATH": f"{stack}/python", "SSL_CERT_FILE": "ca.pem", "NODE_EXTRA_CA_CERTS": "ca.pem"}
         env |= {"STARTUP": startup, "PSYCOPG_IMPL": "python" if stack == "pure-python" else "binary"}
         runtime, script = LANGUAGES[language]
+        options |= {"store_bytes": None} if stack in RELEASED else {}
         options = {name: value for name, value in (defaults | options).items() if value is not None}
         arguments = map(json.dumps, [options, self.parameters()])
         self.process = subprocess.Popen(
@@ -88,7 +92,15 @@ class Application(contextlib.ExitStack):
         return self.context("scope")
 
     def count(self, name):
-        return self.call("stats")[name]
+        return self.call("stats")["storeHits" if (name, self.language) == ("store_hits", "node") else name]
+
+    @contextlib.contextmanager
+    def messages(self, function):
+        """Yields the socket to which that function of the application has connected."""
+        with socket.create_server((HOST, 0)) as server:
+            self.call(function, server.getsockname()[1])
+            with server.accept()[0] as peer:
+                yield peer
 
     def exit(self):
         """Returns the log. The hook must not keep the process alive."""
@@ -98,11 +110,13 @@ class Application(contextlib.ExitStack):
 
 
 class RespRelay(Relay):
-    """Records AFTERs and reports. `tamper(command, reply)` returns the bytes to send, or None to disconnect."""
+    """Records AFTERs, syncs and reports. `tamper(command, reply)` returns the bytes to send, or None to disconnect."""
 
     def __init__(self, port):
         super().__init__((HOST, port), "redis")
         self.afters, self.reports, self.tamper = [], [], None
+        # The position and the arrival time of each.
+        self.syncs = []
         self.before_query = lambda: None
 
     def forward(self, client, server, _connection):
@@ -114,8 +128,12 @@ class RespRelay(Relay):
                 self.before_query()
             elif command[0] == b"GCACHE.REPORT":
                 self.reports.append(command[2])
+            arrived_at = time.monotonic()
             server.sendall(hiredis.pack_command(tuple(command)))
             _, reply = receive(server, replies)
+            if command[0] == b"GCACHE.SYNC":
+                position = re.search(rb'"position":"(.*?)"', reply)
+                self.syncs.append((position and position[1].decode(), arrived_at))
             if (tamper := self.tamper) and (reply := tamper(command, reply)) is None:
                 return
             client.sendall(reply)

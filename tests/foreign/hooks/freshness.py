@@ -22,31 +22,30 @@ from .scenarios import (
 )
 
 
-@scenario(basic=True)
-def a_request_costs_one_database_statement(app):
+@scenario(basic=True, store_bytes=0)
+def a_request_costs_at_most_one_database_statement(app):
     def request(kind):
         app.relay.afters.clear()
         app.call("request", kind)
 
+    # That is a new connection's check, or a released hook's WAL token.
     for kind in app.call("request_kinds"):
-        # On a busy machine, a token can expire during the request.
-        until(f"{kind} takes one token", lambda kind=kind: cost_of_hits(app, lambda: request(kind), hits=3) == 1)
-        [token] = set(app.relay.afters)
-        assert token != "now", kind
+        # On a busy machine, a sync can expire during the request.
+        until(f"{kind} is served", lambda kind=kind: cost_of_hits(app, lambda: request(kind), hits=3) <= 1)
+        assert "now" not in app.relay.afters, kind
 
 
-@scenario()
-def a_token_is_the_timeline_and_the_wal_position(app):
+@scenario(store_bytes=0)
+def a_read_has_the_timeline_and_the_wal_position_of_its_sync(app):
     """gcache would silently treat a wrong timeline as `now`."""
-    app.connect()
-    for source in "the session check", "the token query":
-        app.relay.afters.clear()
-        until(source, lambda: reflects(app, rename_elsewhere(app)) or app.relay.afters)
-        assert re.fullmatch(r"00000001:[0-9A-F]+/[0-9A-F]+", app.relay.afters[0]), (source, app.relay.afters)
+    app.relay.afters.clear()
+    until("it asks gcache", lambda: reflects(app, rename_elsewhere(app)) or app.relay.afters)
+    assert re.fullmatch(r"00000001:[0-9A-F]+/[0-9A-F]+", app.relay.afters[-1]), app.relay.afters
+    assert app.relay.afters[-1] == app.relay.syncs[-1][0]
 
 
 @scenario()
-def unlisted_statements_take_no_token(app):
+def unlisted_statements_add_no_statement(app):
     def job():
         with app.scope():
             for _ in range(3):
@@ -54,7 +53,7 @@ def unlisted_statements_take_no_token(app):
             name(app)
 
     cost_of_hits(app, job, hits=1)
-    assert cost_of_hits(app, job, hits=1) == 4
+    assert cost_of_hits(app, job, hits=1) == 3
 
 
 @scenario(basic=True)
@@ -98,21 +97,18 @@ def reflects_each_commit(app):
         reflects(app, rename_elsewhere(app))
 
 
-def unique(text):
-    """The same statement for gcache, but one whose answer a hook cannot reuse."""
-    return text + f"{uuid.uuid4().int:b}".replace("0", " ").replace("1", "\t")
-
-
-def shares_a_token(app):
-    def has_one_token():
+def shares_a_sync(app):
+    def has_one_sync():
+        # Hits earn the credit for the next sync.
+        app.call("repeat", 5, [NAME, 1])
         app.sql(UNLISTED)
-        app.relay.afters.clear()
+        before = len(app.relay.syncs), app.count("hits")
         for key in 1, 3:
             rename_elsewhere(app)
-            app.sql(unique(NAME), key)
-        return len(app.relay.afters) == 2 and app.relay.afters[0] == app.relay.afters[1] != "now"
+            app.sql(NAME, key)
+        return (len(app.relay.syncs), app.count("hits")) == (before[0] + 1, before[1] + 2)
 
-    until("two reads share a token", has_one_token)
+    until("two reads share a sync", has_one_sync)
 
 
 @scenario()
@@ -125,13 +121,13 @@ def code_that_may_write_reflects_every_earlier_commit(app):
 
 
 @scenario()
-def safe_methods_and_explicit_scopes_share_a_token(app):
+def safe_methods_and_explicit_scopes_share_a_sync(app):
     for kind in "GET", "HEAD", "OPTIONS", "scope":
         with app.context(kind):
-            shares_a_token(app)
+            shares_a_sync(app)
     with app.context("POST"):
         with app.scope():
-            shares_a_token(app)
+            shares_a_sync(app)
         reflects_each_commit(app)
 
 
@@ -143,11 +139,11 @@ def one_option_turns_sharing_off(app):
 
 
 @scenario()
-def a_read_without_a_shared_token_takes_the_faster_route(app):
+def a_read_without_a_sync_takes_the_faster_route(app):
     def lookups(text):
         app.relay.afters.clear()
         for _ in range(20):
-            app.sql(unique(text), 1)
+            app.sql(text, 1)
         return app.relay.afters.count("now")
 
     with app.context("POST"):
@@ -158,7 +154,7 @@ def a_read_without_a_shared_token_takes_the_faster_route(app):
 
 
 @scenario()
-def a_token_expires_after_250_ms(app):
+def a_sync_expires_after_250_ms(app):
     with app.scope():
         name(app, 2)
         value = rename_elsewhere(app)
@@ -167,7 +163,7 @@ def a_token_expires_after_250_ms(app):
 
 
 @scenario(only="django")
-def refresh_from_db_replaces_the_token(app):
+def refresh_from_db_ends_the_sync(app):
     with app.context("GET"):
         for method in "refresh_from_db", "arefresh_from_db":
             app.call("refresh")
@@ -176,7 +172,7 @@ def refresh_from_db_replaces_the_token(app):
 
 
 @scenario()
-def a_notification_replaces_the_token(app):
+def a_notification_ends_the_sync(app):
     for kind in app.call("other_connections"):
         app.call("listen", kind)
         with app.context("GET"):
@@ -188,7 +184,7 @@ def a_notification_replaces_the_token(app):
 
 
 @scenario()
-def a_commit_on_any_connection_or_copy_of_the_driver_replaces_the_token(app):
+def a_commit_on_any_connection_or_copy_of_the_driver_ends_the_sync(app):
     for kind in app.call("other_connections"):
         with app.context("GET"):
             name(app, 2)
@@ -198,7 +194,7 @@ def a_commit_on_any_connection_or_copy_of_the_driver_replaces_the_token(app):
             assert name(app, 2) == kind
             app.call("execute", kind, "COMMIT")
             reflects(app, "committed")
-            shares_a_token(app)
+            shares_a_sync(app)
 
 
 @scenario()
@@ -232,57 +228,18 @@ def a_callback_that_runs_in_the_scope_of_a_get_reflects_what_its_socket_has_told
             app.call("read_on_each_message", server.getsockname()[1], opener)
             with server.accept()[0] as peer:
                 peer.settimeout(60)
-                app.relay.afters.clear()
+                app.call("repeat", 20, [NAME, 2])
                 for _ in range(5):
                     value = rename_elsewhere(app)
                     peer.sendall(b"done")
                     assert peer.recv(64).decode() == value
-                assert len(set(app.relay.afters)) == 5, app.relay.afters
 
 
 @scenario(only="django")
-def a_read_outside_the_scope_replaces_the_token(app):
+def a_read_outside_the_scope_ends_the_sync(app):
     """In Node.js, the read's promise already does."""
     with app.context("GET"):
         name(app, 2)
         value = rename_elsewhere(app)
         assert app.call("read_without_scope") == value
         reflects(app, value)
-
-
-@scenario(only="django")
-def prefetched_and_reused_answers_are_current(app):
-    commands = []
-    app.relay.tamper = lambda command, reply: commands.append(command) or reply
-
-    def page():
-        commands.clear()
-        with app.scope():
-            return [name(app, key) for key in (1, 2, 3, 1)]
-
-    def is_one_round_trip():
-        page()
-        return [b"CACHED" in it for it in commands if it[0] == b"GCACHE.QUERY"] == [False, True, True]
-
-    until("the page's reads are sent together", is_one_round_trip)
-    value = rename_elsewhere(app)
-    assert page() == ["one", value, "three", "one"]
-    with app.scope():
-        name(app)
-        app.sql(RENAME, "own")
-        assert name(app, 2) == "own"
-        value = rename_elsewhere(app)
-        until("a job that polls sees the change", lambda: name(app, 2) == value)
-
-    until("the page's reads are sent together again", is_one_round_trip)
-    errors = app.count("errors")
-    app.relay.tamper = lambda command, reply: b"-TRYAGAIN deadline\r\n" if b"CACHED" in command else reply
-    assert page() == ["one", value, "three", "one"] and app.count("errors") == errors
-
-    def decline_prefetches(command, reply):
-        commands.append(command)
-        return b"$-1\r\n" if b"CACHED" in command else reply
-
-    app.relay.tamper = decline_prefetches
-    until("the page has one token", lambda: page() and len({it[4] for it in commands if it[4:]}) == 1)
-    assert sum(b"CACHED" in it for it in commands) <= 2, "a missed prefetch was repeated"

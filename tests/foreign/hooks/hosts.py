@@ -71,7 +71,7 @@ def a_rarely_polled_probe_outlasts_the_handshake_timeout(app):
     assert app.call("ping_with_pauses", app.site.secure_url, 6)
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_slow_hit_sends_the_database_nothing(app):
     pauses = "SELECT sum(calls) FROM pg_stat_statements WHERE userid = 'app'::regrole AND query ~ 'pg_sleep.[$]'"
     app.relay.tamper = lambda command, reply: (b"AFTER" in command and time.sleep(0.2)) or reply
@@ -90,7 +90,7 @@ def copy_and_streams_are_reported(app):
     assert [twice.get(("", it), [0])[0] - once.get(("", it), [0])[0] for it in ("write", "function")] == [1, 1]
 
 
-@scenario()
+@scenario(store_bytes=0)
 def texts_that_differ_in_comments_are_one_statement(app):
     texts = sent_texts(app)
     served(app)
@@ -101,7 +101,7 @@ def texts_that_differ_in_comments_are_one_statement(app):
     assert "/* kept */" in received
 
 
-@scenario()
+@scenario(store_bytes=0)
 def only_valid_comments_are_ignored(app):
     texts = sent_texts(app)
     for text in (f"SELECT {it} FROM items" for it in QUOTED):
@@ -123,7 +123,7 @@ def the_lists_of_functions_are_those_of_the_server(_):
     subprocess.run([sys.executable, ROOT / "clients/generate.py", "--check"], check=True)
 
 
-@scenario()
+@scenario(store_bytes=0)
 def read_only_functions_cause_no_lock_check(app):
     def scans(text):
         before = database_statements(app, "%pg_locks%")

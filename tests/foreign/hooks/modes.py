@@ -49,7 +49,7 @@ PRIVATE_CONDITIONS = [
 ]
 
 
-@scenario(basic=True, mode="verify")
+@scenario(basic=True, mode="verify", store_bytes=0)
 def verify_answers_from_the_database_and_reports(app):
     served(app)
     assert app.call("workload") == app.site.results[app.language, DRIVERS[app.stack]]
@@ -87,11 +87,15 @@ def verify_decodes_as_serve_would(app):
         assert app.count("mismatches") > before, fault
 
 
-@scenario(mode="verify")
-def verify_counts_reads_that_a_shared_token_would_make_stale(app):
-    """The relay repeats its first reply for each token, as a slow stream would."""
+@scenario(mode="verify", store_bytes=0)
+def verify_counts_reads_that_a_shared_sync_would_make_stale(app):
+    """The relay repeats its first reply for each position, as a slow stream would."""
     replies = {}
-    app.relay.tamper = lambda command, reply: reply if b"now" in command else replies.setdefault(tuple(command), reply)
+
+    def repeat(command, reply):
+        return replies.setdefault(tuple(command), reply) if b"AFTER" in command and b"now" not in command else reply
+
+    app.relay.tamper = repeat
 
     def read_around_a_commit(method):
         with app.context(method):
@@ -105,7 +109,7 @@ def verify_counts_reads_that_a_shared_token_would_make_stale(app):
     assert app.count("mismatches") == 0 and "(stale): SELECT name FROM items" in app.exit()
 
 
-@scenario(mode="verify")
+@scenario(mode="verify", store_bytes=0)
 def a_value_that_changes_back_is_no_mismatch(app):
     old = rename_elsewhere(app)
     app.relay.before_query = lambda: app.site.database.execute(RENAME, [old])

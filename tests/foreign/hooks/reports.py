@@ -81,7 +81,7 @@ def the_report_names_causes_and_no_values(app):
     }, found
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_skipped_read_keeps_the_cause_of_the_decline(app):
     status = b"gcache; fwd=miss; skip=statement"
     app.relay.tamper = queries_only(lambda _: b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status))

@@ -5,6 +5,7 @@ gcache may decline any read on a busy machine, so a test waits for a hit. Rows a
 
 import dataclasses
 import re
+import time
 import uuid
 from collections.abc import Callable
 
@@ -32,11 +33,17 @@ LISTED += [(OPTIONAL, "a", "b"), (LOCAL, 1), (AMONG.format("%s"), str(uuid.UUID(
 LISTED += [(CLOCK, "HH24", 1), (INLINED.format(0.5, 2, "(1, 'a')", "(1), (2)"),)]
 DISTANCE = "SELECT cos(radians(id)) AS distance FROM items WHERE name = %s"
 LISTED += [(DISTANCE, "one")]
+PARTS = "SELECT stock FROM parts WHERE {}"
+CONDITIONS = {"id = %s": 1, "id IN (%s)": 1, "id = ANY(%s)": [1, 9], "label = %s": "a", "day = %s": "2024-02-29"}
+CONDITIONS["uid = %s"] = str(uuid.UUID(int=1))
+LISTED += [(PARTS.format(condition), value) for condition, value in CONDITIONS.items()]
+SHOWN = "SELECT (%s)::text AS shown FROM items WHERE id = 1"
+LISTED += [(SHOWN, value) for value in (1, True, 1.0)]
 UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 
 SCENARIOS = []
-# The WAL position after the commit of each name from `rename_elsewhere`.
+# The WAL position and the time after the commit of each name from `rename_elsewhere`.
 RENAMED_AT = {}
 
 
@@ -85,18 +92,20 @@ def bypassed(app, expected="one", key=1):
 
 
 def reflects(app, expected):
-    """The stream is usually fast enough to hide an old token, so this also checks the token itself."""
+    """The stream is usually fast enough to hide an old position, so this also checks the position itself."""
     database, start = app.site.database, len(app.relay.afters)
-    # A token from before this call can be valid, although something else has written WAL since.
-    position = RENAMED_AT.pop(expected, None) or wal_position(app)
+    # A position from before this call can be valid, although something else has written WAL since.
+    position, committed_at = RENAMED_AT.pop(expected, None) or (wal_position(app), time.monotonic())
     assert name(app, 2) == expected
-    for after in set(app.relay.afters[start:]) - {"now"}:
+    # A barrier can end before WAL that has no commit.
+    synced = {it for it, arrived_at in app.relay.syncs if arrived_at > committed_at}
+    for after in set(app.relay.afters[start:]) - {"now"} - synced:
         assert database.execute("SELECT %s::pg_lsn >= %s::pg_lsn", [after[9:], position]).fetchone()[0], after
 
 
 def rename_elsewhere(app):
     app.site.database.execute(RENAME, [value := uuid.uuid4().hex])
-    RENAMED_AT[value] = wal_position(app)
+    RENAMED_AT[value] = wal_position(app), time.monotonic()
     return value
 
 
@@ -124,6 +133,11 @@ def cost_of_hits(app, action, hits):
 def queries_only(tamper):
     """Applies `tamper(reply)` to the replies of GCACHE.QUERY."""
     return lambda command, reply: tamper(reply) if command[0] == b"GCACHE.QUERY" else reply
+
+
+def declining(skip):
+    status = b"gcache; fwd=miss; ttl=0; skip=" + skip
+    return b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status)
 
 
 def with_fast_load(reply):

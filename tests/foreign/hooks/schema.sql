@@ -1,6 +1,6 @@
 CREATE ROLE app LOGIN PASSWORD 'gcache';
 CREATE ROLE other LOGIN PASSWORD 'gcache' ROLE app;
--- This role cannot take tokens.
+-- This role cannot read the WAL position.
 CREATE ROLE limited LOGIN PASSWORD 'gcache';
 REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION pg_current_wal_insert_lsn TO app, other;
@@ -47,3 +47,11 @@ CREATE FUNCTION gate(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
     RETURN id;
 END $$;
 CREATE VIEW gated AS SELECT id, gate(id) AS passed FROM reports;
+
+CREATE TABLE parts (id int PRIMARY KEY, label text, uid uuid, day date, stock int);
+CREATE INDEX ON parts (label);
+CREATE INDEX ON parts (uid);
+CREATE INDEX ON parts (day);
+ALTER TABLE parts REPLICA IDENTITY FULL;
+INSERT INTO parts VALUES (1, 'a/b~0 é🦀', '00000000-0000-0000-0000-0000000000ab', '2024-02-29', 0),
+    (2, 'other', '00000000-0000-0000-0000-000000000002', '2024-03-01', 0), (3, repeat('x', 600), NULL, NULL, 0);

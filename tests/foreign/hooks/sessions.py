@@ -200,13 +200,12 @@ def a_new_connection_with_the_same_parameters_can_have_other_settings(app):
 
 
 @scenario()
-def a_role_without_tokens_reads_after_now(app):
+def a_role_that_cannot_read_the_wal_position_is_served(app):
     for begin in "BEGIN", "SELECT 1":
         app.connect(user="limited")
         with app.scope():
             app.sql(begin)
             served(app)
-            assert app.relay.afters[-1] == "now"
             assert app.sql(UNLISTED) == [[3]]
 
 

@@ -1,6 +1,6 @@
 """Concurrent requests in two processes transfer amounts by reading and then writing balances, beside cached GETs.
 
-Each request reads before it takes its lock or starts its job, so a token from that read would lose updates.
+Each request reads before it takes its lock or starts its job, so a sync from that read would lose updates.
 """
 
 import contextlib

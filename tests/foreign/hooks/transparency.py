@@ -35,7 +35,7 @@ def results_are_those_of_the_driver(app):
     app.call("scoped", "edge_cases")
 
 
-@scenario()
+@scenario(store_bytes=0)
 def known_columns_are_not_sent_again(app):
     replies = []
     app.relay.tamper = queries_only(lambda reply: replies.append(reply) or reply)
@@ -84,7 +84,7 @@ def reads_stop_waiting_for_a_silent_gcache(app):
     served(app)
 
 
-@scenario()
+@scenario(store_bytes=0)
 def an_error_inside_the_hook_falls_back_to_the_database(app):
     for damage in b"[1,2,3]", b"[12345]", b"1234567":
         errors = app.count("errors")
@@ -96,7 +96,7 @@ def an_error_inside_the_hook_falls_back_to_the_database(app):
     assert "the gcache hook failed" in app.exit()
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_lost_connection_fails_a_read_as_usual(app):
     terminate = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'"
     app.relay.tamper = queries_only(lambda _: app.site.database.execute(terminate) and b"$-1\r\n")
@@ -105,7 +105,7 @@ def a_lost_connection_fails_a_read_as_usual(app):
     assert error == "57P01" or "due to administrator command" in error, error
 
 
-@scenario(timeout=20)
+@scenario(timeout=20, store_bytes=0)
 def a_connection_that_ends_between_two_pauses_keeps_its_error(app):
     """The stopped application receives the end of a pause together with the server's last error."""
     backend = "FROM pg_stat_activity WHERE usename = 'app' AND query LIKE '%pg_sleep(0%'"
@@ -164,7 +164,7 @@ def a_first_read_does_not_wait_for_gcache_beyond_an_idle_timeout(app):
     app.sql("COMMIT")
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_load_does_not_evade_the_statement_timeout(app):
     """The database decides about a read for which gcache took too long."""
     app.sql("SET statement_timeout = '2s'")
@@ -208,7 +208,7 @@ def a_time_limit_interrupts_a_read(app):
     assert app.call("scoped", "read_with_time_limit") == "interrupted"
     app.relay.tamper = None
     served(app)
-    # Now during the token query.
+    # Now during the session check.
     [[pid]] = app.sql("SELECT pg_backend_pid()")
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -234,7 +234,7 @@ def hits_keep_the_events_and_options_of_pg(app):
     assert app.call("scoped", "read_with_time_limit") == "one"
 
 
-@scenario(only="node", timeout=2)
+@scenario(only="node", timeout=2, store_bytes=0)
 def a_stalled_event_loop_is_no_outage(app):
     errors = app.count("errors")
     app.relay.tamper = queries_only(lambda reply: time.sleep(0.3) or reply)

@@ -60,7 +60,7 @@ def a_waiting_read_has_the_statement_timeout(app):
     assert app.sql("SHOW statement_timeout") == [["1s"]]
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_stuck_load_does_not_time_out_a_statement_that_has_been_fast(app):
     status = b"gcache; fwd=miss; collapsed; load=5000"
     stuck = b"*3\r\n$-1\r\n$%d\r\n%s\r\n:0\r\n" % (len(status), status)
@@ -113,7 +113,7 @@ def a_waiting_read_has_the_query_timeout(app):
         assert "Query read timeout" in app.call("scoped", "sql", "main", GATED, [next(KEYS)])["error"]
 
 
-@scenario(timeout=1)
+@scenario(timeout=1, store_bytes=0)
 def a_frozen_frontend_beside_working_ones_costs_a_request_one_wait_and_no_error(app):
     app.sql("SET statement_timeout = '500ms'")
     app.relay.tamper = lambda command, reply: b"" if b"AFTER" in command else reply
@@ -123,14 +123,14 @@ def a_frozen_frontend_beside_working_ones_costs_a_request_one_wait_and_no_error(
     assert len(app.relay.afters) == 1
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_frontend_without_wait_still_serves(app):
     app.relay.tamper = lambda command, reply: b"-ERR syntax error; expected\r\n" if b"WAIT" in command else reply
     served(app)
     assert app.count("errors") == 0
 
 
-@scenario()
+@scenario(store_bytes=0)
 def a_failing_load_is_no_outage(app):
     for error in b"TRYAGAIN deadline", b"TRYAGAIN overloaded", b"ERR bad-statement":
         app.relay.tamper = lambda command, reply, error=error: b"-%s: x\r\n" % error if b"AFTER" in command else reply

@@ -18,6 +18,7 @@ import socket
 import sys
 import threading
 import time
+import tracemalloc
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from unittest import TestCase
@@ -185,7 +186,7 @@ def edge_cases():
     forked_workers_get_their_own_replies()
 
 
-def forked_workers_get_their_own_replies():
+def forked_workers_get_their_own_replies(in_parent=True):
     """They inherit an idle connection to gcache, as under gunicorn's --preload."""
 
     def work(key, expected):
@@ -194,7 +195,8 @@ def forked_workers_get_their_own_replies():
             assert scoped("fetch", NAME, [key]) == [(expected,)]
         assert stats()["hits"] > before["hits"] and stats()["errors"] == before["errors"]
 
-    fetch(NAME, [1])
+    if in_parent:
+        fetch(NAME, [1])
     connection.close()
     fork = multiprocessing.get_context("fork")
     workers = [fork.Process(target=work, args=row) for row in [(1, "one"), (3, "three")]]
@@ -272,6 +274,63 @@ def start_reads(count, text, values):
 
     threads = ThreadPoolExecutor(count)
     started[:] = [threads.submit(read, index % 2) for index in range(count)]
+
+
+def start_scoped_reads(count, text, values):
+    def read():
+        with contextlib.closing(connections["default"]):
+            return scoped("sql", "default", text, values)
+
+    threads = ThreadPoolExecutor(count)
+    started[:] = [threads.submit(read) for _ in range(count)]
+
+
+def add_to_integers(offset):
+    """Registers a dumper whose output depends on more than the value."""
+
+    class Dumper(psycopg.types.numeric.IntDumper):
+        def dump(self, value):
+            return b"%d" % (value + offsets[0])
+
+        quote = dump
+
+        def get_key(self, *_):
+            return self.cls
+
+        def upgrade(self, *_):
+            return self
+
+    if not offsets:
+        connections["main"].connection.adapters.register_dumper(int, Dumper)
+    offsets[:] = [offset]
+
+
+def advance_clock(seconds):
+    monotonic = time.monotonic
+    time.monotonic = lambda: monotonic() + seconds
+
+
+def fork_during_sync():
+    with django.apps.apps.get_app_config("gcache_django").client.store.sync_lock:
+        forked_workers_get_their_own_replies(in_parent=False)
+
+
+def store_memory(limit, count, value_chars):
+    """The memory of a store that has been offered `count` results."""
+    from gcache_django.store import Store
+
+    tracemalloc.start()
+    store = Store(limit)
+    store.apply({"cursor": "", "position": "", "epoch": "", "tags": None, "statements": ["a"]})
+    with connection.cursor() as cursor:
+        for number in range(count):
+            values = [1000 + number, uuid.UUID(int=number), "é" * (value_chars // 10)]
+            key = gcache_django.binding.plain_key(cursor.cursor, NAME, values, "")
+            stamp = store.stamp("a", [1000 + number, 2000 + number], 3, 40 + value_chars // 5)
+            store.put(key, stamp, (("name",), (25,), [["é" * value_chars]]))
+    size, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    return size
 
 
 def finish_reads():
@@ -408,7 +467,7 @@ def serve():
         print(json.dumps(globals()[function](*arguments), default=str), flush=True)
 
 
-opened, others, started, loop = {}, {}, [], asyncio.new_event_loop()
+opened, others, started, offsets, loop = {}, {}, [], [], asyncio.new_event_loop()
 stats, spans = gcache_django.stats, django_startup.spans
 gc.freeze()
 gc.enable()

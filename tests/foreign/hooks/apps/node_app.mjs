@@ -14,8 +14,9 @@ const NAME = "SELECT name FROM items WHERE id = $1";
 const RENAME = "UPDATE items SET name = $1 WHERE id = 2";
 const require = createRequire(import.meta.url);
 const [given, parameters] = process.argv.slice(2).map((text) => JSON.parse(text));
-const { timeout, record_literals, share_tokens, ...options } = given;
+const { timeout, record_literals, share_tokens, store_bytes, ...options } = given;
 if (share_tokens !== undefined) options.shareTokens = share_tokens;
+if (store_bytes !== undefined) options.storeBytes = store_bytes;
 if (timeout !== undefined) options.timeoutMs = timeout * 1000;
 const configure = ({ dbname, ...rest }) => ({ ...rest, database: dbname });
 const { middleware, scope, stats } = gcache;
@@ -186,6 +187,39 @@ const calls = {
     });
   },
 
+  async start_scoped_reads(count, text, values) {
+    const names = Array.from({ length: count }, (_, name) => name);
+    for (const name of names) await calls.connect(name, parameters);
+    started = names.map((name) => calls.scoped("sql", name, text, values));
+  },
+
+  advance_clock(seconds) {
+    const now = performance.now.bind(performance);
+    performance.now = () => now() + 1000 * seconds;
+  },
+
+  // The memory of a store that has been offered `count` results.
+  store_memory(limit, count, valueChars) {
+    const { Store, storeKey } = require("gcache-pg/store.cjs");
+    require("node:v8").setFlagsFromString("--expose-gc");
+    const collect = require("node:vm").runInNewContext("gc");
+    const used = () => (collect(), collect(), process.memoryUsage().heapUsed + process.memoryUsage().arrayBuffers);
+    const fill = () => {
+      const store = new Store(limit);
+      store.apply({ cursor: "", position: "", epoch: "", tags: null, statements: ["a"] });
+      for (let number = 0; number < count; number++) {
+        const key = storeKey({ text: NAME, zone: "", values: [String(number), "€".repeat(valueChars / 10)] });
+        const result = { columns: [{ name: "name", type: 25 }], rows: [["€".repeat(valueChars)]] };
+        store.put(key, store.stamp("a", [number, number + 1]), result);
+      }
+      return store;
+    };
+    // The first fill compiles the code.
+    const [stores, before] = [[fill()], used()];
+    stores.push(fill());
+    return (used() - before) / (stores.length - 1);
+  },
+
   finish_reads: () => Promise.all(started),
 
   // The copy loads after the hook was installed.
@@ -260,7 +294,10 @@ const calls = {
 
   privacy(text) {
     const { hasPrivateLiterals, parameterize } = require("gcache-pg/literals.cjs");
-    return [hasPrivateLiterals(parameterize(text)), require("gcache-pg/routes.cjs").routeOf(text).route.reportedSql({})];
+    return [
+      hasPrivateLiterals(parameterize(text)),
+      require("gcache-pg/routes.cjs").routeOf(text).route.reportedSql({}),
+    ];
   },
 
   estimate(waits) {

@@ -1,0 +1,164 @@
+"""Routes a read to the store, to gcache or to the database."""
+
+import marshal
+import time
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Any
+
+from . import freshness, recipes, scopes
+from .client import Answer, Statement
+from .costs import Budget
+from .routes import Route
+from .session import Session
+from .store import Stamp
+
+# Copying a result with more values would cost more than its hits are likely to save.
+MAX_STORED_VALUES = 20_000
+
+
+@dataclass(slots=True)
+class Read:
+    session: Session
+    route: Route
+    key: int
+    budget: Budget
+    zone: str
+    bind: Callable[[], Statement | None]
+    # Identifies the text, the arguments and the time zone exactly. None if the read has no entry.
+    store_key: Hashable = None
+    should_store: bool = False
+    # Set if the result is to be stored.
+    stamp: Stamp | None = None
+    # For the report, unless there is an answer.
+    outcome: str = "arguments"
+    # Whether it was routed by its measured times, because it shares no sync, and whether they chose the database.
+    is_timed: bool = False
+    is_diverted: bool = False
+    has_older_sync: bool = False
+
+    def look_up(self, find_store_key: Callable[[], Hashable]) -> Answer | None:
+        """Returns None if the database is to run the read."""
+        session, now = self.session, time.monotonic()
+        client = session.client
+        is_lagging = now < self.budget.lagging_until and client.is_serving and self.route.is_fast(self.key)
+        if client.is_down() or now < self.budget.paused_until or is_lagging:
+            return self._bypass("unavailable")
+        if cause := session.bypass_cause(now):
+            return self._bypass(cause)
+        self.has_older_sync = freshness.is_synced()
+        is_shared = client.may_sync() and scopes.is_open() and (self.has_older_sync or self.budget.affords_sync())
+        if is_shared and client.store.limit:
+            self.store_key = find_store_key()
+        stored = client.stored(self.store_key)
+        self.should_store = self.store_key is not None and self.route.should_store()
+        skip = self.route.skips(self.key, now) if client.is_serving and not stored else ""
+        if skip and not (skip == "declined" and session.may_fill and self.should_store):
+            return self._bypass(skip)
+        if is_shared:
+            return self._look_up_in_scope(stored, skip)
+        self.has_older_sync = False
+        return self._look_up_alone()
+
+    def _look_up_alone(self) -> Answer | None:
+        """A hit needs a barrier of its own, which costs more than a cheap statement."""
+        self.is_timed, started_at = True, time.monotonic()
+        if self.session.client.is_serving and self.key not in self.route.slow and not self.route.cost.prefers_cache():
+            self.is_diverted = True
+            return self._bypass(self.route.cause or "direct")
+        if not (self.bind() and self._prepare() and (statement := self._bind())):
+            return None
+        if answer := self._query(statement, "now"):
+            freshness.invalidate()  # The result can be newer than the last sync.
+        self.route.cost.record_cache(time.monotonic() - started_at, answer)
+        return answer
+
+    def _look_up_in_scope(self, stored: bytes | None, skip: str) -> Answer | None:
+        session, client = self.session, self.session.client
+        if not ((stored or self.bind()) and self._prepare()):
+            return None
+        if not self.has_older_sync:
+            sent_at, is_synced = time.monotonic(), client.sync()
+            self.budget.record_sync(sent_at, now := time.monotonic())
+            if not is_synced:
+                self.budget.record_decline("briefly", sent_at, now)
+                is_futile = skip or client.is_down() or now < self.budget.paused_until
+                return self._bypass(skip or "unavailable") if is_futile else self._look_up_alone()
+            stored = client.stored(self.store_key) if session.keep_alive() else None
+        if stored:
+            self.route.record_store_hit()
+            self.budget.record_answer()
+            names, types, rows = marshal.loads(stored)
+            return Answer(names, types, rows, is_hit=True, is_stored=True)
+        if not (statement := self._bind()) or (self.should_store and not self._take_stamp(statement)):
+            return None
+        # gcache declines the statements whose results other processes have rarely loaded.
+        answer = self._bypass(skip) if skip else self._query(statement, client.store.cursor.position)
+        if answer:
+            self.budget.record_answer()
+        return answer
+
+    def _take_stamp(self, statement: Statement) -> bool:
+        """Returns whether gcache may have the statement."""
+        client = self.session.client
+        if (recipe := client.recipe(statement)) is None:
+            self.outcome = "unavailable" if client.is_down() else "unmatched"
+            self.route.record_advice(self.key, "arguments", self.outcome)
+            return False
+        self.route.record_fill()
+        if recipe and (tags := recipes.tags_of(recipe, statement.arguments)) is not None:
+            self.stamp = client.store.stamp(
+                recipe["statement"], tags, len(statement.arguments), statement.argument_bytes
+            )
+        return True
+
+    def _bypass(self, outcome: str) -> Answer | None:
+        self.outcome = outcome
+        return None
+
+    def _prepare(self) -> bool:
+        self.outcome = self.session.prepare(self.zone)
+        return not self.outcome
+
+    def _bind(self) -> Statement | None:
+        statement, expected = self.bind(), self.session.client.session()
+        self.outcome = "arguments" if expected else "unavailable"
+        return statement if statement and expected and statement.fits(expected) else None
+
+    def _query(self, statement: Statement, after: str) -> Answer | None:
+        session, route, sent_at = self.session, self.route, time.monotonic()
+        self.outcome = "unavailable"
+        epoch = session.client.store.cursor.epoch if self.stamp else ""
+        answer = session.query(statement, after, epoch, route.is_fast(self.key))
+        route.record_advice(self.key, answer.skip, "" if answer else answer.outcome)
+        seconds = time.monotonic() - sent_at
+        if not answer:
+            self.budget.record_decline(answer.skip, sent_at, sent_at + seconds)
+            return self._bypass(answer.outcome)
+        if answer.load_seconds is not None or not answer.is_hit:
+            route.record_time(self.key, seconds if answer.load_seconds is None else answer.load_seconds)
+        # The wait has already applied the timeout to a load that reports its time.
+        if seconds > session.timeouts.statement and (answer.is_hit or answer.load_seconds is None):
+            return None
+        session.keep_alive()
+        return answer
+
+    def store_answer(self, answer: Answer) -> None:
+        """Called once gcache's answer has been decoded. It keeps its age."""
+        if self.stamp:
+            self.session.client.store.put(self.store_key, self.stamp._replace(age=answer.age_seconds), answer[:3])
+
+    def store_result(self, result: Any) -> None:
+        """Called with libpq's result of a read that had no answer."""
+        columns, session, store = range(result.nfields), self.session, self.session.client.store
+        is_small = result.ntuples * result.nfields <= MAX_STORED_VALUES
+        if not (self.stamp and is_small and session.may_fill and session.zone == self.zone):
+            return
+        rows, size = [], 0
+        for row in range(result.ntuples):
+            values = [result.get_value(row, column) for column in columns]
+            if (size := size + sum(map(len, filter(None, values)))) > store.max_result_bytes:
+                return
+            rows.append([None if it is None else it.decode() for it in values])
+        names, types = tuple(result.fname(it).decode() for it in columns), tuple(map(result.ftype, columns))
+        store.put(self.store_key, self.stamp, (names, types, rows))
