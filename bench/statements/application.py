@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import psycopg
-from testkit import HOST, Postgres, Supervisor
+from testkit import HOST, ROOT, Postgres, Supervisor
 
 from .trace import Request, Zipf
 
@@ -22,11 +22,16 @@ class Setup:
     files: Path
     database_port: int
     clients: int = 1
+    # If set, one client's requests go to this many Django workers in turn, which restart after `restart` requests.
+    workers: int | None = None
+    restart: int | None = None
     is_prepared: bool = False
     # Whether Django uses psycopg2, which has no hook.
     uses_psycopg2: bool = False
     # The hook's options, under their names in Django.
     hook: dict[str, object] | None = None
+    # The directory with the hooks' sources.
+    hooks: Path = ROOT / "clients"
     # django-cachalot's server.
     valkey_url: str | None = None
     # Reads bypass every cache. Writes still notify django-cachalot, which does not observe the database.

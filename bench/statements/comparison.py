@@ -1,5 +1,7 @@
 """Runs an application's sides, and formats their results."""
 
+import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
@@ -41,6 +43,8 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         return 1 - database_ms(result) / database_ms(results[baseline]) if is_comparable else None
 
     baseline = "psycopg2" if side.is_unhooked and side.cache and "psycopg2" in results else "direct"
+    others = results[baseline].latencies if baseline in results and baseline != name else []
+    pairs = [own / other for own, other in zip(result.latencies, others, strict=False)]
     saved, counters = saving(baseline), result.hook_counters
     reads = max(1, sum(counters.get(counter, 0) for counter in ("hits", "misses", "uncached")))
     has_ceiling = "ceiling" in results and side.cache and not side.is_prepared and side.hook_mode == "serve"
@@ -56,6 +60,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         "Proxy CPU, ms": 1000 * result.cpu_seconds["proxy"] / count,
         "gcache or Valkey CPU, ms": 1000 * result.cpu_seconds["cache"] / count,
         "Application CPU, ms": 1000 * result.cpu_seconds["application"] / count,
+        "All CPU, ms": 1000 * sum(result.cpu_seconds.values()) / count,
         # django-cachalot answers before the driver is called.
         "Time in SQL, ms": 0 if side.cache == "cachalot" else 1000 * result.sql_seconds / count,
         "Median latency, ms": median(milliseconds),
@@ -66,9 +71,10 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         "PostgreSQL CPU, ms": f"{database_ms(result):.2f}",
         **{row: "" if share is None else f"{share:.0%}" for row, share in shares.items()},
         **{row: f"{figure:.1f}" if figure else "" for row, figure in figures.items()},
+        "Median ratio of paired requests": f"{median(pairs):.3f}×" if pairs else "",
         **{
-            f"{client} `{counter}`": f"{counters[counter] / count:.2f}" if counters else ""
-            for counter in ("hits", "misses", "uncached", "errors")
+            f"{client} `{counter}`": f"{counters[counter] / count:.2f}" if counter in counters else ""
+            for counter in ("hits", "store_hits", "misses", "uncached", "errors")
         },
         **{row: f"{counters[key] / reads:.1%}" if key in counters else "" for key, row in IDENTICAL.items()},
         "Measured round trip, ms": f"{result.round_trip_ms:.2f}" if result.round_trip_ms else "",
@@ -108,6 +114,9 @@ other statements {share["other"]:.0%}, and work outside statements {max(0, 1 - s
 
 def describe(dataset: Path, options: Options, results: dict[str, Result]) -> str:
     clients = "One client" if options.clients == 1 else f"{options.clients} clients"
+    if options.workers and options.workers > 1:
+        restarts = f" that restart every {options.restart} requests" if options.restart else ""
+        clients += f", with {options.workers} Django workers{restarts},"
     conditions = f"""\
 {(dataset / "summary.txt").read_text()}
 {clients} sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
@@ -133,7 +142,13 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
             recording = recordings[SIDES[name].is_prepared] if SIDES[name].needs_recording else None
             running.append(stack.enter_context(closing(sides.run(application, dataset, name, options, recording))))
             results[name] = next(running[-1])
-            options = replace(options, warmup=results[name].warmup)
+            if not options.workers:
+                results[name] = next(running[-1])
+                options = replace(options, warmup=results[name].warmup)
+        if options.workers:
+            # One client uses only one core.
+            with ThreadPoolExecutor(len(os.sched_getaffinity(0)) + 1) as threads:
+                results = dict(zip(results, threads.map(next, running), strict=True))
         progress(f"{application.name}: measuring after {options.warmup} requests")
         # The speed of a shared host drifts by tens of percent within minutes, so the sides take turns.
         for turn in range(1 + len(sides.turns(options))):

@@ -55,6 +55,7 @@ def start(package: str, setup: Setup) -> None:
     if setup.is_prepared:
         database["OPTIONS"] |= {"server_side_binding": True, "prepare_threshold": PREPARE_THRESHOLD}
     if setup.hook:
+        sys.path.insert(0, str(setup.hooks / "django"))
         site["INSTALLED_APPS"] = ["gcache_django", *site["INSTALLED_APPS"]]
         site["MIDDLEWARE"] = ["gcache_django.middleware", *site["MIDDLEWARE"]]
         site["GCACHE"] = setup.hook

@@ -4,9 +4,10 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from testkit import HOST, Gcache, Postgres, Proxy, Supervisor
+from testkit import HOST, ROOT, Gcache, Postgres, Proxy, Supervisor
 
 from .network import Network
+from .options import RELEASE
 from .servers import start_hosts
 
 GROUP = "app"
@@ -19,6 +20,14 @@ def record_options(file: Path, with_literals: bool) -> dict[str, object]:
 
 def hook_options(gcache: Gcache, mode: str) -> dict[str, object]:
     return {"mode": mode, "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
+
+
+def released_hooks(supervisor: Supervisor) -> Path:
+    """Extracts them from the Git history."""
+    archive = supervisor.directory / "released.tar"
+    supervisor.run("git", "-C", ROOT, "archive", f"--output={archive}", RELEASE, "clients")
+    supervisor.run("tar", "-xf", archive)
+    return supervisor.directory / "clients"
 
 
 def start_proxy(supervisor: Supervisor, gcache: Gcache, network: Network, *flags: str) -> Proxy:

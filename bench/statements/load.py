@@ -49,6 +49,8 @@ class Load:
         self.server, self.writer, self.clients = server, writer, clients
         self._sessions: dict[Visit, Session] = {}
         self._played = 0
+        # It is not part of a latency.
+        self.before_request: Callable[[], None] = lambda: None
         self._lock = threading.Lock()
         # How many responses were checked, and how many were wrong, by the name of the check.
         self.checked: Counter[str] = Counter()
@@ -68,6 +70,7 @@ class Load:
 
     def fetch(self, client: int, request: Request) -> tuple[Response, float]:
         """Returns the response and its latency in seconds."""
+        self.before_request()
         session = self.session(client, request.visit)
         expected, started_at = self.writer.committed.get(request.subject, {}), time.perf_counter()
         response = self.server.fetch(client, request, session)

@@ -8,6 +8,8 @@ from typing import Literal, NamedTuple
 
 from testkit import ROOT
 
+RELEASE = "e528cefc"
+
 
 class Side(NamedTuple):
     title: str
@@ -18,6 +20,8 @@ class Side(NamedTuple):
     # Whether the application has no hook. Django then uses psycopg2.
     is_unhooked: bool = False
     proxy_flags: tuple[str, ...] = ()
+    # Whether the hook is that of RELEASE.
+    is_released: bool = False
 
     @property
     def has_gcache(self) -> bool:
@@ -36,6 +40,9 @@ SIDES = {
     "serve": Side("`serve`", "serve"),
     "learn": Side("`serve`, learning", "serve", learns=True),
     "cluster": Side("Three nodes", "cluster"),
+    "learn-cluster": Side("Three nodes, learning", "cluster", learns=True),
+    "released": Side(f"`serve`, hook of {RELEASE}", "serve", learns=True, is_released=True),
+    "released-cluster": Side(f"Three nodes, hook of {RELEASE}", "cluster", learns=True, is_released=True),
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
     "psycopg2": Side("No cache, psycopg2", is_unhooked=True),
@@ -46,7 +53,9 @@ SIDES = {
     ),
     "proxy-cluster": Side("Proxy, three nodes", "cluster", learns=True, is_unhooked=True),
 }
-DEFAULT_SIDES = ",".join(name for name, side in SIDES.items() if not side.is_unhooked)
+DEFAULT_SIDES = "direct,ceiling,prepared,cachalot,serve,learn,cluster,serve-prepared,verify"
+# The defaults with --workers.
+PAIRED_DEFAULTS = {"sides": "direct,learn,released", "warmup": 500, "requests": 200, "checks": 40, "clients": 1}
 # These run only when named, and have no hook.
 PROXY_PARTS = ["redmine", "dashboard"]
 PROXY_DEFAULTS = {"sides": "direct,pgpool,proxy,proxy-cluster", "warmup": 500, "requests": 400, "clients": 1}
@@ -66,6 +75,8 @@ class Options:
     record_literals: bool
     checks: int
     clients: int
+    workers: int | None
+    restart: int | None
     rate: float | None
     round_trip: float
     seed: int
@@ -95,6 +106,8 @@ def parse(default_parts: list[str]) -> Options:
     add("--record-literals", action="store_true", help="also record statements with literals")
     add("--checks", type=int, default=200, help="requests compared after the measurement (%(default)s)")
     add("--clients", type=int, default=4, help="concurrent clients (%(default)s)")
+    add("--workers", type=int, help="pair the sides' requests, from one client to this many Django workers in turn")
+    add("--restart", type=int, metavar="N", help="with --workers: restart each worker after N requests (never)")
     add("--rate", type=float, help="limit of measured requests per second (none)")
     add("--round-trip", type=float, default=0, metavar="MS", help="round trip to the database and nodes (0)")
     add("--seed", type=int, default=1, help="seed of the trace; the recording uses the next one (%(default)s)")
@@ -106,6 +119,8 @@ def parse(default_parts: list[str]) -> Options:
         parser.set_defaults(**JOINS_DEFAULTS)
     elif parts and set(parts) <= set(PROXY_PARTS):
         parser.set_defaults(**PROXY_DEFAULTS)
+    if parser.parse_intermixed_args().workers is not None:
+        parser.set_defaults(**PAIRED_DEFAULTS)
     given = parser.parse_intermixed_args()
     if (pages := vars(given).pop("pages")) is not None:
         given.warmup, given.requests, given.record = pages // 2, pages - pages // 2, pages // 4
@@ -123,6 +138,10 @@ def parse(default_parts: list[str]) -> Options:
         parser.error("--requests must be at least 2, and --warmup, --max-warmup and --checks at least 0")
     if min(options.record, options.clients, options.memory) < 1 or (options.rate is not None and options.rate <= 0):
         parser.error("--record, --clients, --memory and --rate must be positive")
+    if options.workers is not None and (options.workers < 1 or options.clients > 1):
+        parser.error("--workers must be positive, and needs --clients 1")
+    if options.restart is not None and (options.restart < 1 or not options.workers):
+        parser.error("--restart must be positive, and needs --workers")
     if not 0 <= options.round_trip <= 100:
         parser.error("--round-trip must be from 0 to 100")
     if options.round_trip and "cachalot" in options.sides:

@@ -14,6 +14,7 @@ from testkit import Postgres, Supervisor
 from . import checks, details, guide
 from .application import Application, Setup
 from .ceiling import Proxy
+from .django_server import DjangoServer
 from .load import Load, Writer
 from .neighbors import start_other_writers, start_pgpool
 from .network import Network
@@ -33,7 +34,7 @@ DATABASE_FLAGS = [
     "--pg_stat_statements.max=50000",
     "--pg_stat_statements.track_planning=on",
 ]
-CHECKS = "AS token|pg_catalog.(has_table_privilege|pg_rewrite|pg_backend_pid)"
+CHECKS = "AS wrote|AS token|pg_catalog.(has_table_privilege|pg_rewrite|pg_backend_pid)"
 STATEMENT_KINDS = {
     "Application's statements": f"userid = 'app'::regrole AND query !~ '{CHECKS}|pg_sleep|_gcache_proxy'",
     "Tokens and session checks": f"userid = 'app'::regrole AND query ~ '{CHECKS}'",
@@ -42,6 +43,7 @@ STATEMENT_KINDS = {
     "gcache's probes and other statements": "userid = 'cache'::regrole AND query !~ 'octet_length'",
 }
 TURN_REQUESTS = 50
+PAIRED_TURN_REQUESTS = 10
 WINDOW_REQUESTS = 200
 STEADY_WINDOWS = 2
 STEADY_GAIN = 0.01
@@ -97,7 +99,8 @@ def count_statements(database: Postgres) -> dict[str, int]:
 
 def turns(options: Options) -> list[int]:
     """The number of measured requests in each turn."""
-    return [min(TURN_REQUESTS, options.requests - start) for start in range(0, options.requests, TURN_REQUESTS)]
+    size = PAIRED_TURN_REQUESTS if options.workers else TURN_REQUESTS
+    return [min(size, options.requests - start) for start in range(0, options.requests, size)]
 
 
 def play_turn(
@@ -122,7 +125,7 @@ def play_turn(
 def run(
     application: Application, dataset: Path, name: str, options: Options, recording: Path | None
 ) -> Generator[Result, None, None]:
-    """Pauses after the warm-up, after an unmeasured turn, and after each of `turns`. The result is complete at the end.
+    """Pauses after its start, the warm-up, an unmeasured turn and each of `turns`. The result is complete at the end.
 
     Without `options.warmup`, a side with gcache warms up until it is steady, and any other for the maximum.
     """
@@ -150,6 +153,8 @@ def run(
                 read_counters = partial(guide.proxy_counters, own)
             else:
                 setup = replace(plain, hook=guide.hook_options(gcache, side.hook_mode))
+                if side.is_released:
+                    setup = replace(setup, hooks=guide.released_hooks(supervisor))
         elif side.cache == "cachalot":
             url, pid = start_valkey(supervisor)
             setup = plain = replace(plain, valkey_url=url)
@@ -158,21 +163,25 @@ def run(
             port, proxy_pid = start_pgpool(supervisor, network.database_port)
             setup = replace(plain, database_port=port)
         setup = replace(setup, clients=options.clients, is_prepared=side.is_prepared, uses_psycopg2=side.is_unhooked)
-        server, reference = application.start(supervisor, setup), replace(plain, is_reference=True)
+        server = application.start(supervisor, replace(setup, workers=options.workers, restart=options.restart))
+        django, reference = server if isinstance(server, DjangoServer) else None, replace(plain, is_reference=True)
         # Pgpool-II must see every write.
         writing = replace(setup, clients=1) if side.cache == "pgpool" else reference
         writer = Writer(application, application.connect_writer(supervisor, writing), options.seed)
         load, trace = Load(server, writer, options.clients), application.trace(options.seed)
-        application_pids, count = server.pids(), server.hook_counters if setup.hook else read_counters
+        count = server.hook_counters if setup.hook else read_counters
+        if django:
+            load.before_request = django.restart_due_worker
 
         def read_cpu() -> dict[str, float]:
             return {
                 "database": cpu_seconds(database.pid) - sum(map(own_seconds, others)),
                 "cache": sum(map(own_seconds, cache_pids)),
                 "proxy": cpu_seconds(proxy_pid) if proxy_pid else 0,
-                "application": sum(map(own_seconds, application_pids)),
+                "application": sum(map(own_seconds, server.pids())) + (django.retired_cpu_seconds if django else 0),
             }
 
+        yield Result(0, [])
         progress(f"{application.name}, {name}: warming up")
         if options.warmup is None and count:
             result = warm_until_steady(load, trace, options.max_warmup, count)
@@ -182,7 +191,7 @@ def run(
 
         yield result
         # Connections may have expired during the other sides' warm-ups.
-        load.play(islice(trace, TURN_REQUESTS))
+        load.play(islice(trace, turns(options)[0] if options.workers else TURN_REQUESTS))
         yield result
 
         counters = count() if count else {}

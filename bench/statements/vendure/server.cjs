@@ -9,7 +9,8 @@ const setup = JSON.parse(process.argv[2]);
 process.env.VENDURE_DISABLE_TELEMETRY = "true";
 const load = createRequire(`${setup.packages}/`);
 const pg = load("pg");
-const gcache = require("../../../clients/node-postgres/index.cjs");
+/** @type {typeof import("../../../clients/node-postgres/index.cjs")} */
+const gcache = require(`${setup.hooks}/node-postgres/index.cjs`);
 if (setup.hook) gcache.install(pg, setup.hook);
 if (setup.isPrepared) nameStatements();
 let sqlSeconds = 0;
@@ -45,12 +46,14 @@ function timeStatements() {
 
 /**
  * Runs a GraphQL query, but no mutation, in a scope. Apollo calls `execute` itself, so the scope spans the request.
+ * Every side parses the query, so that they differ only in the hook.
  * @param {{ body: { query: string, operationName?: string } }} request
  * @param {Response} response
  * @param {() => void} next
  */
 function scopeQueries({ body }, response, next) {
-  if (graphql.getOperationAST(graphql.parse(body.query), body.operationName)?.operation !== "query") return next();
+  const isQuery = graphql.getOperationAST(graphql.parse(body.query), body.operationName)?.operation === "query";
+  if (!isQuery || !setup.hook) return next();
   gcache.scope(() => {
     next();
     return new Promise((resolve) => response.once("close", resolve));
@@ -84,12 +87,12 @@ class AssetUrls {
   }
 }
 
-const hookMiddleware = [
-  { route: "shop-api", handler: gcache.middleware },
-  { route: "shop-api", handler: scopeQueries },
+const middleware = [
+  { route: "sql-seconds", handler: sendSqlSeconds },
   { route: "counters", handler: sendCounters },
+  ...(setup.hook ? [{ route: "shop-api", handler: gcache.middleware }] : []),
+  { route: "shop-api", handler: scopeQueries },
 ];
-const middleware = [{ route: "sql-seconds", handler: sendSqlSeconds }, ...(setup.hook ? hookMiddleware : [])];
 // Connections stay open during the other sides' turns.
 const extra = { idleTimeoutMillis: 0 };
 const database = { type: "postgres", host: setup.host, port: setup.databasePort, database: "postgres", extra };

@@ -56,6 +56,7 @@ class VendureServer:
             "port": self._port,
             "databasePort": setup.database_port,
             "hook": setup.hook and {camel_case(name): value for name, value in setup.hook.items()},
+            "hooks": str(setup.hooks),
             "isPrepared": setup.is_prepared,
             "isReference": setup.is_reference,
             "createsSchema": creates_schema,
@@ -90,7 +91,8 @@ class VendureServer:
         return Response(text.replace(',"', ',\n"'), session, is_ok)
 
     def hook_counters(self) -> dict[str, float]:
-        return dict(json.loads(fetch(f"http://{HOST}:{self._port}/counters")))
+        counters = json.loads(fetch(f"http://{HOST}:{self._port}/counters"))
+        return {name.replace("storeHits", "store_hits"): count for name, count in counters.items()}
 
     def sql_seconds(self) -> float:
         return float(fetch(f"http://{HOST}:{self._port}/sql-seconds"))
