@@ -36,7 +36,7 @@ const MAX_BREAK_EVEN: f64 = 0.5;
 /// hit then costs the database more than gcache's overhead.
 const COSTLY_SECONDS: f64 = 1e-3;
 
-/// A costly statement is declined only if it has practically no hit to lose.
+/// A costly statement is declined only if it has practically no hit to lose, and its loads save no time either.
 const COSTLY_BREAK_EVEN: f64 = 0.01;
 
 /// A window that may not pay asks for the statement's cost after this many loads, well before it ends.
@@ -182,10 +182,13 @@ impl Reuse {
         };
         // An older node reports none.
         let cost = self.cost.map_or(load - overhead, |it| it.as_secs_f64());
-        if cost >= COSTLY_SECONDS.max(2.0 * (overhead - OVERHEAD_SECONDS)) {
+        if cost < COSTLY_SECONDS.max(2.0 * (overhead - OVERHEAD_SECONDS)) {
+            (overhead / (overhead + load)).min(MAX_BREAK_EVEN)
+        } else if cost < load + overhead {
             COSTLY_BREAK_EVEN
         } else {
-            (overhead / (overhead + load)).min(MAX_BREAK_EVEN)
+            // A prepared load is faster than the application's own query, which is planned each time.
+            0.0
         }
     }
 

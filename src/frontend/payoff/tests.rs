@@ -161,7 +161,7 @@ fn a_modest_hit_ratio_pays_only_for_an_expensive_statement() {
 fn a_statement_of_a_millisecond_loses_no_hit_to_a_decline() {
     // One read in ten repeats the previous arguments.
     let paired = |trace: &mut Trace| trace.now.0 - 2 * u64::from(trace.now.0.is_multiple_of(20));
-    let (prepared, reported) = (|_| loaded(CHEAP), Some(Duration::from_millis(1)));
+    let (prepared, reported) = (|_| loaded(2 * CHEAP), Some(Duration::from_millis(1)));
     let planned: fn(u64) -> Outcome = |_| loaded(4 * CHEAP);
     for (load, cost) in [(planned, reported), (prepared, reported), (planned, None)] {
         let mut trace = Trace::new(1);
@@ -172,6 +172,17 @@ fn a_statement_of_a_millisecond_loses_no_hit_to_a_decline() {
         trace.run(30, Trace::unique);
         assert!(trace.run(10, Trace::unique).declined > 99.9);
     }
+}
+
+#[test]
+fn a_load_that_is_faster_than_the_applications_query_needs_no_hit() {
+    let mut trace = Trace::new(1);
+    trace.cost = Some(4 * CHEAP);
+    assert!(trace.run(60, Trace::unique).declined < 0.01);
+    // As after a change of the statistics, for which PostgreSQL plans each execution again.
+    trace.load = |_| loaded(5 * CHEAP);
+    trace.run(30, Trace::unique);
+    assert!(trace.run(10, Trace::unique).declined > 99.9);
 }
 
 #[test]
