@@ -37,7 +37,7 @@ export interface Query {
 
 export interface Connection extends EventEmitter {
   parsedStatements: Record<string, string | undefined>;
-  stream: object;
+  stream: { localPort?: number };
   _emitMessage: boolean;
   query(text: string): void;
 }

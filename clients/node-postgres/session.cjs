@@ -18,12 +18,14 @@ const { Stopwatch, mark } = require("./stopwatch.cjs");
 const WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote";
 const FACTS = `session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
   pg_my_temp_schema() AS temporary_schema, current_setting('TimeZone') AS time_zone, pg_backend_pid() AS pid,
-  current_setting('search_path') AS path,
+  current_setting('search_path') AS path, inet_client_port() AS port,
   pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role`;
 // Half of a check's cost on a new connection, and the same for all sessions with equal `identityKey`.
 const IDENTITY = `(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
   (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us,
-  has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep`;
+  has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep,
+  to_regproc('aurora_version') IS NOT NULL OR NOT ARRAY(SELECT pid FROM pg_stat_get_wal_senders()) <@ ARRAY(
+    SELECT active_pid FROM pg_get_replication_slots() WHERE starts_with(slot_name, 'gcache_')) AS has_replica`;
 /** @type {(row: Record<string, string>) => string} */
 const identityKey = (row) => JSON.stringify([row.started_at, row.database, row.role]);
 const LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock";
@@ -241,9 +243,9 @@ class Session {
       causes = causesOfCheck(row, expected, this.#gcache.options.roles);
       if (!causes.length) causes = differences;
       [this.timeouts, this.#maySleep, this.#wire.timeZone] = [limits, row.may_sleep === "t", row.time_zone];
-      // A pooler can send a read to a replica, and another process can create a missing schema.
+      // Another process can create a missing schema.
       const named = row.path.split(",").filter((it) => !it.includes("$user"));
-      this.mayFill = row.pid === String(this.#client.processID) && named.length <= row.schemas.split(",").length;
+      this.mayFill = this.#hasOneBackend(row) && named.length <= row.schemas.split(",").length;
     }
     this.bypasses.recordCheck(causes, expected);
     if (causes.length && this.#isSuitable && this.#checkedAgainst) this.#gcache.store.distrustedAt = performance.now();
@@ -253,6 +255,16 @@ class Session {
     [this.#checkedAgainst, this.#checkedAt] = [expected, since];
     if (this.#isSuitable) await extensions.lookUpIfDue((it) => this.#trySelect(it), expected.maxStalenessMs);
     return row;
+  }
+
+  /**
+   * A pooler can send a read to a replica. Pgpool-II keeps the process ID, but not the client's port.
+   * @param {Record<string, string>} row
+   */
+  #hasOneBackend(row) {
+    const { processID, connection } = this.#client;
+    const isDirect = row.port === String(connection.stream.localPort);
+    return row.pid === String(processID) && (isDirect || row.has_replica === "f");
   }
 
   /** @param {string} columns */

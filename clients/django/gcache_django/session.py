@@ -1,6 +1,7 @@
 """Tracks a database connection, and decides whether a cached result may stand in for its own."""
 
 import math
+import socket
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -25,11 +26,14 @@ from .waiting import Waiter, WaiterError
 WROTE = "pg_current_xact_id_if_assigned() IS NOT NULL AS wrote"
 FACTS = """session_user AS user, current_schemas(false) AS schemas, pg_is_in_recovery() AS replica,
     pg_my_temp_schema() AS temporary_schema, pg_backend_pid() AS pid, current_setting('search_path') AS path,
-    pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role"""
+    pg_postmaster_start_time() AS started_at, current_database() AS database, current_user AS role,
+    inet_client_port() AS port"""
 # Half of a check's cost on a new connection, and the same for all sessions with equal IDENTITY_KEY.
 IDENTITY = """(SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) AS database_oid,
     (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8 AS server_started_us,
-    has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep"""
+    has_function_privilege('pg_catalog.pg_sleep(float8)', 'EXECUTE') AS may_sleep,
+    to_regproc('aurora_version') IS NOT NULL OR NOT ARRAY(SELECT pid FROM pg_stat_get_wal_senders()) <@ ARRAY(
+        SELECT active_pid FROM pg_get_replication_slots() WHERE starts_with(slot_name, 'gcache_')) AS has_replica"""
 IDENTITY_KEY = itemgetter("started_at", "database", "role")
 LOCKS = "EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) AS advisory_lock"
 # After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
@@ -253,9 +257,9 @@ class Session:
         if row:
             row = identities[IDENTITY_KEY(row)] | row
             self._may_sleep = row["may_sleep"] == "t"
-            # A pooler can send a read to a replica, and another process can create a missing schema.
+            # Another process can create a missing schema.
             lacks_schema = row["path"].count(",") - ("$user" in row["path"]) > row["schemas"].count(",")
-            self.may_fill = row["pid"] == str(self._connection.pgconn.backend_pid) and not lacks_schema
+            self.may_fill = self._has_one_backend(row) and not lacks_schema
             differences, self.timeouts = settings.compare(expected, self._custom_names, row["settings"])
             causes = bypasses.of_check(row, expected, self.client.options.roles) or differences
         self.bypasses.record_check(causes, expected)
@@ -269,6 +273,16 @@ class Session:
         if self._is_suitable:
             extensions.look_up_if_due(self._try_select, expected.max_staleness)
         return row
+
+    def _has_one_backend(self, row: dict[str, str]) -> bool:
+        """A pooler can send a read to a replica. Pgpool-II keeps the process ID, but not the client's port."""
+        pgconn = self._connection.pgconn
+        if row["pid"] != str(pgconn.backend_pid):
+            return False
+        if row["has_replica"] == "f":
+            return True
+        with socket.fromfd(pgconn.socket, socket.AF_INET6, socket.SOCK_STREAM) as duplicate:
+            return isinstance(address := duplicate.getsockname(), tuple) and row["port"] == str(address[1])
 
     def _try_select(self, *columns: str) -> dict[str, str]:
         select, pgconn = f"SELECT {', '.join(columns)}", self._connection.pgconn

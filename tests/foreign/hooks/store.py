@@ -7,7 +7,7 @@ import threading
 import time
 import uuid
 
-from testkit import until
+from testkit import Relay, until
 
 from .scenarios import (
     NAME,
@@ -238,6 +238,17 @@ def a_connection_that_can_change_unnoticed_stores_no_result_of_its_own(app):
     decline_all(app)
     for parameters in {"url": app.site.pooler_url}, {"options": "-c search_path=missing,public"}:
         app.connect(**parameters)
+        served(app)
+        assert not any(from_store(app, NAME, 3) for _ in range(5))
+
+
+@scenario()
+def an_intermediary_that_could_use_a_replica_stores_no_result_of_its_own(app):
+    """Like the relay, Pgpool-II passes the primary's process ID on, although it can send reads to a replica."""
+    decline_all(app)
+    info = app.site.database.info
+    with Relay((info.host, info.port)) as relay:
+        app.connect(port=relay.server_address[1])
         served(app)
         assert not any(from_store(app, NAME, 3) for _ in range(5))
 
