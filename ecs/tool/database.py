@@ -297,6 +297,8 @@ def group_grants(role: str, file: str) -> Iterator[str]:
             grants = table_grants(role, table)
         elif isinstance(query, str) and key_type in KEY_TYPES:
             grants = query_grants(role, query, key_type)
+        elif isinstance(group.get("learn"), list):
+            grants = "-- `gcache setup` grants access to its tables. Name this role in its --role-url."
         elif isinstance(group.get("statements"), dict):
             grants = block(" BEGIN RAISE WARNING 'a group has statements: grant SELECT on its tables yourself'; END ")
         else:

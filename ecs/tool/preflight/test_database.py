@@ -50,6 +50,8 @@ query = 'SELECT id, id FROM "Sales".noted; -- a note'
 [groups.joined]
 query = '''SELECT id, '$$ :x \\' FROM shown JOIN "Sales"."it's $$ odd" USING (id) WHERE id = ANY($1) -- end;'''
 key_type = "integer"
+[groups.app]
+learn = ["public.private"]
 [groups.two_statements]
 query = "SELECT 1); DROP TABLE private; SELECT (1"
 """
