@@ -10,7 +10,7 @@ from django.db.models import F, Max
 READS_PER_REQUEST = 50
 HOT_ROWS = 200
 LABELS = 200
-# Random enough not to be predicted by the hook's prefetching.
+# In a random order that does not repeat within a run.
 HOT_KEYS = Random(1).choices(range(1, HOT_ROWS + 1), k=100_003)
 
 
