@@ -11,9 +11,8 @@ CHART = ROOT / "docs/images/database-load.svg"
 SIDES = {
     "No cache": ("No cache", "other"),
     "django-cachalot": ("django-cachalot", "other"),
-    "`serve`": ("gcache", "cached"),
     "Prepared": ("Prepared statements", "other"),
-    "`serve`, prepared": ("Prepared, with gcache", "cached"),
+    "`serve`, learning": ("gcache", "cached"),
 }
 
 WIDTH, MARGIN, TOP, ROW_HEIGHT = 720, 16, 44, 20
@@ -39,12 +38,13 @@ def text(x: float, y: int, content: str, style: str = "label") -> str:
 
 
 def shares(section: str) -> dict[str, float]:
-    """Each side's CPU, relative to the run without a cache in the same table."""
+    """Each side's CPU, relative to the run without a cache in the first table that has that side."""
     result: dict[str, float] = {}
     for table in section.split("\n\n"):
         if table.startswith("| Per request |"):
             times = [float(it) for it in cells("PostgreSQL CPU, ms", table)]
-            result |= {side: ms / times[0] for side, ms in zip(cells("Per request", table), times, strict=True)}
+            sides = zip(cells("Per request", table), times, strict=True)
+            result = {side: ms / times[0] for side, ms in sides} | result
     return result
 
 
@@ -68,7 +68,8 @@ def draw(report: str) -> str:
             parts += [text(MARGIN, y + 13, section.split()[0], "head"), *rows]
             y += len(rows) * ROW_HEIGHT + MARGIN
     notes = [
-        "gcache serve with recorded statements and a TTL of 8 h; four clients, 5% writes and a background writer.",
+        "gcache serve has a learning group, a TTL of 8 h and one client. The alternatives have four clients.",
+        "5% of the requests write, beside a background writer.",
         "All processes share one machine, without TLS or fsync. Shorter is better.",
         "Each bar is from a single run, and relative to no cache in that run.",
     ]
