@@ -5,10 +5,10 @@ import math
 import os
 import re
 import time
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, cast
 
 from . import freshness
 from .failures import is_interruption
@@ -19,7 +19,7 @@ from .report import count, log, warn_once
 from .resp import Command, ReplyError, RespPool
 from .settings import Expected
 from .sql import MAX_CHARS
-from .store import MAX_AGE_SECONDS, Store
+from .store import MAX_AGE_SECONDS, Entry, Store
 from .usage import Usage
 from .waiting import SLEEPER, StalledError, Wait, Waiter
 
@@ -41,6 +41,10 @@ DECODE_JSON = json.JSONDecoder().raw_decode
 TOKEN_ERRORS = {"NOAUTH": "requires a token", "WRONGPASS": "rejects the token", "NOPERM": "rejects the token"}
 
 
+# A result's column names, column types and rows.
+Contents = tuple[tuple[str, ...], tuple[int, ...], Sequence[Sequence[bytes | None]]]
+
+
 class Statement(NamedTuple):
     text: str
     # None is NULL.
@@ -58,11 +62,9 @@ class Statement(NamedTuple):
 
 
 class Answer(NamedTuple):
-    names: tuple[str, ...]
-    types: tuple[int, ...]
-    rows: list[list[str | None]]
+    # From gcache, or from the store.
+    result: Contents | Entry
     is_hit: bool
-    is_stored: bool = False
     age_seconds: float = 0
     skip: str = ""
     load_seconds: float | None = None
@@ -107,7 +109,7 @@ class Client:
         # By the hash of a text. After a collision, gcache sends the columns again.
         self._columns: dict[int, Columns] = {}
         self._session: Expected | None = None
-        self._session_expires_at = self._retry_at = self._omit_wait_until = 0.0
+        self.refresh_at = self._retry_at = self._omit_wait_until = 0.0
         # While the breaker is open: a command that loads nothing, and whose success closes it.
         self._failure: Command | None = None
         # Its attempt in progress, by process ID. A thread removes it in order to poll it.
@@ -133,7 +135,7 @@ class Client:
         return self._failure is not None and not self.session()
 
     def needs_refresh(self) -> bool:
-        return not self._failure and time.monotonic() >= self._session_expires_at
+        return not self._failure and time.monotonic() >= self.refresh_at
 
     def refresh(self) -> None:
         command = ("GCACHE.SESSION", self.options.group)
@@ -149,7 +151,7 @@ class Client:
         if session and not session.comparison:
             warn_once("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`")
             session = None
-        self._session, self._session_expires_at = session, time.monotonic() + SESSION_SECONDS
+        self._session, self.refresh_at = session, time.monotonic() + SESSION_SECONDS
 
     def may_sync(self) -> bool:
         is_supported = not self._session or "sync" in self._session.features
@@ -176,7 +178,7 @@ class Client:
             lock.release()
         return self._synced_at > called_at
 
-    def stored(self, key: Hashable) -> bytes | None:
+    def stored(self, key: Hashable) -> Entry | None:
         session = self._session
         return self.store.get(key, session.ttl) if session and key is not None else None
 
@@ -228,17 +230,20 @@ class Client:
                 self._omit_wait_until = time.monotonic() + OLD_FRONTEND_SECONDS
                 return self.query(statement, after, waiter)
             return self._fail(self._command(statement, "STATUS", "CACHED"), error)
-        if answer and not answer.is_hit:
-            return answer._replace(database_seconds=self.usage.beyond_hit(after, seconds))
-        if answer:
-            self.usage.record_hit(after, seconds)
-        return answer
+        if not answer:
+            return answer
+        names, types, rows = cast(Any, answer.result)
+        result = names, types, [[None if it is None else it.encode() for it in row] for row in rows]
+        if not answer.is_hit:
+            return answer._replace(result=result, database_seconds=self.usage.beyond_hit(after, seconds))
+        self.usage.record_hit(after, seconds)
+        return answer._replace(result=result)
 
     def _command(self, statement: Statement, *options: str) -> Command:
         return ("GCACHE.QUERY", self.options.group, statement.text, *options, *_tail(statement))
 
     def _decode(self, statement: Statement, columns: Columns, reply: Any) -> Answer | Decline:
-        """`columns` are those whose ID was sent."""
+        """`columns` are those whose ID was sent. The answer's values are not yet encoded."""
         if not reply:
             return Decline("arguments", "unmatched")
         result, status = reply[0], reply[1]
@@ -261,7 +266,7 @@ class Client:
         outcome = "hit" if b"; hit" in status else "invalidated" if b"; reload" in status else "miss"
         # The age is rounded down.
         is_hit, age = outcome == "hit", int(reply[2]) + (outcome == "hit")
-        return Answer(names, types, DECODE_JSON(rows)[0], is_hit, False, age, skip, load_seconds, outcome)
+        return Answer((names, types, DECODE_JSON(rows)[0]), is_hit, age, skip, load_seconds, outcome)
 
     def _find_load(self, statement: Statement, limit: float) -> Steps[float | None]:
         reply = yield from self._probe(self._command(statement, "STATUS", "CACHED", *_wait_option(limit)))

@@ -9,7 +9,7 @@ NESTED = "/*/**/*/"
 
 def strip_comments(text: str, has_params: bool) -> str:
     """Stops at a comment that is invalid or has a placeholder. The code between comments is scanned only once."""
-    if len(text) > MAX_CHARS:
+    if len(text) > MAX_CHARS or not ("/" in text or "-" in text):
         return text
     block, line = _find(text, "/*", 0), _find(text, "--", 0)
     stripped, position = "", 0

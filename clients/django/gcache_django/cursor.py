@@ -4,7 +4,7 @@ import time
 from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Self, cast
 
 import psycopg
@@ -12,9 +12,9 @@ from psycopg import pq
 from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
-from . import failures, report, scopes, settings, verify
+from . import failures, freshness, report, results, scopes, settings, verify
 from .binding import bind, plain_key
-from .client import Answer, Statement
+from .client import Answer, Contents, Statement
 from .comments import strip_comments
 from .costs import Budget
 from .literals import reported
@@ -24,6 +24,7 @@ from .results import CachedResult, RowLoader
 from .routes import inspect, key_of, masked
 from .session import Session
 from .sql import Effect
+from .store import Entry, Store
 from .waiting import WaiterError
 
 
@@ -67,14 +68,22 @@ class CachingCursor(psycopg.Cursor[Any]):
         session: Session | None = vars(self.connection).get("gcache")
         if not session:
             return super().execute(query, params, **kwargs)
-        call, mode = Call(query, params, scopes.budget(session.budget)), session.client.options.mode
-        usage, started_at, was_usable = session.client.usage, time.monotonic(), session.is_usable
+        usage, started_at = session.client.usage, time.monotonic()
         if started_at >= usage.poll_at:
             session.client.send_report()
         try:
+            if not kwargs and self._serve_again(session, query, params):
+                return self
+        except Exception as error:
+            # The general path meets the same failure, and reports it.
+            if failures.is_interruption(error):
+                raise
+        call, mode = Call(query, params, scopes.budget(session.budget)), session.client.options.mode
+        was_usable = session.is_usable
+        try:
             self._look_up(session, call, kwargs)
             if call.answer and mode == "serve":
-                self.serve(call.answer, query, params)
+                self.serve(call.answer.result, query, params, session.client.store)
             if call.answer and call.read:
                 call.read.store_answer(call.answer)
         except WaiterError as error:
@@ -90,7 +99,7 @@ class CachingCursor(psycopg.Cursor[Any]):
             failures.absorb(error)
         if call.is_read:
             report.count("uncached" if not call.answer else "hits" if call.answer.is_hit else "misses")
-        if call.answer and call.answer.is_stored:
+        if call.answer and isinstance(call.answer.result, Entry):
             report.count("store_hits")
         if call.answer and mode == "serve":
             usage.add(call.sql, call.answer.outcome, 0 if call.answer.is_hit else call.answer.database_seconds)
@@ -118,6 +127,25 @@ class CachingCursor(psycopg.Cursor[Any]):
         except Exception as error:
             failures.absorb(error)
         return self
+
+    def _serve_again(self, session: Session, query: Any, params: Any) -> bool:
+        """Serves a hit in the store that needs no check and no sync. Most reads are such, so it takes few steps."""
+        client, scope, now = session.client, scopes.current(), time.monotonic()
+        if not (scope and scope.is_open and client.is_serving and freshness.is_synced() and type(query) is str):
+            return False
+        if not session.is_ready(now) or self._closed or self.format:
+            return False
+        budget, text = scope.budget, strip_comments(query, params is not None)
+        if now < budget.paused_until or now < budget.lagging_until or not (route := inspect(text).route):
+            return False
+        if not (route.sql and (entry := client.stored(plain_key(self, text, params, session.ready_zone)))):
+            return False
+        self.serve(entry, query, params, client.store)
+        route.record_store_hit()
+        budget.record_answer()
+        report.count("hits", "store_hits")
+        client.usage.add(route.sql, "hit", 0)
+        return True
 
     def _finish(self, session: Session, call: Call, seconds: float) -> None:
         """Called after the database has run a statement."""
@@ -194,25 +222,43 @@ class CachingCursor(psycopg.Cursor[Any]):
             served = CachingCursor(self.connection, row_factory=tuple_row)
             served._adapters = self.adapters
             verify.compare_text(call.read, call.statement, answer, self)
-            verify.compare_values(call.statement, answer, self, lambda: served.serve(answer, "", None).fetchall())
+            serve = partial(served.serve, answer.result, "", None, session.client.store)
+            verify.compare_values(call.statement, answer, self, lambda: serve().fetchall())
         elif call.is_read:
             report.name_uncached(call.text[: report.MAX_LOGGED_CHARS], call.effect == Effect.UNKNOWN)
         if options.mode == "verify":
             report.log_summary(report.SUMMARY_SECONDS)
 
-    def serve(self, answer: Answer, query: Any, params: Any) -> Self:
-        """Hands the result to psycopg, whose own loaders, row factories and fetch methods then apply."""
-        self._reset()
-        self._last_query = None
-        self._query = cast(Any, LazyQuery(self, query, params))
-        self._results = [cast(Any, CachedResult(answer))]
-        self._select_current_result(0)
-        cast(RowLoader, self._tx).decode()
+    def serve(self, source: Contents | Entry, query: Any, params: Any, store: Store | None) -> Self:
+        """Hands a result to psycopg, whose row factories and fetch methods then apply.
+
+        It decodes before the application fetches, while a failure can still fall back to the database.
+        """
+        loaders, entry = self._adapters._loaders[0], source if isinstance(source, Entry) else None
+        if entry and (kept := entry.decoded) and tuple(map(loaders.get, kept.oids)) == kept.loaders:
+            rows = kept.rows
+            result = CachedResult(entry.data, len(rows))
+        else:
+            _, types, encoded = contents = results.contents_of(source)
+            rows, result = results.decode(self, types, encoded), CachedResult(contents, len(encoded))
+            if entry and store and not entry.has_hit:
+                store.record_first_hit(entry, results.shareable(loaders, types, rows))
+        self._begin(query, params)
+        self._show(result, RowLoader(self, result, rows))
         return self
 
+    def _begin(self, query: Any, params: Any) -> None:
+        """Leaves the cursor as if it had sent the query."""
+        self._reset()
+        self._last_query, self._query = None, LazyQuery(self, query, params)  # type: ignore[assignment]
+
+    def _show(self, result: Any, transformer: Any) -> None:
+        self._results, self._tx = [result], transformer
+        super()._select_current_result(0)
+
     def _select_current_result(self, i: int, *args: Any, **kwargs: Any) -> None:
-        if isinstance(self._results[i], CachedResult):
-            self._tx = cast(Any, RowLoader(self))
+        if isinstance(result := self._results[i], CachedResult):
+            self._tx = cast(Any, RowLoader(self, result, ()))
         super()._select_current_result(i, *args, **kwargs)
 
 
@@ -220,7 +266,7 @@ class LazyQuery:
     """The statement with its values, which only Django's query log reads."""
 
     def __init__(self, cursor: CachingCursor, *statement: Any) -> None:
-        self._connection, self._statement = cursor.connection, statement
+        self._connection, self._statement = cursor._conn, statement
 
     @property
     def query(self) -> bytes:

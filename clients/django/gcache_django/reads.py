@@ -1,17 +1,16 @@
 """Routes a read to the store, to gcache or to the database."""
 
-import marshal
 import time
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any
 
-from . import freshness, recipes, scopes
+from . import freshness, recipes, results, scopes
 from .client import Answer, Statement
 from .costs import Budget
 from .routes import Route
 from .session import Session
-from .store import Stamp
+from .store import Entry, Stamp
 
 # Copying a result with more values would cost more than its hits are likely to save.
 MAX_STORED_VALUES = 20_000
@@ -36,6 +35,8 @@ class Read:
     is_timed: bool = False
     is_diverted: bool = False
     has_older_sync: bool = False
+    # Whether the session needs no preparation.
+    is_ready: bool = False
 
     def look_up(self, find_store_key: Callable[[], Hashable]) -> Answer | None:
         """Returns None if the database is to run the read."""
@@ -44,7 +45,8 @@ class Read:
         is_lagging = now < self.budget.lagging_until and client.is_serving and self.route.is_fast(self.key)
         if client.is_down() or now < self.budget.paused_until or is_lagging:
             return self._bypass("unavailable")
-        if cause := session.bypass_cause(now):
+        self.is_ready = session.is_ready(now)
+        if not self.is_ready and (cause := session.bypass_cause(now)):
             return self._bypass(cause)
         self.has_older_sync = freshness.is_synced()
         is_shared = client.may_sync() and scopes.is_open() and (self.has_older_sync or self.budget.affords_sync())
@@ -73,7 +75,7 @@ class Read:
         self.route.cost.record_cache(time.monotonic() - started_at, answer)
         return answer
 
-    def _look_up_in_scope(self, stored: bytes | None, skip: str) -> Answer | None:
+    def _look_up_in_scope(self, stored: Entry | None, skip: str) -> Answer | None:
         session, client = self.session, self.session.client
         if not ((stored or self.bind()) and self._prepare()):
             return None
@@ -88,8 +90,7 @@ class Read:
         if stored:
             self.route.record_store_hit()
             self.budget.record_answer()
-            names, types, rows = marshal.loads(stored)
-            return Answer(names, types, rows, is_hit=True, is_stored=True)
+            return Answer(stored, is_hit=True)
         if not (statement := self._bind()) or (self.should_store and not self._take_stamp(statement)):
             return None
         # gcache declines the statements whose results other processes have rarely loaded.
@@ -117,7 +118,8 @@ class Read:
         return None
 
     def _prepare(self) -> bool:
-        self.outcome = self.session.prepare(self.zone)
+        # Another step may follow a wait.
+        self.outcome, self.is_ready = "" if self.is_ready else self.session.prepare(self.zone), False
         return not self.outcome
 
     def _bind(self) -> Statement | None:
@@ -145,20 +147,14 @@ class Read:
 
     def store_answer(self, answer: Answer) -> None:
         """Called once gcache's answer has been decoded. It keeps its age."""
-        if self.stamp:
-            self.session.client.store.put(self.store_key, self.stamp._replace(age=answer.age_seconds), answer[:3])
+        if self.stamp and not isinstance(answer.result, Entry):
+            stamp = self.stamp._replace(age=answer.age_seconds)
+            self.session.client.store.put(self.store_key, stamp, answer.result)
 
     def store_result(self, result: Any) -> None:
         """Called with libpq's result of a read that had no answer."""
-        columns, session, store = range(result.nfields), self.session, self.session.client.store
+        session, store = self.session, self.session.client.store
         is_small = result.ntuples * result.nfields <= MAX_STORED_VALUES
-        if not (self.stamp and is_small and session.may_fill and session.zone == self.zone):
-            return
-        rows, size = [], 0
-        for row in range(result.ntuples):
-            values = [result.get_value(row, column) for column in columns]
-            if (size := size + sum(map(len, filter(None, values)))) > store.max_result_bytes:
-                return
-            rows.append([None if it is None else it.decode() for it in values])
-        names, types = tuple(result.fname(it).decode() for it in columns), tuple(map(result.ftype, columns))
-        store.put(self.store_key, self.stamp, (names, types, rows))
+        if self.stamp and is_small and session.may_fill and session.zone == self.zone:
+            if contents := results.copy(result, store.max_result_bytes):
+                store.put(self.store_key, self.stamp, contents)

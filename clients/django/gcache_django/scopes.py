@@ -26,6 +26,9 @@ class Scope:
 _current: ContextVar[Scope | None] = ContextVar("gcache_scope", default=None)
 
 
+current = _current.get
+
+
 def is_open() -> bool:
     found = _current.get()
     return bool(found and found.is_open)

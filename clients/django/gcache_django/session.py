@@ -60,6 +60,7 @@ OUTCOMES = dict.fromkeys(["_commit_gen", "_rollback_gen", "_execute_gen", "_star
 OUTCOMES |= dict.fromkeys(["_declare_gen", "_fetch_gen", "_stream_send_gen"], "function")
 # Looking up a member of an enum is slow.
 IN_TRANSACTION, USABLE = TransactionStatus.INTRANS, (TransactionStatus.IDLE, TransactionStatus.INTRANS)
+NO_EFFECT = Effect.NONE
 IN_PROGRESS = (TransactionStatus.ACTIVE, TransactionStatus.INTRANS, TransactionStatus.INERROR)
 
 
@@ -91,6 +92,9 @@ class Session:
         self._custom_names: frozenset[str] = frozenset()
         self._is_suitable = self._may_have_changed = self._may_sleep = False
         self._may_hold_lock = not is_new
+        # The last successful `prepare`: when it expires, its time zone, and libpq's state.
+        self._ready_until, self.ready_zone = 0.0, ""
+        self._ready_state: tuple[int, int, bytes | None] | None = None
         if not connection.closed:
             self.watch(settings.option_names(connection.pgconn.options.decode(errors="replace")))
 
@@ -116,6 +120,8 @@ class Session:
 
     def observe(self, operation: str) -> None:
         """Called after each of psycopg's operations, before the application sees its outcome."""
+        if self.running is not NO_EFFECT:
+            self._ready_until = 0
         if self.running is Effect.READ and self._transaction <= Effect.READ:  # The usual case, in fewer steps.
             self._active_at = time.monotonic()
             is_open = self._connection.pgconn.transaction_status in IN_PROGRESS
@@ -154,7 +160,7 @@ class Session:
 
     def prepare(self, zone: str) -> str:
         """Like `bypass_cause`, with the queries that must precede a cached read in this time zone."""
-        client = self.client
+        client, self._ready_until = self.client, 0
         # The check precedes any wait for gcache, because it reads the timeouts.
         cause = self._confirm(expected := client.session())
         if client.needs_refresh():
@@ -164,7 +170,24 @@ class Session:
                 client.refresh()
             if client.session() is not expected:
                 cause = self._confirm(client.session())
-        return cause or ("" if self.keep_alive() and self._can_use_zone(zone) else "session")
+        if cause or not (self.keep_alive() and self._can_use_zone(zone) and (expected := self._checked_against)):
+            return cause or "session"
+        pgconn, active_until = self._connection.pgconn, self._active_at + (self._idle_limit() or 0)
+        self._ready_state = pgconn.transaction_status, pgconn.pipeline_status, pgconn.parameter_status(b"TimeZone")
+        self._ready_until = min(self._checked_at + expected.max_staleness, active_until, client.refresh_at)
+        self.ready_zone = zone
+        return ""
+
+    def is_ready(self, now: float) -> bool:
+        """Whether `bypass_cause` and `prepare` would pass again for `ready_zone`, without a query."""
+        if now >= self._ready_until or self._transaction or self._may_have_changed:
+            return False
+        pgconn, expected = self._connection.pgconn, self.client.session()
+        if not expected or expected is not self._checked_against or now < Session.last_ddl_at + expected.max_staleness:
+            return False
+        if (status := pgconn.transaction_status) not in USABLE:
+            return False
+        return (status, pgconn.pipeline_status, pgconn.parameter_status(b"TimeZone")) == self._ready_state
 
     def query(self, statement: Statement, after: str, epoch: str, is_fast: bool) -> Answer | Decline:
         """Asks gcache, while the session stands in for a running statement. Raises WaiterError as that would fail."""

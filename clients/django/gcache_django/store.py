@@ -7,7 +7,7 @@ import time
 from array import array
 from collections import OrderedDict
 from collections.abc import Hashable
-from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 # The table of changes takes up to this share of the limit, and one result this share.
@@ -45,6 +45,26 @@ class Stamp(NamedTuple):
     age: float = 0
 
 
+class Decoded(NamedTuple):
+    """A result's immutable rows, for the cursors that have these loaders for these types."""
+
+    oids: tuple[int, ...]
+    loaders: tuple[type | None, ...]
+    rows: tuple[tuple[Any, ...], ...]
+    size: int
+
+
+@dataclass(slots=True)
+class Entry:
+    key: Hashable
+    stamp: Stamp
+    data: bytes
+    size: int
+    # The first hit decides whether to keep its rows. Most results that never hit would not repay the memory.
+    has_hit: bool = False
+    decoded: Decoded | None = None
+
+
 class Store:
     """Evicts the least recently used entries. Results are serialized, so that their size is known."""
 
@@ -52,6 +72,7 @@ class Store:
         slots = 1 << max(min(int(limit * TABLE_SHARE) // 8, MAX_SLOTS).bit_length() - 1, 0)
         # By tag, the number of the last sync that has reported it.
         self._changed, self._mask = array("Q", [0]) * slots, slots - 1
+        self._last_change = self._changed.__getitem__
         self.limit, self.cursor = max(limit - 8 * slots, 0), Cursor()
         self.max_result_bytes = self.limit * ENTRY_SHARE
         # Earlier reads may have run in a session that had changed unnoticed.
@@ -61,7 +82,7 @@ class Store:
 
     def _reset(self) -> None:
         """A fork can interrupt another thread that holds a lock."""
-        self._entries: OrderedDict[Hashable, tuple[Stamp, bytes, int]] = OrderedDict()
+        self._entries: OrderedDict[Hashable, Entry] = OrderedDict()
         self._bytes, self._lock, self.sync_lock = 0, threading.Lock(), threading.Lock()
 
     def apply(self, reply: dict[str, Any]) -> None:
@@ -82,28 +103,45 @@ class Store:
         size = ENTRY_BYTES + ITEM_BYTES * (len(slots) + arguments) + 4 * argument_bytes
         return Stamp(statement, slots, cursor.number, time.monotonic(), size)
 
-    def get(self, key: Hashable, ttl: float) -> bytes | None:
+    def get(self, key: Hashable, ttl: float) -> Entry | None:
         """The result, unless a sync has reported a change of it."""
         if (entry := self._entries.get(key)) is None:
             return None
-        (statement, tags, number, sent_at, _, age), cursor, changed = entry[0], self.cursor, self._changed
+        (statement, tags, number, sent_at, _, age), cursor = entry.stamp, self.cursor
         if number < cursor.floor or sent_at <= self.distrusted_at or statement not in cursor.statements:
             return None
-        if time.monotonic() >= sent_at + min(ttl - age, MAX_AGE_SECONDS) or any(changed[tag] > number for tag in tags):
+        if time.monotonic() >= sent_at + min(ttl - age, MAX_AGE_SECONDS):
             return None
-        with suppress(KeyError):
+        if max(map(self._last_change, tags), default=0) > number:
+            return None
+        try:
             self._entries.move_to_end(key)
-        return entry[1]
+        except KeyError:  # Another thread has evicted it.
+            return None
+        return entry
 
-    def put(self, key: Hashable, stamp: Stamp, result: tuple[Any, ...]) -> None:
+    def put(self, key: Hashable, stamp: Stamp, result: tuple[Any, ...]) -> int:
+        """Returns the size of the entry, even if it is not kept."""
         size = len(data := marshal.dumps(result)) + stamp.key_bytes
+        self._insert(Entry(key, stamp, data, size))
+        return size
+
+    def record_first_hit(self, entry: Entry, decoded: Decoded | None) -> None:
+        entry.has_hit = True
+        if decoded:
+            self._insert(Entry(entry.key, entry.stamp, entry.data, entry.size + decoded.size, True, decoded), entry)
+
+    def _insert(self, entry: Entry, replaced: Entry | None = None) -> None:
         # It never waits, because a signal handler can run a query in the thread that holds the lock.
-        if size > self.max_result_bytes or not self._lock.acquire(blocking=False):
+        if entry.size > self.max_result_bytes or not self._lock.acquire(blocking=False):
             return
         try:
-            self._bytes += size - self._entries.pop(key, (0,))[-1]
-            self._entries[key] = stamp, data, size
+            if replaced and self._entries.get(entry.key) is not replaced:
+                return
+            old = self._entries.pop(entry.key, None)
+            self._entries[entry.key] = entry
+            self._bytes += entry.size - (old.size if old else 0)
             while self._bytes > self.limit:
-                self._bytes -= self._entries.popitem(last=False)[1][2]
+                self._bytes -= self._entries.popitem(last=False)[1].size
         finally:
             self._lock.release()

@@ -39,6 +39,8 @@ CONDITIONS["uid = %s"] = str(uuid.UUID(int=1))
 LISTED += [(PARTS.format(condition), value) for condition, value in CONDITIONS.items()]
 SHOWN = "SELECT (%s)::text AS shown FROM items WHERE id = 1"
 LISTED += [(SHOWN, value) for value in (1, True, 1.0)]
+MUTABLE = "SELECT {} FROM samples WHERE id = %s"
+LISTED += [(MUTABLE.format(column), 1) for column in ("doc", "tags")]
 UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 

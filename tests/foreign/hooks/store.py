@@ -10,6 +10,7 @@ import uuid
 from testkit import Relay, until
 
 from .scenarios import (
+    MUTABLE,
     NAME,
     PARTS,
     RENAME,
@@ -145,6 +146,47 @@ def a_custom_dumper_decides_the_key(app):
     for offset, expected in (2, "three"), (0, "one"), (2, "three"):
         app.call("add_to_integers", offset)
         assert stored(app, NAME, 1) == [[expected]]
+
+
+def three_hits(app, *call):
+    """The results of a call that were hits in the store."""
+    results = []
+
+    def read():
+        before, result = app.count("store_hits"), app.call("scoped", *call)
+        results.extend([result] * (app.count("store_hits") - before))
+        return len(results) == 3
+
+    until("there are three hits", read, 30)
+    return results
+
+
+@scenario(only="django")
+def hits_share_no_value_that_the_application_can_change(app):
+    for column, expected in ("doc", "[({'a': [1, None]},)]"), ("tags", "[(['a,b', None, ''],)]"):
+        assert three_hits(app, "change_fetched_values", MUTABLE.format(column), [1]) == [expected] * 3
+
+
+@scenario(only="django")
+def each_hit_applies_the_loaders_of_its_cursor(app):
+    # The first hit of the last two has the loader.
+    three_hits(app, "sql", "main", NAME, [1])
+    for kind, text, key in ("numbering", NAME, 1), ("numbering", NAME, 3), ("json", MUTABLE.format("doc"), 1):
+        assert len(set(three_hits(app, "with_loader", kind, text, [key]))) == 3, (kind, key)
+    assert three_hits(app, "with_loader", "bytes", NAME, [1]) == ["[(b'one',)]"] * 3
+
+
+@scenario(only="django")
+def a_hit_does_not_carry_over_to_a_changed_session(app):
+    def changes_after_a_hit(change):
+        app.connect()
+        with app.scope():
+            stored(app, NAME, 1)
+            stored(app, NAME, 1)
+            return app.call("read_after_change", change)
+
+    for change in "pipeline", "isolation", "begin":
+        assert changes_after_a_hit(change) == 0, change
 
 
 @scenario()

@@ -11,6 +11,7 @@ import contextlib
 import contextvars
 import datetime
 import decimal
+import itertools
 import json
 import multiprocessing
 import signal
@@ -305,6 +306,44 @@ def add_to_integers(offset):
     offsets[:] = [offset]
 
 
+def change_fetched_values(text, values):
+    """Returns the rows as they were fetched."""
+    with connections["main"].cursor() as cursor:
+        cursor.cursor.adapters.register_loader("jsonb", psycopg.types.json.JsonbLoader)
+        rows = cursor.execute(text, values).fetchall()
+    fetched = repr(rows)
+    for value in rows[0]:
+        value.clear()
+    return fetched
+
+
+def with_loader(kind, text, values):
+    class Numbering(psycopg.adapt.Loader):
+        def load(self, _data):
+            return next(numbers)
+
+    loader = loaders.setdefault(kind, Numbering if kind == "numbering" else psycopg.types.string.ByteaLoader)
+    psycopg.types.json.set_json_loads(lambda _: next(numbers))
+    with connections["main"].cursor() as cursor:
+        cursor.cursor.adapters.register_loader("text", loader)
+        cursor.cursor.adapters.register_loader("jsonb", psycopg.types.json.JsonbLoader)
+        return repr(cursor.execute(text, values).fetchall())
+
+
+def read_after_change(change):
+    """Returns the number of hits. None of these changes ends the sync by a write."""
+    raw = connections["main"].connection
+    fetch(NAME, [1], "main")
+    before = stats()["hits"]
+    if change == "isolation":
+        raw.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+    elif change == "begin":
+        raw.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    with raw.pipeline() if change == "pipeline" else contextlib.nullcontext():
+        fetch(NAME, [1], "main")
+    return stats()["hits"] - before
+
+
 def advance_clock(seconds):
     monotonic = time.monotonic
     time.monotonic = lambda: monotonic() + seconds
@@ -323,11 +362,15 @@ def store_memory(limit, count, value_chars):
     store = Store(limit)
     store.apply({"cursor": "", "position": "", "epoch": "", "tags": None, "statements": ["a"]})
     with connection.cursor() as cursor:
+        cursor.execute("SELECT %s", [uuid.UUID(int=0)])
         for number in range(count):
             values = [1000 + number, uuid.UUID(int=number), "é" * (value_chars // 10)]
             key = gcache_django.binding.plain_key(cursor.cursor, NAME, values, "")
             stamp = store.stamp("a", [1000 + number, 2000 + number], 3, 40 + value_chars // 5)
-            store.put(key, stamp, (("name",), (25,), [["é" * value_chars]]))
+            row = ["é".encode() * value_chars, b"%d" % number, b"%032x" % number, b"%d.5" % number]
+            store.put(key, stamp, (("name", "id", "uid", "price"), (25, 23, 2950, 1700), [row] * (1 + number % 3)))
+            if number % 4 and number > count - 2000:
+                cursor.cursor.serve(store.get(key, 60), NAME, values, store)
     size, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     return size
@@ -404,7 +447,7 @@ def read_with_time_limit():
 
 
 def break_decoding(fault):
-    gcache_django.results.RowLoader.load_row = lambda *_: ("wrong",) if fault == "value" else 1 / 0
+    gcache_django.results.RowLoader.load_rows = lambda *_: [("wrong",)] if fault == "value" else 1 / 0
 
 
 def transfers(statements, operations):
@@ -468,6 +511,7 @@ def serve():
 
 
 opened, others, started, offsets, loop = {}, {}, [], [], asyncio.new_event_loop()
+loaders, numbers = {}, itertools.count()
 stats, spans = gcache_django.stats, django_startup.spans
 gc.freeze()
 gc.enable()
