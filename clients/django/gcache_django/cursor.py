@@ -141,7 +141,7 @@ class CachingCursor(psycopg.Cursor[Any]):
         if not (route.sql and (entry := client.stored(plain_key(self, text, params, session.ready_zone)))):
             return False
         self.serve(entry, query, params, client.store)
-        route.record_store_hit()
+        route.record_store_hit(entry.size)
         budget.record_answer()
         report.count("hits", "store_hits")
         client.usage.add(route.sql, "hit", 0)

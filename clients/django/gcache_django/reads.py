@@ -88,7 +88,7 @@ class Read:
                 return self._bypass(skip or "unavailable") if is_futile else self._look_up_alone()
             stored = client.stored(self.store_key) if session.keep_alive() else None
         if stored:
-            self.route.record_store_hit()
+            self.route.record_store_hit(stored.size)
             self.budget.record_answer()
             return Answer(stored, is_hit=True)
         if not (statement := self._bind()) or (self.should_store and not self._take_stamp(statement)):
@@ -149,12 +149,12 @@ class Read:
         """Called once gcache's answer has been decoded. It keeps its age."""
         if self.stamp and not isinstance(answer.result, Entry):
             stamp = self.stamp._replace(age=answer.age_seconds)
-            self.session.client.store.put(self.store_key, stamp, answer.result)
+            self.route.record_copy(self.session.client.store.put(self.store_key, stamp, answer.result))
 
     def store_result(self, result: Any) -> None:
         """Called with libpq's result of a read that had no answer."""
         session, store = self.session, self.session.client.store
         is_small = result.ntuples * result.nfields <= MAX_STORED_VALUES
         if self.stamp and is_small and session.may_fill and session.zone == self.zone:
-            if contents := results.copy(result, store.max_result_bytes):
-                store.put(self.store_key, self.stamp, contents)
+            contents = results.copy(result, limit := store.max_result_bytes)
+            self.route.record_copy(store.put(self.store_key, self.stamp, contents) if contents else limit)

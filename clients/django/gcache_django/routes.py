@@ -21,6 +21,8 @@ MAX_KEYS = 256
 MAX_FILL_CREDIT = 256
 FILLS_PER_HIT = 4
 FILLS_PER_READ = 1 / 32
+# Copying this many bytes counts as another fill.
+BYTES_PER_FILL = 16 << 10
 # How much of a text over MAX_CHARS is reported.
 PREFIX_CHARS = 2048
 FROM = re.compile(r"\bfrom\b", re.I)
@@ -61,8 +63,11 @@ class Route:
     def record_fill(self) -> None:
         self._fill_credit -= 1
 
-    def record_store_hit(self) -> None:
-        self._fill_credit += FILLS_PER_HIT
+    def record_copy(self, size: float) -> None:
+        self._fill_credit -= size // BYTES_PER_FILL
+
+    def record_store_hit(self, size: int) -> None:
+        self._fill_credit += FILLS_PER_HIT * (1 + size // BYTES_PER_FILL)
 
     def is_fast(self, key: int) -> bool:
         """Whether the last execution was fast, and none with these arguments was slow."""
