@@ -35,8 +35,10 @@ DATABASE_FLAGS = [
     "--pg_stat_statements.track_planning=on",
 ]
 CHECKS = "AS wrote|AS token|pg_catalog.(has_table_privilege|pg_rewrite|pg_backend_pid)"
+PREPARED = "^SET LOCAL statement_timeout"
 STATEMENT_KINDS = {
-    "Application's statements": f"userid = 'app'::regrole AND query !~ '{CHECKS}|pg_sleep|_gcache_proxy'",
+    "Application's statements": f"userid = 'app'::regrole AND query !~ '{CHECKS}|{PREPARED}|pg_sleep|_gcache_proxy'",
+    "Those that the hook prepared": f"userid = 'app'::regrole AND query ~ '{PREPARED}'",
     "Tokens and session checks": f"userid = 'app'::regrole AND query ~ '{CHECKS}'",
     "Hook's waits for slow loads": "userid = 'app'::regrole AND query ~ 'pg_sleep'",
     "gcache's loads and consistency checks": "userid = 'cache'::regrole AND query ~ 'octet_length'",

@@ -9,6 +9,7 @@ from typing import Any, Self, cast
 
 import psycopg
 from psycopg import pq
+from psycopg.adapt import Transformer
 from psycopg.rows import tuple_row
 from psycopg.sql import Composable
 
@@ -109,7 +110,8 @@ class CachingCursor(psycopg.Cursor[Any]):
             call.effect = Effect.NONE
         session.running, started_at = call.effect, time.monotonic()
         try:
-            super().execute(query, params, **kwargs)
+            if kwargs or not self._run_prepared(call):
+                super().execute(query, params, **kwargs)
         except psycopg.Error as error:
             # A malformed statement can have values outside its literals.
             if not (error.sqlstate or "").startswith(verify.TRANSIENT_ERRORS):
@@ -147,12 +149,25 @@ class CachingCursor(psycopg.Cursor[Any]):
         client.usage.add(route.sql, "hit", 0)
         return True
 
+    def _run_prepared(self, call: Call) -> bool:
+        """Not if the statement has comments, which the database must receive, or if psycopg may prepare it."""
+        if not (call.read and call.read.stamp and call.text is call.query):
+            return False
+        if self._conn.prepare_threshold is not None and not isinstance(self, psycopg.ClientCursor):
+            return False
+        self._begin(call.query, call.params)
+        if result := call.read.run_prepared():
+            self._show(result, Transformer(self))
+        return bool(result)
+
     def _finish(self, session: Session, call: Call, seconds: float) -> None:
         """Called after the database has run a statement."""
         if (read := call.read) and self.pgresult:
             read.route.record_time(read.key, seconds)
             if read.is_timed:
                 read.route.cost.record_database(seconds)
+            if not read.is_prepared:
+                read.route.plans.record_unprepared(seconds)
             if read.stamp and not call.answer:
                 read.store_result(self.pgresult)
         if call.effect:

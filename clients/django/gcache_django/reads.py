@@ -1,5 +1,6 @@
 """Routes a read to the store, to gcache or to the database."""
 
+import math
 import time
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
@@ -8,8 +9,10 @@ from typing import Any
 from . import freshness, recipes, results, scopes
 from .client import Answer, Statement
 from .costs import Budget
+from .memo import digest
+from .prepared import MIN_STATEMENT_TIMEOUT
 from .routes import Route
-from .session import Session
+from .session import Cancellation, Session
 from .store import Entry, Stamp
 
 # Copying a result with more values would cost more than its hits are likely to save.
@@ -37,6 +40,8 @@ class Read:
     has_older_sync: bool = False
     # Whether the session needs no preparation.
     is_ready: bool = False
+    # Whether the database has got it as a prepared statement, even if that failed.
+    is_prepared: bool = False
 
     def look_up(self, find_store_key: Callable[[], Hashable]) -> Answer | None:
         """Returns None if the database is to run the read."""
@@ -144,6 +149,22 @@ class Read:
             return None
         session.keep_alive()
         return answer
+
+    def run_prepared(self) -> Any:
+        """libpq's result, if a miss of the store has run as a prepared statement."""
+        session, plans, sent_at = self.session, self.route.plans, time.monotonic()
+        if not (self.stamp and session.may_fill and session.client.is_serving and (statement := self.bind())):
+            return None
+        if session.timeouts.statement < MIN_STATEMENT_TIMEOUT or self.key in self.route.slow:
+            return None
+        key = self.stamp.statement, digest(statement.text), self.zone
+        if not (session.prepared.is_due(key, statement) and plans.should_prepare(sent_at)):
+            return None
+        self.is_prepared, cancelled = True, Cancellation()
+        session.cancelled = cancelled
+        result, now = session.prepared.run(key, statement, lambda: cancelled.is_set), time.monotonic()
+        plans.record_prepared(now - sent_at if result else math.inf, now)
+        return result
 
     def store_answer(self, answer: Answer) -> None:
         """Called once gcache's answer has been decoded. It keeps its age."""

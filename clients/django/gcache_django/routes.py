@@ -8,6 +8,7 @@ from .costs import Cost
 from .extensions import trusts
 from .literals import parameterize, redact
 from .memo import remember
+from .prepared import PlanCosts
 from .sql import FRESH, MAX_CHARS, Effect, classify, is_query
 
 # More consecutive declines than these skip the statement, whatever its arguments.
@@ -33,7 +34,7 @@ class Route:
     """The reads of one statement. A key stands for its arguments. Races between threads only change a route."""
 
     def __init__(self) -> None:
-        self.cost = Cost()
+        self.cost, self.plans = Cost(), PlanCosts()
         # For the report: the SQL once a read has been bound, and the outcome of the last reply if that had no result.
         self.sql = self.cause = ""
         # These are worth a round trip whatever the statement's other arguments are.

@@ -18,6 +18,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from . import bypasses, extensions, freshness, settings
 from .client import Answer, Client, Decline, Statement
 from .costs import Budget
+from .prepared import PreparedStatements
 from .settings import Cause, Expected
 from .sql import Effect
 from .waiting import Waiter, WaiterError
@@ -83,7 +84,7 @@ class Session:
         self.timeouts = settings.Timeouts(math.inf, math.inf, math.inf)
         # Whether its own results may be stored.
         self.may_fill = True
-        self.bypasses = bypasses.Bypasses()
+        self.bypasses, self.prepared = bypasses.Bypasses(), PreparedStatements(connection)
         self._connection = connection
         self._transaction = Effect.UNKNOWN if connection.pgconn.transaction_status in IN_PROGRESS else Effect.NONE
         self._checked_against: Expected | None = None

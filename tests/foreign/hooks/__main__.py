@@ -16,6 +16,7 @@ from . import (  # noqa: F401
     freshness,
     hosts,
     modes,
+    prepared,
     reports,
     sessions,
     store,

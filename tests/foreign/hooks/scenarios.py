@@ -41,6 +41,8 @@ SHOWN = "SELECT (%s)::text AS shown FROM items WHERE id = 1"
 LISTED += [(SHOWN, value) for value in (1, True, 1.0)]
 MUTABLE = "SELECT {} FROM samples WHERE id = %s"
 LISTED += [(MUTABLE.format(column), 1) for column in ("doc", "tags")]
+LARGE = "SELECT label FROM samples, generate_series(1, 80) WHERE id = %s"
+LISTED += [(LARGE, 1)]
 UNLISTED = "SELECT max(id) FROM items"
 RENAME = "UPDATE items SET name = %s WHERE id = 2"
 

@@ -23,6 +23,7 @@ import tracemalloc
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from unittest import TestCase
+from unittest.mock import patch
 
 import django
 import django_startup
@@ -342,6 +343,15 @@ def read_after_change(change):
     with raw.pipeline() if change == "pipeline" else contextlib.nullcontext():
         fetch(NAME, [1], "main")
     return stats()["hits"] - before
+
+
+def receive_late(text, values):
+    def execute(pgconn):
+        time.sleep(0.15)
+        return psycopg.generators.execute(pgconn)
+
+    with patch("gcache_django.prepared.execute", execute):
+        assert fetch(text, values, "main")
 
 
 def advance_clock(seconds):
