@@ -1,4 +1,5 @@
 // Limits what a statement and a request can lose by waiting for gcache's barriers.
+const { MAX_AGE_MS } = require("./freshness.cjs");
 
 // A statement starts with gcache. Its 8th, 16th and 32nd read, and then every 64th, measure the other route.
 const FIRST_TRIALS = [8, 16, 32];
@@ -79,6 +80,7 @@ class Budget {
   #longWaitAt = -Infinity;
   #credit = FIRST_CREDIT;
   #diverted = 0;
+  #syncedAt = 0;
 
   /** @param {number} pauseMs */
   constructor(pauseMs) {
@@ -99,8 +101,12 @@ class Budget {
     if (shouldPause) this.pausedUntil = now + this.#pauseMs;
   }
 
-  affordsSync() {
-    return this.#credit > 0 || this.#diverted >= MAX_DIVERTED;
+  /**
+   * One for each lifetime of a sync is free.
+   * @param {number} now
+   */
+  affordsSync(now) {
+    return this.#credit > 0 || this.#diverted >= MAX_DIVERTED || now >= this.#syncedAt + MAX_AGE_MS;
   }
 
   /**
@@ -110,7 +116,7 @@ class Budget {
    */
   recordSync(sentAt, now) {
     const ms = Math.min(now - sentAt, MAX_LAG_MS / 2);
-    [this.#credit, this.#diverted] = [Math.max(this.#credit - SYNC_PRICE, -1), 0];
+    [this.#credit, this.#diverted, this.#syncedAt] = [Math.max(this.#credit - SYNC_PRICE, -1), 0, now];
     this.#lagMs = ms >= SLOW_SYNC_MS ? this.#lagMs + ms : 0;
     if (this.#lagMs >= MAX_LAG_MS) this.laggingUntil = now + this.#pauseMs;
   }

@@ -32,4 +32,4 @@ function setUnobserved(client, isBusy) {
   else if (unobserved.delete(client)) invalidate();
 }
 
-module.exports = { invalidate, isSynced, isValid, recordSync, setUnobserved, ticket };
+module.exports = { MAX_AGE_MS, invalidate, isSynced, isValid, recordSync, setUnobserved, ticket };

@@ -58,7 +58,7 @@ class Read {
     const cause = this.#session.bypassCause(now, timeoutMs);
     if (cause) return this.#bypass(cause);
     const isSynced = freshness.isSynced();
-    const isShared = gcache.maySync && isInScope() && (isSynced || budget.affordsSync());
+    const isShared = gcache.maySync && isInScope() && (isSynced || budget.affordsSync(now));
     this.hasOlderSync = isShared && isSynced;
     if (isShared && gcache.store.limit) this.#findStored();
     this.#shouldStore = Boolean(this.#storeKey) && route.shouldStore();

@@ -3,6 +3,7 @@
 import math
 
 from .client import Answer
+from .freshness import MAX_AGE_SECONDS
 
 # A statement starts with gcache. Its 8th, 16th and 32nd read, and then every 64th, measure the other route.
 FIRST_TRIALS = (8, 16, 32)
@@ -72,15 +73,16 @@ class Budget:
 
     def __init__(self, pause_seconds: float) -> None:
         self._pause_seconds, self._credit, self._diverted = pause_seconds, FIRST_CREDIT, 0
-        self.paused_until = self.lagging_until = self._lag_seconds = 0.0
+        self.paused_until = self.lagging_until = self._lag_seconds = self._synced_at = 0.0
         self._long_wait_at = -math.inf
 
-    def affords_sync(self) -> bool:
-        return self._credit > 0 or self._diverted >= MAX_DIVERTED
+    def affords_sync(self, now: float) -> bool:
+        """One for each lifetime of a sync is free."""
+        return self._credit > 0 or self._diverted >= MAX_DIVERTED or now >= self._synced_at + MAX_AGE_SECONDS
 
     def record_sync(self, sent_at: float, now: float) -> None:
         """The change stream can be slow without ever timing out."""
-        self._credit, self._diverted = max(self._credit - SYNC_PRICE, -1), 0
+        self._credit, self._diverted, self._synced_at = max(self._credit - SYNC_PRICE, -1), 0, now
         seconds = min(now - sent_at, MAX_LAG_SECONDS / 2)
         self._lag_seconds = self._lag_seconds + seconds if seconds >= SLOW_SYNC_SECONDS else 0
         if self._lag_seconds >= MAX_LAG_SECONDS:

@@ -54,7 +54,7 @@ class Read:
         if not self.is_ready and (cause := session.bypass_cause(now)):
             return self._bypass(cause)
         self.has_older_sync = freshness.is_synced()
-        is_shared = client.may_sync() and scopes.is_open() and (self.has_older_sync or self.budget.affords_sync())
+        is_shared = client.may_sync() and scopes.is_open() and (self.has_older_sync or self.budget.affords_sync(now))
         if is_shared and client.store.limit:
             self.store_key = find_store_key()
         stored = client.stored(self.store_key)

@@ -414,6 +414,16 @@ def a_sync_expires_250_ms_after_it_was_sent(app):
 
 
 @scenario()
+def a_long_request_that_began_with_misses_syncs_again(app):
+    stored(app, NAME, 1)
+    decline_all(app)
+    with app.scope():
+        app.sql(NAME, 1000)
+        time.sleep(0.3)
+        assert from_store(app, NAME, 1)
+
+
+@scenario()
 def a_commit_of_the_process_during_a_sync_ends_it(app):
     with app.messages("rename_on_each_message") as peer:
         for value in "first", "second", "third":
