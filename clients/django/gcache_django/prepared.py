@@ -30,7 +30,11 @@ TIMEOUT_MS = 50
 # The application's own timeout must leave time for both executions.
 MIN_STATEMENT_TIMEOUT = 1
 # For how long a statement is not prepared after either, or after an error.
-BACKOFF_SECONDS = 900
+FIRST_BACKOFF_SECONDS = 10
+MAX_BACKOFF_SECONDS = 900
+BACKOFF_GROWTH = 4
+# A busy host explains a backoff after this many executions, which have also repaid it. The next one is short again.
+REPAYING_EXECUTIONS = 256
 # One in this many misses is unprepared, and has this weight in their mean time.
 SAMPLE_INTERVAL = 32
 SAMPLE_WEIGHT = 0.25
@@ -42,6 +46,7 @@ class PlanCosts:
 
     def __init__(self) -> None:
         self._misses, self._unprepared, self._lost, self._retry_at = 0, math.inf, 0.0, 0.0
+        self._executions, self._backoff = 0, FIRST_BACKOFF_SECONDS
 
     def should_prepare(self, now: float) -> bool:
         """Called once for each miss."""
@@ -55,8 +60,11 @@ class PlanCosts:
     def record_prepared(self, seconds: float, now: float) -> None:
         """A failed execution counts as infinitely slow."""
         self._lost = max(self._lost + seconds - self._unprepared, 0)
+        self._executions += 1
         if self._lost > TIMEOUT_MS / 1000:
-            self._lost, self._retry_at = 0, now + BACKOFF_SECONDS
+            backoff = FIRST_BACKOFF_SECONDS if self._executions >= REPAYING_EXECUTIONS else self._backoff
+            self._lost, self._executions, self._retry_at = 0, 0, now + backoff
+            self._backoff = min(backoff * BACKOFF_GROWTH, MAX_BACKOFF_SECONDS)
 
 
 class PreparedStatements:

@@ -105,6 +105,12 @@ def a_slow_prepared_miss_is_repeated_unprepared_and_ends_preparing(app):
     assert not any(connection.miss(GATED, next(keys))[1] for _ in range(8))
 
 
+@scenario(only="django", warm=False)
+def a_slower_plan_backs_off_for_longer_unless_it_is_rare(app):
+    slower, faster = (13, 0.005), (300, 0.0005)
+    assert app.call("backoffs", [slower] * 6 + [faster, slower]) == [10, 40, 160, 640, 900, 900, 0, 10]
+
+
 @scenario(only="django")
 def nothing_is_prepared_where_that_could_change_a_read(app):
     cases = [({}, "BEGIN"), ({"url": app.site.pooler_url}, "SELECT 1"), ({}, "SET statement_timeout = 900")]

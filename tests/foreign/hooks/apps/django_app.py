@@ -471,6 +471,22 @@ def estimate(waits):
     return [1000 * estimator.database_seconds(sql, outcome, ms / 1000) for sql, outcome, ms in waits]
 
 
+def backoffs(runs):
+    """Each run has a number of prepared executions and their time. Returns how many seconds each backoff lasts."""
+    from gcache_django.prepared import PlanCosts
+
+    costs, now, lengths = PlanCosts(), 0, []
+    costs.record_unprepared(0.001)
+    for count, seconds in runs:
+        for _ in range(count):
+            costs.record_prepared(seconds, now)
+        started_at = now
+        while not (costs.should_prepare(now) or costs.should_prepare(now)):
+            now += 1
+        lengths.append(now - started_at)
+    return lengths
+
+
 def privacy(text):
     from gcache_django.literals import has_private_literals, parameterize, reported
 
