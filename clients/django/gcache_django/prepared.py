@@ -112,7 +112,7 @@ class PreparedStatements:
             if is_late := time.monotonic() >= sent_at + TIMEOUT_MS / 1000:
                 self._send(b"")
             if result.status != TUPLES_OK:
-                # It may fail for good, as after a change of its result type. A later eviction deallocates it.
+                # It may fail permanently, as after a change of its result type. A later eviction deallocates it.
                 self._names[object()] = self._names.pop(key)
                 self._check(result, is_late and not is_cancelled())
                 return None
