@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::roots::{ServerVerifier, TrustedCa};
-use super::source::{file, pem_error};
+use super::source::{file, pem_error, strip_boms, variable};
 use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 
 /// A frontend client's credentials. The default trusts the system's CAs and has no token.
@@ -35,7 +35,7 @@ impl fmt::Debug for ClientCredentials {
 }
 
 impl ClientCredentials {
-    /// Creates credentials with an optional CA file and bearer token.
+    /// Creates credentials with optional CAs, from a file or `env:NAME`, and an optional bearer token.
     ///
     /// # Errors
     /// The file contains no valid CA certificate, or the token is not a valid header value.
@@ -115,7 +115,10 @@ fn roots(ca: Option<&Path>) -> Result<Vec<TrustedCa>, SecurityError> {
         let certificates = rustls_native_certs::load_native_certs().certs;
         return Ok(certificates.iter().flat_map(TrustedCa::new).collect());
     };
-    let text = file("--ca", ca)?;
+    let text = match ca.to_str().and_then(|it| it.strip_prefix("env:")) {
+        Some(name) => strip_boms(&variable("--ca", name)?),
+        None => file("--ca", ca)?,
+    };
     let mut roots = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
         let certificate = certificate.map_err(|error| pem_error(&error).to_owned());

@@ -50,12 +50,7 @@ impl Source {
         Ok(match self {
             Self::Bundle(TextSource::File(path)) => PemInput::Bundle(file("tls.bundle", path)?),
             Self::Bundle(TextSource::Variable(name)) => {
-                let text = read_variable(name).map_err(|reason| SecurityError::Unreadable {
-                    setting: "tls.bundle",
-                    place: format!("environment variable {}", redact_variable(name)),
-                    reason: reason.to_owned(),
-                })?;
-                PemInput::Bundle(text)
+                PemInput::Bundle(variable("tls.bundle", name)?)
             }
             Self::Bundle(TextSource::Here(secret)) => PemInput::Bundle(secret.expose().to_owned()),
             Self::Files {
@@ -90,6 +85,14 @@ pub(crate) fn pem_error(error: &pem::Error) -> &'static str {
         pem::Error::NoItemsFound => "found no PEM section of the expected type",
         _ => "invalid PEM",
     }
+}
+
+pub(super) fn variable(setting: &'static str, name: &str) -> Result<String, SecurityError> {
+    read_variable(name).map_err(|reason| SecurityError::Unreadable {
+        setting,
+        place: format!("environment variable {}", redact_variable(name)),
+        reason: reason.to_owned(),
+    })
 }
 
 pub(super) fn file(setting: &'static str, path: &Path) -> Result<String, SecurityError> {

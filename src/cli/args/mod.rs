@@ -18,7 +18,7 @@ use crate::config::read_duration;
 /// TLS and token flags for connections to a frontend.
 #[derive(Debug, ClapArgs)]
 pub(super) struct ClientArgs {
-    /// CA certificates (PEM) for an HTTPS frontend [default: the system's CAs]
+    /// CA certificates (PEM) for an HTTPS frontend: a file or env:NAME [default: the system's CAs]
     #[arg(long, value_name = "FILE", help_heading = FRONTEND)]
     pub(super) ca: Option<PathBuf>,
     /// File containing the bearer token; overrides GCACHE_TOKEN

@@ -51,7 +51,7 @@ pub(in crate::cli) struct Proxy {
     /// File containing the group's token; overrides GCACHE_TOKEN
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// CA certificates (PEM) for a rediss:// cache [default: the system's CAs]
+    /// CA certificates (PEM) for a rediss:// cache: a file or env:NAME [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// Answer from the database, and compare each result with gcache's

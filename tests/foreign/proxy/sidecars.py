@@ -21,6 +21,9 @@ def commands():
 
 @scenario
 def each_sidecar_relays_and_is_healthy_without_gcache(site):
+    new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", "sidecar-ca.key"]
+    site.run("openssl", "req", "-x509", *new_key, "-subj", "/CN=sidecar", "-out", "sidecar-ca.pem")
+    ca = f"GCACHE_CA={(site.directory / 'sidecar-ca.pem').read_text()}"
     for arguments, checks in commands():
         port, admin_port, unused_port = free_ports(3)
         text = " ".join(arguments)
@@ -28,12 +31,13 @@ def each_sidecar_relays_and_is_healthy_without_gcache(site):
             r"postgres://\S+": site.upstream,
             r"--cache=\S+": "",
             "/etc/gcache/proxy/token": "app.token",
+            "/etc/gcache/proxy/ca.pem": "sidecar-ca.pem",
             "/run/gcache-proxy": ".",
             r"0\.0\.0\.0": HOST,
         }.items():
             text = re.sub(pattern, local, text)
-        addresses = [f"--port={port}", f"--admin-port={admin_port}", f"--cache=redis://{HOST}:{unused_port}"]
-        site.start("sidecar", site.executable, *text.split(), *addresses)
+        addresses = [f"--port={port}", f"--admin-port={admin_port}", f"--cache=rediss://{HOST}:{unused_port}"]
+        site.start("sidecar", "env", ca, site.executable, *text.split(), *addresses)
         try:
             until("the proxy has started", lambda: "proxy started" in site.log("sidecar").read_text())
             url = f"postgres://app:gcache@{HOST}:{port}/postgres"
