@@ -1,4 +1,4 @@
-# A patch that adds `gcache proxy` to an application's Deployment; see docs/proxy.md. It needs Kubernetes 1.29.
+# A patch that adds `gcache proxy` to an application's Deployment; see docs/kubernetes.md. It needs Kubernetes 1.29.
 spec:
   template:
     spec:
@@ -9,9 +9,10 @@ spec:
           image: gcache
           args:
             - proxy
-            - --upstream=postgres://db.example.com:5432
+            - --upstream=postgres://db.example.com:5432?sslrootcert=/etc/gcache/proxy/database-ca.pem
             - --group=app
-            - --cache=redis://gcache.gcache:9379
+            - --cache=rediss://gcache.gcache.svc:9379
+            - --ca=/etc/gcache/proxy/ca.pem
             - --token-file=/etc/gcache/proxy/token
             - --admin-host=0.0.0.0
           ports:

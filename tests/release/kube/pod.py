@@ -17,14 +17,15 @@ from pathlib import Path
 from .control_plane import GATEWAY, ApiError, ControlPlane, Failure, Json, run
 from .dns import DOMAIN
 
-# The image's ENTRYPOINT.
+# The image's ENTRYPOINT and USER.
 ENTRYPOINT = ["/gcache"]
+IMAGE_USER = {"runAsUser": 65532, "runAsGroup": 65532}
 
 # Any other field would be ignored here but not by a kubelet, so it fails the check.
 CONTAINER_FIELDS = {
     "name", "image", "imagePullPolicy", "args", "env", "envFrom", "ports", "resources", "securityContext",
     "startupProbe", "livenessProbe", "readinessProbe", "volumeMounts", "terminationMessagePath",
-    "terminationMessagePolicy",
+    "terminationMessagePolicy", "restartPolicy",
 }  # fmt: skip
 
 UNITS = {"": 1, "m": 0.001, "Mi": 2**20, "Gi": 2**30}
@@ -69,14 +70,17 @@ class Probe:
 
 
 class Pod:
-    """A pod with one container. `problems` receives every crash, failed liveness probe and expired grace period."""
+    """Runs a pod's one container, or only its sidecar.
+
+    `problems` receives every crash, failed liveness probe and expired grace period.
+    """
 
     def __init__(self, api: ControlPlane, manifest: Json, number: int, image: Path, problems: list[str]) -> None:
         self.api, self.manifest, self.image, self.problems = api, manifest, image, problems
         self.name, self.namespace = manifest["metadata"]["name"], manifest["metadata"]["namespace"]
         self.spec = manifest["spec"]
-        (self.container,) = self.spec["containers"]
-        self.security = self.spec["securityContext"] | self.container["securityContext"]
+        (self.container,) = self.spec.get("initContainers") or self.spec["containers"]
+        self.security = IMAGE_USER | self.spec["securityContext"] | self.container["securityContext"]
         # No address is ever used twice.
         self.address, self.network = f"10.244.1.{number}", f"pod{number}"
         self.directory = image.parent / "pods" / f"{number}-{self.name}"
@@ -89,9 +93,9 @@ class Pod:
         return f"/api/v1/namespaces/{self.namespace}/{resource}/{name}"
 
     def run(self) -> None:
-        if unsupported := set(self.container) - CONTAINER_FIELDS or set(self.spec) & {"initContainers", "dnsConfig"}:
+        if unsupported := set(self.container) - CONTAINER_FIELDS or set(self.spec) & {"dnsConfig"}:
             raise Failure(f"the kubelet substitute does not implement {unsupported}")
-        if self.spec["enableServiceLinks"]:
+        if self.spec["enableServiceLinks"] and self.namespace == "gcache":
             raise Failure("service links add GCACHE_* variables to the environment")
         self.directory.mkdir(parents=True)
         self.connect()
@@ -157,6 +161,10 @@ class Pod:
                 file.chmod(volume["secret"]["defaultMode"] | (0o440 if group else 0))
                 os.chown(file, 0, group)
                 (directory / key).symlink_to(f"..data/{key}")
+            return directory
+        # The service account's token, which gcache does not read.
+        if "projected" in volume:
+            (directory := self.directory / volume["name"]).mkdir()
             return directory
         claim = self.api.call("GET", self.path("persistentvolumeclaims", volume["persistentVolumeClaim"]["claimName"]))
         bound = self.api.call("GET", f"/api/v1/persistentvolumes/{claim['spec']['volumeName']}")
@@ -246,6 +254,8 @@ class Pod:
                 if readiness.passing != ready:
                     ready = readiness.passing
                     self.report("Running", ready)
+            elif startup and startup.passing and not ready:
+                self.report("Running", ready := True)
             time.sleep(0.1)
         return process.wait()
 
