@@ -105,6 +105,34 @@ def a_slow_prepared_miss_is_repeated_unprepared_and_ends_preparing(app):
     assert not any(connection.miss(GATED, next(keys))[1] for _ in range(8))
 
 
+@scenario(only="django")
+def a_cancelled_prepared_miss_is_not_repeated(app):
+    """With the shorter timeout, the cancel request finds the server idle."""
+    connection, database, keys = Connection(app), app.site.database, itertools.count(1)
+
+    def cancel(timeout_ms):
+        connection.until_prepared(lambda: connection.miss(GATED, next(keys)))
+        database.execute("SELECT pg_advisory_lock(99)")
+        (unlock := threading.Timer(1, database.execute, ["SELECT pg_advisory_unlock(99)"])).start()
+        result = app.call("scoped", "cancel_prepared", GATED, [next(keys)], timeout_ms)
+        unlock.join()
+        return result
+
+    for timeout_ms in 60_000, 50:
+        assert until("a prepared miss is cancelled", lambda it=timeout_ms: cancel(it)) == {"error": "57014"}
+
+
+@scenario(only="django")
+def the_timeout_of_a_prepared_miss_never_enters_another_threads_transaction(app):
+    connection = Connection(app)
+
+    def timeout():
+        connection.prepare(NAME)
+        return app.call("scoped", "begin_before_prepared", NAME, [next(KEYS)])
+
+    assert until("a prepared miss is due", timeout) == "0"
+
+
 @scenario(only="django", warm=False)
 def a_slower_plan_backs_off_for_longer_unless_it_is_rare(app):
     slower, faster = (13, 0.005), (300, 0.0005)
@@ -147,6 +175,8 @@ def a_connection_keeps_at_most_64_prepared_statements(app):
     for spaces in range(1, 70):
         connection.prepare(NAME.replace(" ", " " * spaces, 1))
     assert app.sql(COUNT) == [[64]]
+    long_text = NAME.replace(" ", " " * 8192, 1)
+    assert not any(connection.miss(long_text, next(KEYS))[1] for _ in range(8))
     long_list = PARTS.format(f"id IN ({', '.join(['%s'] * 33)})")
     assert not any(connection.miss(long_list, *[next(KEYS)] * 33)[1] for _ in range(8))
 

@@ -332,17 +332,21 @@ def with_loader(kind, text, values):
 
 
 def read_after_change(change):
-    """Returns the number of hits. None of these changes ends the sync by a write."""
-    raw = connections["main"].connection
+    """Returns the number of hits. None of these changes is a write on the connection."""
+    raw, counter = connections["main"].connection, "store_hits" if change == "zone" else "hits"
     fetch(NAME, [1], "main")
-    before = stats()["hits"]
+    before = stats()[counter]
     if change == "isolation":
         raw.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
     elif change == "begin":
         raw.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    elif change == "zone":  # Unobserved, like a configuration reload.
+        raw.pgconn.exec_(b"SET TimeZone = 'Asia/Tokyo'")
+    elif change == "ddl":
+        fetch("DROP TABLE IF EXISTS missing")
     with raw.pipeline() if change == "pipeline" else contextlib.nullcontext():
         fetch(NAME, [1], "main")
-    return stats()["hits"] - before
+    return stats()[counter] - before
 
 
 def receive_late(text, values):
@@ -352,6 +356,35 @@ def receive_late(text, values):
 
     with patch("gcache_django.prepared.execute", execute):
         assert fetch(text, values, "main")
+
+
+def cancel_prepared(text, values, timeout_ms):
+    """Cancels a prepared miss after 0.3 s. Returns None if the read was not prepared."""
+    raw, cancels = connections["main"].connection, []
+
+    def execute(pgconn):
+        if not cancels:
+            time.sleep(0.3)
+            cancels.append(raw.cancel())
+        return psycopg.generators.execute(pgconn)
+
+    with patch.multiple("gcache_django.prepared", execute=execute, TIMEOUT_MS=timeout_ms):
+        result = sql("main", text, values)
+    return result if cancels else None
+
+
+def begin_before_prepared(text, values):
+    """As another thread could. Returns the transaction's statement_timeout, or None if no prepared miss was due."""
+    raw, should_prepare = connections["main"].connection, gcache_django.prepared.PlanCosts.should_prepare
+
+    def begin(*arguments):
+        return should_prepare(*arguments) and raw.execute("BEGIN")
+
+    with patch("gcache_django.prepared.PlanCosts.should_prepare", begin):
+        fetch(text, values, "main")
+    timeout = raw.pgconn.transaction_status and raw.execute("SHOW statement_timeout").fetchone()[0]
+    raw.rollback()
+    return timeout or None
 
 
 def advance_clock(seconds):
