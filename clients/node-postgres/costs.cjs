@@ -15,6 +15,9 @@ const UNKNOWN_SHARE = 1 / 128;
 const SYNC_PRICE = 2;
 const FIRST_CREDIT = 2;
 const MAX_CREDIT = 16;
+// A statement begins no sync while its reloads exceed its hits by the first figure. The count ends at the second.
+const FUTILE_RELOADS = 8;
+const MAX_RELOADS = 10;
 // This many cacheable reads in a row suggest that more will follow and share a sync.
 const MAX_DIVERTED = 4;
 // A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
@@ -33,8 +36,15 @@ const average = (old, sample) => (old === Infinity ? sample : old + (sample - ol
 /** Chooses between the database and gcache for the reads of one statement that share no sync. */
 class Cost {
   wasFast = false;
+  reloads = 0;
   #reads = 0;
   #databaseMs = Infinity;
+
+  /** @param {string} outcome */
+  recordOutcome(outcome) {
+    if (outcome === "hit") this.reloads = Math.max(this.reloads - 1, 0);
+    else if (outcome === "invalidated") this.reloads = Math.min(this.reloads + 1, MAX_RELOADS);
+  }
 
   prefersCache() {
     // The first reads count when they end, because concurrent ones may all be waiting for one slow load.
@@ -103,10 +113,12 @@ class Budget {
 
   /**
    * One for each lifetime of a sync is free.
+   * @param {Cost} cost
    * @param {number} now
    */
-  affordsSync(now) {
-    return this.#credit > 0 || this.#diverted >= MAX_DIVERTED || now >= this.#syncedAt + MAX_AGE_MS;
+  affordsSync(cost, now) {
+    const hasCredit = this.#credit > 0 || now >= this.#syncedAt + MAX_AGE_MS;
+    return (hasCredit && cost.reloads < FUTILE_RELOADS) || this.#diverted >= MAX_DIVERTED;
   }
 
   /**

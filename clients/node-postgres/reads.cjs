@@ -58,7 +58,7 @@ class Read {
     const cause = this.#session.bypassCause(now, timeoutMs);
     if (cause) return this.#bypass(cause);
     const isSynced = freshness.isSynced();
-    const isShared = gcache.maySync && isInScope() && (isSynced || budget.affordsSync(now));
+    const isShared = gcache.maySync && isInScope() && (isSynced || budget.affordsSync(route.cost, now));
     this.hasOlderSync = isShared && isSynced;
     if (isShared && gcache.store.limit) this.#findStored();
     this.#shouldStore = Boolean(this.#storeKey) && route.shouldStore();
@@ -128,7 +128,7 @@ class Read {
       this.route.recordAdvice(this.key, "arguments", this.outcome);
       return false;
     }
-    this.route.recordFill();
+    this.route.recordFill(!this.hasOlderSync);
     const tags = tagsOf(recipe, this.statement.values);
     this.stamp = tags && this.#gcache.store.stamp(recipe.statement ?? "", tags);
     return true;
@@ -140,7 +140,7 @@ class Read {
     const reply = await this.#session.query(this.statement, after, stamp ? store.cursor.epoch : "", route.isFast(key));
     const [{ answer, skip, loadMs }, ms] = [reply, performance.now() - sent.at];
     route.recordAdvice(key, skip, answer ? "" : reply.outcome);
-    this.outcome = reply.outcome;
+    route.cost.recordOutcome((this.outcome = reply.outcome));
     if (!answer) {
       this.budget.recordDecline(skip, sent.at, sent.at + ms);
       return null;

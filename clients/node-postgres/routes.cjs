@@ -15,6 +15,8 @@ const MAX_KEYS = 256;
 const MAX_FILL_CREDIT = 256;
 const FILLS_PER_HIT = 4;
 const FILLS_PER_READ = 1 / 32;
+// A fill that needs a sync of its own counts as this many, if it takes the last credit.
+const FILLS_PER_SYNC = 16;
 
 /** The reads of one statement. A key stands for its arguments. */
 class Route {
@@ -66,12 +68,14 @@ class Route {
     return this.#fillCredit > 0;
   }
 
-  recordFill() {
-    this.#fillCredit -= 1;
+  /** @param {boolean} hasOwnSync */
+  recordFill(hasOwnSync) {
+    this.#fillCredit -= hasOwnSync && this.#fillCredit <= 1 ? FILLS_PER_SYNC : 1;
   }
 
   recordStoreHit() {
     this.#fillCredit += FILLS_PER_HIT;
+    this.cost.recordOutcome("hit");
   }
 
   /**

@@ -19,6 +19,9 @@ UNKNOWN_SHARE = 1 / 128
 SYNC_PRICE = 2
 FIRST_CREDIT = 2
 MAX_CREDIT = 16
+# A statement begins no sync while its reloads exceed its hits by the first figure. The count ends at the second.
+FUTILE_RELOADS = 8
+MAX_RELOADS = 10
 # This many cacheable reads in a row suggest that more will follow and share a sync.
 MAX_DIVERTED = 4
 # A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
@@ -41,6 +44,10 @@ class Cost:
 
     def __init__(self) -> None:
         self._reads, self._database_seconds, self.was_fast = 0.0, math.inf, False
+        self.reloads = 0
+
+    def record_outcome(self, outcome: str) -> None:
+        self.reloads = min(max(self.reloads + (outcome == "invalidated") - (outcome == "hit"), 0), MAX_RELOADS)
 
     def prefers_cache(self) -> bool:
         # The first reads count when they end, because concurrent ones may all be waiting for one slow load.
@@ -76,9 +83,10 @@ class Budget:
         self.paused_until = self.lagging_until = self._lag_seconds = self._synced_at = 0.0
         self._long_wait_at = -math.inf
 
-    def affords_sync(self, now: float) -> bool:
+    def affords_sync(self, cost: Cost, now: float) -> bool:
         """One for each lifetime of a sync is free."""
-        return self._credit > 0 or self._diverted >= MAX_DIVERTED or now >= self._synced_at + MAX_AGE_SECONDS
+        has_credit = self._credit > 0 or now >= self._synced_at + MAX_AGE_SECONDS
+        return (has_credit and cost.reloads < FUTILE_RELOADS) or self._diverted >= MAX_DIVERTED
 
     def record_sync(self, sent_at: float, now: float) -> None:
         """The change stream can be slow without ever timing out."""

@@ -54,7 +54,8 @@ class Read:
         if not self.is_ready and (cause := session.bypass_cause(now)):
             return self._bypass(cause)
         self.has_older_sync = freshness.is_synced()
-        is_shared = client.may_sync() and scopes.is_open() and (self.has_older_sync or self.budget.affords_sync(now))
+        may_share = client.may_sync() and scopes.is_open()
+        is_shared = may_share and (self.has_older_sync or self.budget.affords_sync(self.route.cost, now))
         if is_shared and client.store.limit:
             self.store_key = find_store_key()
         stored = client.stored(self.store_key)
@@ -111,7 +112,7 @@ class Read:
             self.outcome = "unavailable" if client.is_down() else "unmatched"
             self.route.record_advice(self.key, "arguments", self.outcome)
             return False
-        self.route.record_fill()
+        self.route.record_fill(not self.has_older_sync)
         if recipe and (tags := recipes.tags_of(recipe, statement.arguments)) is not None:
             self.stamp = client.store.stamp(
                 recipe["statement"], tags, len(statement.arguments), statement.argument_bytes
@@ -142,6 +143,7 @@ class Read:
         if not answer:
             self.budget.record_decline(answer.skip, sent_at, sent_at + seconds)
             return self._bypass(answer.outcome)
+        route.cost.record_outcome(answer.outcome)
         if answer.load_seconds is not None or not answer.is_hit:
             route.record_time(self.key, seconds if answer.load_seconds is None else answer.load_seconds)
         # The wait has already applied the timeout to a load that reports its time.

@@ -22,6 +22,8 @@ MAX_KEYS = 256
 MAX_FILL_CREDIT = 256
 FILLS_PER_HIT = 4
 FILLS_PER_READ = 1 / 32
+# A fill that needs a sync of its own counts as this many, if it takes the last credit.
+FILLS_PER_SYNC = 16
 # Copying this many bytes counts as another fill.
 BYTES_PER_FILL = 16 << 10
 # How much of a text over MAX_CHARS is reported.
@@ -61,14 +63,16 @@ class Route:
         self._fill_credit = min(self._fill_credit + FILLS_PER_READ, MAX_FILL_CREDIT)
         return self._fill_credit > 0
 
-    def record_fill(self) -> None:
-        self._fill_credit -= 1
+    def record_fill(self, has_own_sync: bool) -> None:
+        self._fill_credit -= FILLS_PER_SYNC if has_own_sync and self._fill_credit <= 1 else 1
 
     def record_copy(self, size: float) -> None:
         self._fill_credit -= size // BYTES_PER_FILL
 
     def record_store_hit(self, size: int) -> None:
         self._fill_credit += FILLS_PER_HIT * (1 + size // BYTES_PER_FILL)
+        if self.cost.reloads:
+            self.cost.record_outcome("hit")
 
     def is_fast(self, key: int) -> bool:
         """Whether the last execution was fast, and none with these arguments was slow."""

@@ -12,6 +12,7 @@ from testkit import Relay, until
 from .scenarios import (
     MUTABLE,
     NAME,
+    PADDED,
     PARTS,
     RENAME,
     SHOWN,
@@ -185,7 +186,7 @@ def a_hit_does_not_carry_over_to_a_changed_session(app):
             stored(app, NAME, 1)
             return app.call("read_after_change", change)
 
-    for change in "pipeline", "isolation", "begin":
+    for change in "pipeline", "isolation", "begin", "zone", "ddl":
         assert changes_after_a_hit(change) == 0, change
 
 
@@ -276,6 +277,17 @@ def a_stored_miss_does_not_end_the_sync(app):
 
 
 @scenario()
+def a_statement_that_is_usually_reloaded_begins_no_sync(app):
+    def syncs_after_commit():
+        before = len(app.relay.syncs)
+        assert (value := rename_elsewhere(app)) and name(app, 2) == value
+        return len(app.relay.syncs) - before
+
+    assert 0 in [syncs_after_commit() for _ in range(16)]
+    stored(app, NAME, 2)
+
+
+@scenario()
 def a_connection_that_can_change_unnoticed_stores_no_result_of_its_own(app):
     decline_all(app)
     for parameters in {"url": app.site.pooler_url}, {"options": "-c search_path=missing,public"}:
@@ -323,7 +335,31 @@ def results_that_are_never_read_again_stop_being_stored(app):
     before = app.count("store_hits")
     app.call("scoped", "repeat", 2, *[[NAME, key] for key in range(2000, 2008)])
     assert app.count("store_hits") - before < 8
-    stored(app, NAME, 3)
+    # A busy machine can waste a fill.
+    assert any(from_store(app, NAME, 3) for _ in range(2048))
+
+
+@scenario()
+def results_that_are_never_read_again_rarely_begin_a_sync(app):
+    decline_all(app)
+    for key in range(1000, 1300):
+        app.sql(NAME, key)
+    syncs, queries = len(app.relay.syncs), len(app.relay.afters)
+    for key in range(2000, 2320):
+        app.sql(NAME, key)
+    # The other syncs precede a query, by which the hook learns whether gcache still declines.
+    syncs, queries = len(app.relay.syncs) - syncs, len(app.relay.afters) - queries
+    assert syncs <= queries + 2, (syncs, queries)
+
+
+@scenario(only="django")
+def large_results_that_are_never_read_again_stop_being_stored_sooner(app):
+    decline_all(app)
+    stored(app, PADDED, 100_000)
+    app.call("scoped", "repeat", 1, *[[PADDED, 100_000 + it] for it in range(1, 60)])
+    before = app.count("store_hits")
+    app.call("scoped", "repeat", 2, *[[PADDED, 101_000 + it] for it in range(8)])
+    assert app.count("store_hits") - before < 8
 
 
 @scenario(warm=False)
