@@ -214,7 +214,7 @@ def scenario(gcache: str, folder: Path) -> None:
     try:
         until("the load runs", load.is_running)
         began = time.time()
-        upgrade = ["deploy", ENV, f"Image={image(gcache, 'second')}", "Resp=tls", "FrontendsMin=3"]
+        upgrade = ["deploy", ENV, f"Image={image(gcache, 'second')}", "Resp=tls"]
         refuse_wrong_database_name(gcache, upgrade)
         rotate_twice()
         before |= credentials()

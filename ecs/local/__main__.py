@@ -195,6 +195,7 @@ def main():
         ("token", "print the client token"),
         ("existing", "create a VPC, a pgbench database and a reader's secret, for './justw deploy local-existing'"),
         ("reader-password", "print the password in that secret"),
+        ("variables", "print the shell variables with which the AWS guide caches an application of that database"),
         ("changes", "show the autoscaling history"),
         ("kill-task", "send SIGKILL to a task", ("what", "task ID prefix or service name (default: nodes)", "nodes")),
         ("stop-task", "send SIGTERM to a task without draining it from the load balancer", ("what", "task ID prefix or service name (default: nodes)", "nodes")),

@@ -84,6 +84,23 @@ class Commands:
         self.owner_url()
         return existing.reader_password(self.region)
 
+    def admin_url(self):
+        """The URL by which the superuser reaches the database of `existing` from inside the VPC."""
+        login = f"postgres:{self.region.databases.external[existing.PRIMARY].password}"
+        return f"postgres://{login}@{self.owner_url().partition('@')[2]}"
+
+    def database_cpu(self):
+        """The CPU time of the databases of `existing`, in seconds."""
+        used = [server.limits.seconds() for server in self.region.databases.external.values()]
+        if None in used:
+            raise Refused("the databases' CPU time is unknown, because no cgroup could be created")
+        return str(sum(used))
+
+    def variables(self):
+        """The shell variables of the AWS guide, for the environment of `existing`."""
+        self.owner_url()
+        return existing.variables(self.region.databases)
+
     def changes(self):
         """How many tasks services were to have since the beginning, and which policy said so."""
         return "\n".join(f"{service}: from {before} to {after} tasks by {why}" for _, service, before, after, why in self.region.scaling.history)

@@ -6,8 +6,10 @@ that may create roles but is no superuser.
 
 import json
 import secrets
+import shlex
 import subprocess
 from typing import Any
+from urllib.parse import urlsplit
 
 from . import certificates, where
 from .database import OWN, Databases, Server
@@ -59,6 +61,7 @@ def create_database(databases: Databases) -> dict[str, str]:
     certificates.authority(region.folder, "pgbench-ca")
     certificates.server(region.folder, "pgbench", "pgbench-ca", f"DNS:{PRIMARY},DNS:{REPLICA}")
     options: dict[str, Any] = {"password": secrets.token_hex(16), "certificate": "pgbench", "port": PORT}
+    databases.wal_level = "logical"
     primary = databases.external[PRIMARY] = Server(region, "a", name="primary", **options)
     password = secrets.token_hex(16)
     primary.run(
@@ -95,6 +98,27 @@ def reader_password(region: Region) -> str:
     return str(json.loads(region.secret(SECRET))["password"])
 
 
+def variables(databases: Databases) -> str:
+    """Shell commands that set the variables of docs/aws.md, and point the AWS CLI at the local ECS."""
+    primary, owner = databases.external[PRIMARY], urlsplit(str(databases.owner_url))
+    values = {
+        "env": where.EXISTING,
+        "in_vpc": "./justw ecs-local run",
+        "host": f"{PRIMARY}:{PORT}",
+        "name": DATABASE,
+        "tls": owner.query,
+        "admin": f"postgres:{primary.password}",
+        "app": f"{owner.username}:{owner.password}",
+    }
+    exported = where.environment(where.ports())
+    # It would keep other programs from reaching their package registries.
+    del exported["SSL_CERT_FILE"]
+    del exported["PATH"]
+    lines = [f"{name}={shlex.quote(value)}" for name, value in values.items()]
+    lines += [f"export {name}={shlex.quote(value)}" for name, value in exported.items()]
+    return "\n".join([*lines, f"export PATH={shlex.quote(str(where.HERE / 'bin'))}:$PATH"])
+
+
 def create(region: Region, databases: Databases) -> str:
     """Creates everything once, fills in a copy of ecs/env/existing.json, and describes the result."""
     file = where.generated() / f"{where.EXISTING}.json"
@@ -102,7 +126,7 @@ def create(region: Region, databases: Databases) -> str:
         presets = where.HERE.parent / "env"
         local = json.loads((presets / "local.json").read_text())
         # The local ECS has stand-ins for third-party images, and little memory.
-        fitted = {name: value for name, value in local.items() if name.endswith(("Image", "Cpu", "Memory", "Min"))}
+        fitted = {name: value for name, value in local.items() if name.endswith(("Image", "Cpu", "Memory"))}
         created = create_network(region) | create_database(databases) | create_secret(region)
         values = json.loads((presets / "existing.json").read_text()) | created | fitted
         file.parent.mkdir(exist_ok=True)
