@@ -487,6 +487,11 @@ infra-scenario NAME:
 ecs-week *ARGS: dist-binary
     @just ecs-python check.week "$(realpath "{{ dist_executable }}")" "$@"
 
+# Run an application through scaling, kills, a lost zone and a deployment on the local ECS, or the faults that ARGS name
+[group("local ECS")]
+ecs-faults *ARGS: dist-binary
+    @just ecs-python check.faults "$(realpath "{{ dist_executable }}")" "$@"
+
 # Run an experiment on the local ECS: scaling, stampede, fault, zone, zone-balancer, zone-primary, cost or all [--quick]
 [group("local ECS")]
 experiment *ARGS: dist-binary

@@ -1,0 +1,224 @@
+"""Runs an application with a hook and the proxy through faults of the local ECS: `just ecs-faults [FAULT ...]`.
+
+It fails if a page fails or misses an earlier commit, or if the database's load exceeds its limits.
+"""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+import tomllib
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from local import existing
+from tool import aws
+
+from . import shop
+from .existing import ENV, IN_VPC, in_vpc, sql
+from .harness import ECS, MINUTE, ask, directory, image, local_ecs, report, require, run, tool
+from .load import metrics, tasks
+from .week import owns, until
+
+CACHE = f"redis.gcache-{ENV}.internal:9379"
+RESULTS = ECS.parent / "bench/results/ecs/faults.md"
+
+# The database's CPU is averaged over this many seconds.
+WINDOW = 5
+# In seconds: a baseline, the time that the cache has to warm up, and how long a fault is observed after its last step.
+BASELINE, WARM_UP, OBSERVED = 20, 30, 40
+# The greatest load, as a multiple of the uncached one.
+MAX_LOAD = 1.3
+# This share of the saving must be back after this many seconds.
+RECOVERED_SHARE, MAX_RECOVERY = 0.9, 30
+# The hook and the proxy each serve half of the pages, so a larger saving needs both.
+MIN_SAVING = 0.6
+
+
+class DatabaseLoad:
+    """Samples the CPU time of the primary and its replica each second."""
+
+    def __init__(self) -> None:
+        self._samples: list[tuple[float, float]] = []
+        self._is_closed, self._thread = threading.Event(), threading.Thread(target=self._sample, daemon=True)
+        self._thread.start()
+
+    def _sample(self) -> None:
+        while not self._is_closed.wait(1):
+            self._samples.append((time.time(), float(ask("database-cpu"))))
+
+    def close(self) -> None:
+        self._is_closed.set()
+        self._thread.join()
+
+    def windows(self, since: float, length: int = WINDOW) -> list[tuple[float, float]]:
+        """The start of each window, and its load in cores."""
+        samples = [it for it in self._samples if it[0] >= since]
+        pairs = zip(samples, samples[length:], strict=False)
+        return [(start, (after - before) / (end - start)) for (start, before), (end, after) in pairs]
+
+    def baseline(self) -> float:
+        since = time.time()
+        until("the baseline is measured", lambda: self.windows(since, BASELINE))
+        return self.windows(since, BASELINE)[0][1]
+
+
+@contextlib.contextmanager
+def running(log: Path, commands: list[list[str]], variables: Mapping[str, str]) -> Iterator[None]:
+    """Runs programs in the VPC, which must outlast the block."""
+    environment = os.environ | {"PYTHONPATH": str(ECS.parent / "clients/django"), **variables}
+    with log.open("a") as output:
+        processes = [subprocess.Popen([*IN_VPC, *it], cwd=ECS, env=environment, stderr=output) for it in commands]
+    try:
+        yield
+        require(all(it.poll() is None for it in processes), f"a program has exited:\n{log.read_text()[-4000:]}")
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
+
+
+def worker(folder: Path, number: int, *arguments: str) -> list[str]:
+    return [sys.executable, "-P", shop.__file__, str(folder), str(number), *arguments]
+
+
+def pages(folder: Path, since: float) -> list[tuple[float, str]]:
+    """The duration and outcome of each."""
+    lines = [line for file in folder.glob("pages-*") for line in file.read_text().split("\n")[:-1]]
+    return [(seconds, outcome) for at, seconds, outcome in map(json.loads, lines) if at + seconds >= since]
+
+
+def nodes() -> dict[str, str]:
+    return dict(tasks("nodes", "spot-nodes", env=ENV))
+
+
+def wait_for_nodes(count: int) -> None:
+    until(f"{count} nodes own partitions", lambda: len(it := nodes()) == count and all(map(owns, it.values())), 300)
+
+
+def is_redundant() -> bool:
+    found = [metrics(address) for address in nodes().values()]
+    has_voters = any(it.get("gcache_raft_active_voters", 0) >= 3 for it in found)
+    return has_voters and any(it.get("gcache_changes_spare_ready") for it in found)
+
+
+def kill(metric: str) -> None:
+    """Kills the node whose gauge is 1."""
+    (task,) = (task for task, address in nodes().items() if metrics(address).get(metric))
+    ask("kill-task", task)
+
+
+def scale(gcache: str, count: int) -> None:
+    tool(gcache, "scale", ENV, f"nodes={count}")
+    wait_for_nodes(count)
+
+
+def deploy(gcache: str) -> None:
+    before = tasks("nodes", "frontends", env=ENV)
+    tool(gcache, "deploy", ENV, f"Image={image(gcache, 'second')}")
+    require(not before.keys() & tasks("nodes", "frontends", env=ENV), "the deployment kept old tasks")
+
+
+FAULTS: dict[str, tuple[str, Callable[[str], object]]] = {
+    "scale-out": ("Scale from 3 to 6 nodes", lambda gcache: scale(gcache, 6)),
+    "scale-in": ("Scale back to 3 nodes", lambda gcache: scale(gcache, 3)),
+    "leader": ("Kill the Raft leader", lambda _: kill("gcache_raft_leader_info")),
+    "reader": ("Kill the WAL reader", lambda _: kill("gcache_changes_stream_up")),
+    # The databases are in the other two.
+    "zone": ("Lose a zone", lambda _: ask("zone-down", "c")),
+    "deploy": ("Deploy a new version", deploy),
+}
+
+
+def set_up(gcache: str, folder: Path) -> None:
+    """Follows the guide."""
+    in_vpc(gcache, "setup", "--dir", str(folder), "--origin", ask("admin-url"), "--yes", "shops", "orders")
+    role = urlsplit(tomllib.loads((folder / "gcache.toml").read_text())["origin"]["url"])
+    secret = json.dumps({"username": role.username, "password": unquote(role.password or "")})
+    aws.call("secretsmanager", "put-secret-value", "--secret-id", existing.SECRET, "--secret-string", secret)
+    parameters = [f"Image={image(gcache, 'first')}", "Resp=tls"]
+    tool(gcache, "deploy", ENV, *parameters, "--groups", str(folder / "groups.toml"))
+    (folder / "ca.pem").write_text(tool(gcache, "client-ca", ENV))
+
+
+@contextlib.contextmanager
+def cached_application(gcache: str, folder: Path) -> Iterator[None]:
+    """Two processes with the hook, and two behind one proxy, all with default settings."""
+    url, token, ca = urlsplit(ask("owner-url")), (folder / "app.token").read_text().strip(), folder / "ca.pem"
+    login, _, address = url.netloc.partition("@")
+    proxy = [gcache, "proxy", f"--upstream=postgres://{address}?{url.query}", "--group=app"]
+    proxy += [f"--cache=rediss://{CACHE}", f"--ca={ca}"]
+    hook = {"mode": "serve", "group": "app", "roles": [url.username], "url": f"rediss://:{token}@{CACHE}"}
+    kinds = [[url.geturl(), json.dumps(hook)], [f"postgres://{login}@127.0.0.1:9432{url.path}"]]
+    workers = [worker(folder, number, *kinds[number % 2]) for number in range(shop.PROCESSES)]
+    with running(log := folder / "proxy.log", [proxy], {"GCACHE_TOKEN": token}):
+        until("the proxy starts", lambda: "proxy started" in log.read_text())
+        with running(folder / "application.log", workers, {"SSL_CERT_FILE": str(ca)}):
+            yield
+
+
+def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> tuple[str, bool]:
+    """Returns the fault's row of the results, and whether it kept the limits."""
+    title, step = FAULTS[name]
+    saving, began_at = 1 - load.baseline() / uncached, time.time()
+    step(gcache)
+    ended_at = time.time()
+    time.sleep(OBSERVED)
+    windows, rendered = [(at, cores / uncached) for at, cores in load.windows(began_at)], pages(folder, began_at)
+    report(f"load by second: {' '.join(f'{it:.2f}' for _, it in windows)}")
+    peak, wrong = max(it for _, it in windows), [outcome for _, outcome in rendered if outcome != "ok"]
+    recovery = max([0, *(at + 1 - ended_at for at, it in windows if 1 - it < RECOVERED_SHARE * saving)])
+    stale = wrong.count("stale")
+    cells = [title, f"{ended_at - began_at:.0f}", len(rendered), len(wrong) - stale, stale, f"{max(rendered)[0]:.2f}"]
+    row = f"| {' | '.join(map(str, cells))} | {saving:.0%} | {peak:.2f}× | {recovery:.0f} |"
+    report(" ".join([row, *set(wrong)]))
+    if name == "zone":
+        ask("zone-up", "c")
+    wait_for_nodes(6 if name == "scale-out" else 3)
+    until("the cluster tolerates another fault", is_redundant, 300)
+    return row, not wrong and saving >= MIN_SAVING and peak <= MAX_LOAD and recovery <= MAX_RECOVERY
+
+
+def write_results(rows: list[str], uncached: float) -> None:
+    RESULTS.write_text(f"""\
+# An application through faults
+
+Results of `./justw ecs-faults`, on a local ECS whose minute lasts {MINUTE} s; see the
+[method](../../../docs/internals/local-ecs.md#an-application-through-faults). Without a cache, the databases use
+{uncached:.2f} cores.
+
+| Fault | Duration, s | Pages | Failed | Stale | Slowest page, s | Saving before | Peak load | Recovery, s |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|
+""" + "".join(f"{row}\n" for row in rows))  # fmt: skip
+
+
+def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) -> None:
+    sql(shop.SCHEMA)
+    (folder / "commits").write_bytes(bytes(shop.COMMITS_BYTES))
+    direct = [worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
+    with running(folder / "application.log", direct, {}):
+        time.sleep(WINDOW)
+        uncached = load.baseline()
+    set_up(gcache, folder)
+    with cached_application(gcache, folder):
+        time.sleep(WARM_UP)
+        results = {name: inject(gcache, folder, name, load, uncached) for name in names or FAULTS}
+    if not names:
+        write_results([row for row, _ in results.values()], uncached)
+    wrong = {outcome for _, outcome in pages(folder, 0)} - {"ok"}
+    require(not wrong, f"pages were {', '.join(wrong)}")
+    failed = [name for name, (_, has_passed) in results.items() if not has_passed]
+    require(not failed, f"the database's load exceeded its limits: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    unknown = set(sys.argv[2:]) - FAULTS.keys()
+    require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
+    with directory() as temporary, local_ecs():
+        run("local", "existing")
+        with contextlib.closing(DatabaseLoad()) as database_load:
+            scenario(os.path.abspath(sys.argv[1]), temporary, sys.argv[2:], database_load)

@@ -1,0 +1,90 @@
+"""One process of the application of faults.py: `shop.py DIRECTORY NUMBER DATABASE_URL [HOOK_OPTIONS]`.
+
+It renders pages at a fixed rate, and appends a JSON line for each to a file. Each process publishes how many orders it
+has committed for each shop, so that a page can prove that it reflects every earlier commit.
+"""
+
+import itertools
+import json
+import mmap
+import random
+import sys
+import time
+from collections.abc import Callable
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import django
+from django.conf import settings
+from django.db import connection
+from django.http import HttpRequest
+from psycopg.conninfo import conninfo_to_dict
+
+PROCESSES, SHOPS, ORDERS_PER_SHOP = 4, 20, 10_000
+PAGES_PER_SECOND, PAGES_PER_WRITE = 4, 40
+SCHEMA = f"""CREATE TABLE shops AS SELECT id, 'Shop ' || id AS name FROM generate_series(0, {SHOPS - 1}) AS id;
+ALTER TABLE shops ADD PRIMARY KEY (id);
+CREATE TABLE orders (id serial PRIMARY KEY, shop int NOT NULL, total int NOT NULL);
+INSERT INTO orders (shop, total) SELECT n % {SHOPS}, n % 997 FROM generate_series(1, {SHOPS * ORDERS_PER_SHOP}) AS n;
+CREATE INDEX ON orders (shop);
+VACUUM ANALYZE shops, orders"""
+COUNT = "SELECT count(*), sum(total) FROM orders WHERE shop = %s"
+OTHER_READS = [
+    "SELECT id, total FROM orders WHERE shop = %s ORDER BY total DESC, id LIMIT 5",
+    "SELECT count(DISTINCT total) FROM orders WHERE shop = %s",
+    "SELECT name FROM shops WHERE id = %s",
+]
+# The size of the file `commits`.
+COMMITS_BYTES = 8 * PROCESSES * SHOPS
+
+
+class Shop:
+    def __init__(self, directory: Path, number: int) -> None:
+        with (directory / "commits").open("r+b") as file:
+            self._commits = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
+        self._number = number
+
+    def show(self, shop: int) -> str:
+        committed = ORDERS_PER_SHOP + sum(self._commits[shop::SHOPS])
+        with connection.cursor() as cursor:
+            [(count, _)], *_ = [cursor.execute(text, [shop]).fetchall() for text in [COUNT, *OTHER_READS]]
+        return "ok" if count >= committed else "stale"
+
+    def order(self, shop: int) -> str:
+        with connection.cursor() as cursor:
+            cursor.execute("INSERT INTO orders (shop, total) VALUES (%s, 1)", [shop])
+        self._commits[self._number * SHOPS + shop] += 1
+        return "ok"
+
+
+def handle(method: str, view: Callable[[int], str], shop: int) -> str:
+    request = HttpRequest()
+    request.method = method
+    wrap: Any = import_module("gcache_django").middleware if settings.GCACHE else lambda it: it
+    try:
+        return str(wrap(lambda _: view(shop))(request))
+    except Exception as error:
+        connection.close()
+        return f"failed: {error!r}"
+
+
+def main(directory: Path, number: int, url: str, hook: Any) -> None:
+    parameters = conninfo_to_dict(url)
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": parameters.pop("dbname"), "OPTIONS": parameters}
+    apps = ["gcache_django"] if hook else []
+    settings.configure(DATABASES={"default": database}, INSTALLED_APPS=apps, GCACHE=hook, TIME_ZONE="UTC")
+    django.setup()
+    application, rng, due_at = Shop(directory, number), random.Random(number), time.time()
+    with (directory / f"pages-{number}").open("a", buffering=1) as pages:
+        for page in itertools.count(number * PAGES_PER_WRITE // PROCESSES):
+            time.sleep(max(due_at - time.time(), 0))
+            started_at, shop = time.time(), rng.randrange(SHOPS)
+            outcome = "ok" if page % PAGES_PER_WRITE else handle("POST", application.order, shop)
+            outcome = handle("GET", application.show, shop) if outcome == "ok" else outcome
+            print(json.dumps([started_at, time.time() - started_at, outcome]), file=pages)
+            due_at = max(due_at, started_at - 1 / PAGES_PER_SECOND) + 1 / PAGES_PER_SECOND
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3], json.loads(sys.argv[4]) if sys.argv[4:] else None)
