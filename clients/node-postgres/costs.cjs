@@ -15,7 +15,7 @@ const UNKNOWN_SHARE = 1 / 128;
 const SYNC_PRICE = 2;
 const FIRST_CREDIT = 2;
 const MAX_CREDIT = 16;
-// A statement begins no sync while its reloads exceed its hits by the first figure. The count ends at the second.
+// After a write, a statement begins no sync while its reloads exceed its hits by this many. The count has a limit.
 const FUTILE_RELOADS = 8;
 const MAX_RELOADS = 10;
 // This many cacheable reads in a row suggest that more will follow and share a sync.
@@ -91,6 +91,7 @@ class Budget {
   #credit = FIRST_CREDIT;
   #diverted = 0;
   #syncedAt = 0;
+  #hasWritten = false;
 
   /** @param {number} pauseMs */
   constructor(pauseMs) {
@@ -118,7 +119,8 @@ class Budget {
    */
   affordsSync(cost, now) {
     const hasCredit = this.#credit > 0 || now >= this.#syncedAt + MAX_AGE_MS;
-    return (hasCredit && cost.reloads < FUTILE_RELOADS) || this.#diverted >= MAX_DIVERTED;
+    const isFutile = this.#hasWritten && cost.reloads >= FUTILE_RELOADS;
+    return (hasCredit && !isFutile) || this.#diverted >= MAX_DIVERTED;
   }
 
   /**
@@ -137,8 +139,12 @@ class Budget {
     this.#credit = Math.min(this.#credit + 1, MAX_CREDIT);
   }
 
-  /** @param {boolean} isDiverted */
-  recordDatabase(isDiverted) {
+  /**
+   * @param {boolean} isDiverted
+   * @param {boolean} mayWrite
+   */
+  recordDatabase(isDiverted, mayWrite) {
+    this.#hasWritten ||= mayWrite;
     this.#diverted = isDiverted ? this.#diverted + 1 : 0;
   }
 }

@@ -128,7 +128,7 @@ class Read {
       this.route.recordAdvice(this.key, "arguments", this.outcome);
       return false;
     }
-    this.route.recordFill(!this.hasOlderSync);
+    this.route.recordFill(Boolean(this.#skip) && !this.hasOlderSync);
     const tags = tagsOf(recipe, this.statement.values);
     this.stamp = tags && this.#gcache.store.stamp(recipe.statement ?? "", tags);
     return true;

@@ -19,7 +19,7 @@ UNKNOWN_SHARE = 1 / 128
 SYNC_PRICE = 2
 FIRST_CREDIT = 2
 MAX_CREDIT = 16
-# A statement begins no sync while its reloads exceed its hits by the first figure. The count ends at the second.
+# After a write, a statement begins no sync while its reloads exceed its hits by this many. The count has a limit.
 FUTILE_RELOADS = 8
 MAX_RELOADS = 10
 # This many cacheable reads in a row suggest that more will follow and share a sync.
@@ -81,12 +81,13 @@ class Budget:
     def __init__(self, pause_seconds: float) -> None:
         self._pause_seconds, self._credit, self._diverted = pause_seconds, FIRST_CREDIT, 0
         self.paused_until = self.lagging_until = self._lag_seconds = self._synced_at = 0.0
-        self._long_wait_at = -math.inf
+        self._long_wait_at, self._has_written = -math.inf, False
 
     def affords_sync(self, cost: Cost, now: float) -> bool:
         """One for each lifetime of a sync is free."""
         has_credit = self._credit > 0 or now >= self._synced_at + MAX_AGE_SECONDS
-        return (has_credit and cost.reloads < FUTILE_RELOADS) or self._diverted >= MAX_DIVERTED
+        is_futile = self._has_written and cost.reloads >= FUTILE_RELOADS
+        return (has_credit and not is_futile) or self._diverted >= MAX_DIVERTED
 
     def record_sync(self, sent_at: float, now: float) -> None:
         """The change stream can be slow without ever timing out."""
@@ -99,7 +100,8 @@ class Budget:
     def record_answer(self) -> None:
         self._credit = min(self._credit + 1, MAX_CREDIT)
 
-    def record_database(self, is_diverted: bool) -> None:
+    def record_database(self, is_diverted: bool, may_write: bool) -> None:
+        self._has_written |= may_write
         self._diverted = self._diverted + 1 if is_diverted else 0
 
     def record_decline(self, skip: str, sent_at: float, now: float) -> None:

@@ -171,7 +171,7 @@ class CachingCursor(psycopg.Cursor[Any]):
             if read.stamp and not call.answer:
                 read.store_result(self.pgresult)
         if call.effect:
-            call.budget.record_database(read is not None and read.is_diverted)
+            call.budget.record_database(read is not None and read.is_diverted, call.effect >= Effect.WRITE)
         if not session.client.is_serving:
             self._record_or_verify(session, call)
 

@@ -97,7 +97,7 @@ class Read:
             self.route.record_store_hit(stored.size)
             self.budget.record_answer()
             return Answer(stored, is_hit=True)
-        if not (statement := self._bind()) or (self.should_store and not self._take_stamp(statement)):
+        if not (statement := self._bind()) or (self.should_store and not self._take_stamp(statement, skip)):
             return None
         # gcache declines the statements whose results other processes have rarely loaded.
         answer = self._bypass(skip) if skip else self._query(statement, client.store.cursor.position)
@@ -105,14 +105,14 @@ class Read:
             self.budget.record_answer()
         return answer
 
-    def _take_stamp(self, statement: Statement) -> bool:
+    def _take_stamp(self, statement: Statement, skip: str) -> bool:
         """Returns whether gcache may have the statement."""
         client = self.session.client
         if (recipe := client.recipe(statement)) is None:
             self.outcome = "unavailable" if client.is_down() else "unmatched"
             self.route.record_advice(self.key, "arguments", self.outcome)
             return False
-        self.route.record_fill(not self.has_older_sync)
+        self.route.record_fill(has_own_sync=bool(skip) and not self.has_older_sync)
         if recipe and (tags := recipes.tags_of(recipe, statement.arguments)) is not None:
             self.stamp = client.store.stamp(
                 recipe["statement"], tags, len(statement.arguments), statement.argument_bytes

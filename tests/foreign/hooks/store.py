@@ -277,14 +277,18 @@ def a_stored_miss_does_not_end_the_sync(app):
 
 
 @scenario()
-def a_statement_that_is_usually_reloaded_begins_no_sync(app):
-    def syncs_after_commit():
+def a_statement_that_is_usually_reloaded_begins_no_sync_after_a_write(app):
+    def syncs_after_write(value):
         before = len(app.relay.syncs)
-        assert (value := rename_elsewhere(app)) and name(app, 2) == value
+        with app.scope():
+            app.sql(RENAME, value)
+            assert name(app, 2) == value
         return len(app.relay.syncs) - before
 
-    assert 0 in [syncs_after_commit() for _ in range(16)]
-    stored(app, NAME, 2)
+    assert 0 in [syncs_after_write(f"own {it}") for it in range(16)]
+    # As after a bulk update, a request without a write fills the store at once.
+    before = len(app.relay.syncs)
+    assert name(app, 3) == "three" and len(app.relay.syncs) > before
 
 
 @scenario()
