@@ -35,6 +35,8 @@ BASELINE, WARM_UP, OBSERVED = 20, 30, 40
 MAX_LOAD = 1.3
 # This share of the saving must be back after this many seconds.
 RECOVERED_SHARE, MAX_RECOVERY = 0.9, 30
+# A process that renders less than this share of its pages has stalled, which would look like a saving.
+MIN_PAGE_SHARE = 0.95
 # The hook and the proxy each serve half of the pages, so a larger saving needs both.
 MIN_SAVING = 0.6
 
@@ -57,6 +59,7 @@ class DatabaseLoad:
 
     def windows(self, since: float, length: int = WINDOW) -> list[tuple[float, float]]:
         """The start of each window, and its load in cores."""
+        require(self._thread.is_alive(), "the databases' CPU time is no longer sampled")
         samples = [it for it in self._samples if it[0] >= since]
         pairs = zip(samples, samples[length:], strict=False)
         return [(start, (after - before) / (end - start)) for (start, before), (end, after) in pairs]
@@ -87,9 +90,14 @@ def worker(folder: Path, number: int, *arguments: str) -> list[str]:
 
 
 def pages(folder: Path, since: float) -> list[tuple[float, str]]:
-    """The duration and outcome of each."""
-    lines = [line for file in folder.glob("pages-*") for line in file.read_text().split("\n")[:-1]]
-    return [(seconds, outcome) for at, seconds, outcome in map(json.loads, lines) if at + seconds >= since]
+    """The duration and outcome of each page that has ended since then. Fails if a process has stalled."""
+    found, expected = [], shop.PAGES_PER_SECOND * (time.time() - since)
+    for number in range(shop.PROCESSES):
+        lines = map(json.loads, (folder / f"pages-{number}").read_text().split("\n")[:-1])
+        own = [(seconds, outcome) for at, seconds, outcome in lines if at + seconds >= since]
+        require(len(own) >= MIN_PAGE_SHARE * expected, f"process {number} rendered {len(own)} of {expected:.0f} pages")
+        found += own
+    return found
 
 
 def nodes() -> dict[str, str]:
@@ -128,9 +136,10 @@ FAULTS: dict[str, tuple[str, Callable[[str], object]]] = {
     "scale-in": ("Scale back to 3 nodes", lambda gcache: scale(gcache, 3)),
     "leader": ("Kill the Raft leader", lambda _: kill("gcache_raft_leader_info")),
     "reader": ("Kill the WAL reader", lambda _: kill("gcache_changes_stream_up")),
-    # The databases are in the other two.
-    "zone": ("Lose a zone", lambda _: ask("zone-down", "c")),
     "deploy": ("Deploy a new version", deploy),
+    "partition": ("Isolate the replica's zone", lambda _: ask("isolate", "b")),
+    # Last, because the local ECS does not move tasks back to a restored zone.
+    "zone": ("Kill a zone without a database", lambda _: ask("zone-down", "c")),
 }
 
 
@@ -176,6 +185,7 @@ def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: f
     cells = [title, f"{ended_at - began_at:.0f}", len(rendered), len(wrong) - stale, stale, f"{max(rendered)[0]:.2f}"]
     row = f"| {' | '.join(map(str, cells))} | {saving:.0%} | {peak:.2f}× | {recovery:.0f} |"
     report(" ".join([row, *set(wrong)]))
+    ask("heal")
     if name == "zone":
         ask("zone-up", "c")
     wait_for_nodes(6 if name == "scale-out" else 3)
@@ -205,11 +215,12 @@ def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) ->
         uncached = load.baseline()
     set_up(gcache, folder)
     with cached_application(gcache, folder):
+        started_at = time.time()
         time.sleep(WARM_UP)
         results = {name: inject(gcache, folder, name, load, uncached) for name in names or FAULTS}
+        wrong = {outcome for _, outcome in pages(folder, started_at)} - {"ok"}
     if not names:
         write_results([row for row, _ in results.values()], uncached)
-    wrong = {outcome for _, outcome in pages(folder, 0)} - {"ok"}
     require(not wrong, f"pages were {', '.join(wrong)}")
     failed = [name for name, (_, has_passed) in results.items() if not has_passed]
     require(not failed, f"the database's load exceeded its limits: {', '.join(failed)}")

@@ -22,19 +22,20 @@ from django.http import HttpRequest
 from psycopg.conninfo import conninfo_to_dict
 
 PROCESSES, SHOPS, ORDERS_PER_SHOP = 4, 20, 10_000
-PAGES_PER_SECOND, PAGES_PER_WRITE = 4, 40
+PAGES_PER_SECOND, PAGES_PER_WRITE = 4, 16
 SCHEMA = f"""CREATE TABLE shops AS SELECT id, 'Shop ' || id AS name FROM generate_series(0, {SHOPS - 1}) AS id;
 ALTER TABLE shops ADD PRIMARY KEY (id);
 CREATE TABLE orders (id serial PRIMARY KEY, shop int NOT NULL, total int NOT NULL);
 INSERT INTO orders (shop, total) SELECT n % {SHOPS}, n % 997 FROM generate_series(1, {SHOPS * ORDERS_PER_SHOP}) AS n;
 CREATE INDEX ON orders (shop);
 VACUUM ANALYZE shops, orders"""
-COUNT = "SELECT count(*), sum(total) FROM orders WHERE shop = %s"
-OTHER_READS = [
-    "SELECT id, total FROM orders WHERE shop = %s ORDER BY total DESC, id LIMIT 5",
-    "SELECT count(DISTINCT total) FROM orders WHERE shop = %s",
-    "SELECT name FROM shops WHERE id = %s",
+# Each returns the shop, and the number of its orders.
+REPORTS = [
+    "SELECT min(shop), count(*), sum(total) FROM orders WHERE shop = %s",
+    "SELECT max(shop), count(*), count(DISTINCT total) FROM orders WHERE shop = %s",
+    "SELECT shop, count(*), avg(total) FROM orders WHERE shop = %s GROUP BY shop",
 ]
+NAME = "SELECT name FROM shops WHERE id = %s"
 # The size of the file `commits`.
 COMMITS_BYTES = 8 * PROCESSES * SHOPS
 
@@ -48,8 +49,11 @@ class Shop:
     def show(self, shop: int) -> str:
         committed = ORDERS_PER_SHOP + sum(self._commits[shop::SHOPS])
         with connection.cursor() as cursor:
-            [(count, _)], *_ = [cursor.execute(text, [shop]).fetchall() for text in [COUNT, *OTHER_READS]]
-        return "ok" if count >= committed else "stale"
+            reports = [cursor.execute(text, [shop]).fetchone() for text in REPORTS]
+            names = cursor.execute(NAME, [shop]).fetchall()
+        if names != [(f"Shop {shop}",)] or any(row[0] != shop for row in reports):
+            return "failed: rows of another shop"
+        return "ok" if all(row[1] >= committed for row in reports) else "stale"
 
     def order(self, shop: int) -> str:
         with connection.cursor() as cursor:
