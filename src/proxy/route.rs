@@ -16,8 +16,12 @@ const SLOW: Duration = Duration::from_millis(50);
 const FIRST_TRIAL_INTERVAL: u32 = 8;
 const MAX_TRIAL_INTERVAL: u32 = 4_096;
 
-/// A statement is tried on gcache only if a hit takes less than this many executions.
+/// A statement gets a full trial on gcache if a hit takes less than this many executions.
 const MAX_TRIAL_RATIO: u32 = 2;
+
+/// The time of a hit until some are measured. It is low, so that they are. Any slower statement keeps getting trials,
+/// because the last hits may have been measured during a fault.
+pub(super) const FIRST_HIT_TIME: Duration = Duration::from_micros(600);
 
 /// The samples that the long-term mean follows, and the multiple of it that one of them can count as.
 const MEAN_SAMPLES: usize = 64;
@@ -89,6 +93,8 @@ pub(super) struct Route {
     trials: u32,
     reads_since_trial: u32,
     remaining_trial_lookups: u32,
+    /// Whether the trial is expected to lose. It then lasts only while its hits are faster than an execution.
+    is_unlikely_trial: bool,
     /// When the skip of each declined set of arguments ends, and its doublings.
     declined: HashMap<u64, (Duration, u32)>,
     /// Arguments that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
@@ -132,7 +138,7 @@ impl Route {
         }
         let pays = execution > hit;
         if pays != std::mem::replace(&mut self.paid, pays) {
-            (self.trials, self.reads_since_trial) = (0, 0);
+            (self.trials, self.reads_since_trial, self.is_unlikely_trial) = (0, 0, false);
         }
         if self.remaining_trial_lookups > 0 {
             self.remaining_trial_lookups -= 1;
@@ -147,9 +153,10 @@ impl Route {
         if pays {
             return execution >= SLOW;
         }
-        let is_close = execution * MAX_TRIAL_RATIO > hit;
-        self.remaining_trial_lookups = (TRIAL_LOOKUPS - 1) * u32::from(is_close);
-        is_close
+        self.is_unlikely_trial = execution * MAX_TRIAL_RATIO <= hit;
+        let is_tried = !self.is_unlikely_trial || execution > FIRST_HIT_TIME;
+        self.remaining_trial_lookups = (TRIAL_LOOKUPS - 1) * u32::from(is_tried);
+        is_tried
     }
 
     /// The outcome of a read with these arguments, if an earlier decline still applies to it.
@@ -171,6 +178,9 @@ impl Route {
 
     pub(super) fn record_hit_time(&mut self, time: Duration) {
         self.hits.add(time);
+        if self.is_unlikely_trial {
+            self.remaining_trial_lookups = TRIAL_LOOKUPS * u32::from(time < self.execution_time());
+        }
     }
 
     /// Takes the end of a lookup.
@@ -261,6 +271,41 @@ mod tests {
         assert_eq!(lookups(MS, with_stalls), 0);
         let slower = |index| if index < 1_000 { MS / 5 } else { 20 * MS };
         assert!(lookups(MS, slower) > 950);
+    }
+
+    #[test]
+    fn lookups_resume_after_a_period_of_slow_hits() {
+        for slow_reads in [0..20, 100..102, 100..200] {
+            // With 0, every lookup hits. Otherwise, a result is invalidated while it is not looked up.
+            for misses in [0, 2] {
+                let (mut route, mut all_hits) = (Route::default(), Samples::default());
+                let mut consecutive = 0;
+                let is_looked_up = |index: &u32| {
+                    let (typical, setup) = (all_hits.estimate(3).unwrap_or(MS), Duration::ZERO);
+                    let pays = route.pays(Price::Measured { typical, setup });
+                    consecutive = if pays { consecutive + 1 } else { 0 };
+                    if !pays {
+                        route.record_execution(4 * MS);
+                    } else if consecutive > misses {
+                        let time = MS * if slow_reads.contains(index) { 200 } else { 1 };
+                        route.record_hit_time(time);
+                        all_hits.add(time);
+                    }
+                    pays
+                };
+                let later = (0..400).filter(is_looked_up).filter(|it| *it >= 300);
+                assert!(later.count() > 95, "{slow_reads:?}, {misses}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_statement_is_tried_although_the_last_hits_of_others_were_slow() {
+        let (mut route, typical, setup) = (Route::default(), 200 * MS, Duration::ZERO);
+        assert!((0..FIRST_TRIAL_INTERVAL).any(|_| {
+            route.record_execution(4 * MS);
+            route.pays(Price::Measured { typical, setup })
+        }));
     }
 
     #[test]

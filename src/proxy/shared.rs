@@ -11,7 +11,7 @@ use super::expected::{Cause, Expected};
 use super::lookup::Skip;
 use super::presumed::PresumedShapes;
 use super::queries::Objects;
-use super::route::{Price, Route, Samples};
+use super::route::{FIRST_HIT_TIME, Price, Route, Samples};
 use super::statement::Read;
 use super::tracker::Effect;
 use crate::statements::learning::literals::reported_sql;
@@ -29,9 +29,6 @@ const MAX_CAUSES: usize = 64;
 
 /// The limit of one `GCACHE.REPORT`, which is within the lowest limit of a command.
 const MAX_REPORT_BYTES: usize = 255 << 10;
-
-/// The time of a hit until some are measured. It is low, so that they are.
-const FIRST_HIT_TIME: Duration = Duration::from_micros(600);
 
 /// About what a connection's first lookup costs in addition, as the backend fills its catalog caches.
 const SETUP_TIME: Duration = Duration::from_millis(2);
