@@ -14,6 +14,9 @@ use crate::security::Stream;
 /// Delay between connection attempts to a host's addresses, as RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// A short timeout still covers this many attempts.
+const ATTEMPTS_PER_TIMEOUT: u32 = 8;
+
 /// Connects to a node, with mTLS if `from` enables it. In `migrate` mode, falls back to plaintext if the node does not
 /// support TLS yet.
 ///
@@ -52,8 +55,18 @@ fn is_plaintext_peer(error: &io::Error) -> bool {
 /// # Errors
 /// Name resolution failed, or all attempts did. The last error is returned.
 pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> {
+    open_within(host, port, from, Duration::MAX).await
+}
+
+/// As [`open`], for a caller that gives up after `timeout`: silent addresses leave time for the next ones.
+pub(crate) async fn open_within(
+    host: &str,
+    port: u16,
+    from: IpAddr,
+    timeout: Duration,
+) -> io::Result<TcpStream> {
     let addresses = resolve_or_last_known(host, port).await?;
-    open_any(addresses, from, |address| open_one(address, from)).await
+    open_any(addresses, from, timeout, |address| open_one(address, from)).await
 }
 
 /// Tries the address family of `from` first, which peers most likely listen on. Attempts overlap, because a firewall
@@ -61,10 +74,12 @@ pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> 
 async fn open_any<T, F: Future<Output = io::Result<T>>>(
     mut addresses: Vec<SocketAddr>,
     from: IpAddr,
+    timeout: Duration,
     connect: impl FnMut(SocketAddr) -> F,
 ) -> io::Result<T> {
     addresses.sort_by_key(|address| address.is_ipv4() != from.is_ipv4());
-    let result = race(addresses, ATTEMPT_DELAY, connect).await;
+    let delay = ATTEMPT_DELAY.min(timeout / ATTEMPTS_PER_TIMEOUT);
+    let result = race(addresses, delay, connect).await;
     result.map_err(|mut errors| {
         errors.pop().unwrap_or_else(|| {
             let reason = "the host name resolved to no addresses";
@@ -120,7 +135,11 @@ mod tests {
     async fn the_local_address_family_is_tried_first_and_a_silent_address_costs_one_delay() {
         let [v6, v4]: [SocketAddr; 2] =
             ["[::1]:1", "127.0.0.1:1"].map(|text| text.parse().unwrap());
-        for (from, delay) in [("0.0.0.0", Duration::ZERO), ("::", ATTEMPT_DELAY)] {
+        for (from, timeout, delay) in [
+            ("0.0.0.0", Duration::MAX, Duration::ZERO),
+            ("::", Duration::MAX, ATTEMPT_DELAY),
+            ("::", Duration::from_millis(200), Duration::from_millis(25)),
+        ] {
             let drops_ipv6 = |address: SocketAddr| async move {
                 if address.is_ipv6() {
                     std::future::pending::<()>().await;
@@ -128,7 +147,7 @@ mod tests {
                 Ok(address)
             };
             let start = Instant::now();
-            let result = open_any(vec![v6, v4], from.parse().unwrap(), drops_ipv6).await;
+            let result = open_any(vec![v6, v4], from.parse().unwrap(), timeout, drops_ipv6).await;
             assert_eq!((result.unwrap(), start.elapsed()), (v4, delay));
         }
     }

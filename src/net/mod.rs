@@ -30,8 +30,8 @@ pub(crate) use caller::AllowedRoles;
 pub use caller::{
     Caller, ClusterName, Connection, DEFAULT_CLUSTER, Gate, is_other_name, speaks_for,
 };
-pub(crate) use connect::root_cause;
 pub use connect::{chain, dial, open};
+pub(crate) use connect::{open_within, root_cause};
 pub use cores::{Core, Cores};
 pub(crate) use cores::{Handoff, PipelineGuard, THREAD_PREFIX};
 pub(crate) use expiry::Expiry;

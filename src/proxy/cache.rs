@@ -1,16 +1,17 @@
 //! The proxy's RESP client. Each command has a connection to itself, so that a load delays no other read.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::lookup::{Lookup, Mode, Reply, command};
+use crate::net::open_within;
 use crate::security::{ClientCredentials, Stream};
 use crate::task::boxed;
 
@@ -85,8 +86,9 @@ impl Cache {
 
     async fn connect(&self) -> io::Result<Stream> {
         let (options, credentials) = (&self.options, self.options.credentials.read().clone());
-        let socket = TcpStream::connect((&*options.host, options.port)).await?;
-        socket.set_nodelay(true)?;
+        // A load balancer's address in a failed zone drops packets.
+        let from = Ipv4Addr::UNSPECIFIED.into();
+        let socket = open_within(&options.host, options.port, from, options.timeout).await?;
         let mut stream = credentials
             .connect(socket, &options.host, options.is_tls)
             .await?;
