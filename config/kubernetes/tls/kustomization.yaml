@@ -21,3 +21,12 @@ patches:
               # Mode 288 is 0440.
               - name: server
                 secret: {secretName: gcache-server-tls, defaultMode: 288}
+  # A service mesh or an ingress controller would otherwise use plain HTTP.
+  - patch: |
+      apiVersion: v1
+      kind: Service
+      metadata:
+        name: gcache
+      spec:
+        ports:
+          - {port: 9999, appProtocol: https}
