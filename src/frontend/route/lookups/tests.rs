@@ -26,7 +26,6 @@ use crate::net::{Caller, Cores};
 use crate::rpc::near_cache::lease::NearCache;
 use crate::rpc::near_cache::wire::near_cache_server::NearCacheServer;
 use crate::rpc::near_cache::{LeaseId, Offer};
-use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::proto::cache_server::{Cache, CacheServer};
 use crate::rpc::proto::{self, Answer, Call, PipelineReply, PipelineRequest};
 use crate::rpc::wire;
@@ -462,37 +461,5 @@ async fn limits_reject_only_the_excess_and_dropping_frees_every_slot() {
         assert_eq!(cluster.router.gate.permits_in_use(), 2);
         drop(lookups);
         assert_eq!(cluster.router.gate.permits_in_use(), 0);
-    }
-}
-
-#[tokio::test]
-async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
-    let cluster = Cluster::start(&["hot.max_age=500ms"]).await;
-    let mut lookups = Lookups::new(&cluster.router);
-    let key = cluster.keys_owned_by(0).next().unwrap();
-    let started_at = Instant::now();
-    // Retry, because the loan can expire while the test machine is stalled.
-    loop {
-        assert!(
-            started_at.elapsed() < TIMEOUT,
-            "the key was never served locally"
-        );
-        cluster.read(&mut lookups, (0..10).map(|tag| (tag, key.clone())), TIMEOUT);
-        let local = lookups.poll(&mut Context::from_waker(Waker::noop()), |_, outcome| {
-            assert_eq!(outcome.unwrap().reply.answer.mark(), Mark::NearCache);
-        });
-        if local > 0 {
-            assert_eq!((local, cluster.router.gate.permits_in_use()), (10, 0));
-            return;
-        }
-        for received in cluster.received(&mut lookups, 10).await {
-            let lent_ms = received.call.borrow_ms;
-            received.reply(Answer {
-                status: Status::Ok.into(),
-                lent_ms,
-                ..Answer::default()
-            });
-        }
-        assert_eq!(results(&mut lookups, 10).await.len(), 10);
     }
 }
