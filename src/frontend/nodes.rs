@@ -3,6 +3,8 @@
 //! Pipelines are opened when a member appears in the view, and closed when it leaves or changes its address. All are
 //! reopened when the frontend switches to another cluster.
 
+mod reroute;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use metrics::Gauge;
 use tokio::sync::watch;
 
+use self::reroute::Owners;
 use super::isolation::Reachability;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
@@ -215,6 +218,7 @@ pub(super) fn start(
         open: HashMap::new(),
     };
     let first = manager.routings(&Arc::clone(&views.borrow_and_update()));
+    let mut owners = Owners::of(&first[0].view);
     let (senders, routings): (Vec<_>, Vec<_>) = first.into_iter().map(watch::channel).unzip();
     let spawner = shutdown.clone();
     spawner.spawn_critical("topology view watcher", async move {
@@ -227,7 +231,9 @@ pub(super) fn start(
                 () = shutdown.begun() => return,
             }
             let view = Arc::clone(&views.borrow_and_update());
-            for (sender, routing) in senders.iter().zip(manager.routings(&view)) {
+            let routings = manager.routings(&view);
+            owners.update(&view, &routings, &shutdown);
+            for (sender, routing) in senders.iter().zip(routings) {
                 sender.send_replace(routing);
             }
         }

@@ -171,7 +171,15 @@ impl Pipeline {
         key: Bytes,
         context: (Instant, Option<SpanContext>),
     ) -> Result<Reply, CallError> {
-        self.begin(call, key, context)?.await
+        let in_flight = self.begin(call, key, context)?;
+        self.shared.pending.pin(in_flight.ticket.id);
+        in_flight.await
+    }
+
+    /// Fails the pending calls with [`CallError::Lost`], except those of [`call`](Self::call), which may be
+    /// invalidations. The node stays reachable.
+    pub(crate) fn abandon_reads(&self) {
+        self.shared.pending.fail_unpinned();
     }
 
     /// Like [`call`](Self::call), but queues the call immediately. Calls queued before the task yields can share a

@@ -62,6 +62,8 @@ struct PendingEntry {
     /// The group whose limit the calls count against.
     group: GroupId,
     outstanding: Mask,
+    /// Whether only this node can tell the outcome.
+    is_pinned: bool,
 }
 
 /// The destination of an entry's results.
@@ -129,6 +131,7 @@ impl Table {
             caller,
             group,
             outstanding,
+            is_pinned: false,
         };
         self.waiting.insert(entry, waiting);
         Registration {
@@ -294,6 +297,26 @@ impl Pending {
         let waiting = self.table.lock().remove(first_id);
         if let Some(waiting) = waiting {
             waiting.fail(CallError::Unreachable);
+        }
+    }
+
+    /// Exempts a call from [`fail_unpinned`](Self::fail_unpinned).
+    pub(in crate::rpc) fn pin(&self, id: u64) {
+        if let Some(waiting) = self.table.lock().waiting.get_mut(&locate(id).0) {
+            waiting.is_pinned = true;
+        }
+    }
+
+    /// Fails the calls that another node can serve. Their replies are discarded.
+    pub(in crate::rpc) fn fail_unpinned(&self) {
+        let mut table = self.table.lock();
+        let failed: Vec<_> = table.waiting.extract_if(|_, it| !it.is_pinned).collect();
+        for (_, waiting) in &failed {
+            table.release(waiting.group, waiting.outstanding);
+        }
+        drop(table);
+        for (_, waiting) in failed {
+            waiting.fail(CallError::Lost);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of batched reads over real pipelines to three nodes with scripted replies.
 
 mod near;
+mod reroute;
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
@@ -146,6 +147,7 @@ fn unsupported() -> tonic::Status {
 struct Cluster {
     router: Router,
     view: Arc<View>,
+    views: watch::Sender<Arc<View>>,
     calls: tokio::sync::Mutex<mpsc::UnboundedReceiver<ReceivedCall>>,
     shutdown: Shutdown,
 }
@@ -198,8 +200,9 @@ impl Cluster {
         let (registry, shutdown) = (Registry::new(), Shutdown::new());
         let caller = Caller::from(Ipv4Addr::LOCALHOST);
         let near_cache = Arc::new(NearCache::new(&config.hot, Clock::start(), &registry));
+        let views = watch::Sender::new(Arc::clone(&view));
         let routings = nodes::start(
-            watch::channel(Arc::clone(&view)).1,
+            views.subscribe(),
             nodes::LocalProcess {
                 caller: caller.clone(),
                 zone: String::new(),
@@ -217,6 +220,7 @@ impl Cluster {
         Self {
             router,
             view,
+            views,
             calls: calls.into(),
             shutdown,
         }

@@ -1,0 +1,55 @@
+//! Tests of the calls that wait for a member when it loses its partitions.
+
+use super::*;
+use crate::rpc::proto::Op;
+use crate::topology::place;
+use crate::trace::Span;
+
+#[tokio::test]
+async fn reads_leave_a_former_owner_but_invalidations_wait_for_it() {
+    for status in [MemberStatus::Up, MemberStatus::Down] {
+        let cluster = Cluster::start(&[]).await;
+        let mut lookups = Lookups::new(&cluster.router);
+        let keys = [0, 1].map(|node| cluster.keys_owned_by(node).next().unwrap());
+        cluster.read(&mut lookups, (0..).zip(keys.clone()), TIMEOUT);
+        let (router, group, key) = (
+            cluster.router.clone(),
+            Arc::clone(cluster.group(0)),
+            keys[0].clone(),
+        );
+        let delete = tokio::spawn(async move {
+            let span = Span::default();
+            let context = (Instant::now() + TIMEOUT, &span);
+            router.invalidate(Op::Delete, &group, key, context).await
+        });
+        let first_calls = cluster.received(&mut lookups, 3).await;
+
+        let (mut members, epoch) = (cluster.view.members().to_vec(), Epoch(2));
+        members[0].status = MemberStatus::Down;
+        let table = place(&members, None, epoch);
+        members[0].status = status;
+        let groups = cluster.view.cache_groups().map(|it| CacheGroup::clone(it));
+        let view = View::build(
+            cluster.view.cluster(),
+            epoch,
+            members,
+            &table,
+            groups.collect(),
+        );
+        cluster.views.send_replace(Arc::new(view.unwrap()));
+
+        let retries = cluster.received(&mut lookups, 1).await;
+        first_calls
+            .iter()
+            .chain(&retries)
+            .for_each(ReceivedCall::serve);
+        assert_eq!(
+            results(&mut lookups, 2).await,
+            [
+                served(0, Role::Standby, &keys[0]),
+                served(1, Role::Owner, &keys[1])
+            ]
+        );
+        assert_eq!(delete.await.unwrap().unwrap().role, Role::Owner);
+    }
+}
