@@ -220,7 +220,7 @@ pub(super) fn start(
     let first = manager.routings(&Arc::clone(&views.borrow_and_update()));
     let mut owners = Owners::of(&first[0].view);
     let (senders, routings): (Vec<_>, Vec<_>) = first.into_iter().map(watch::channel).unzip();
-    let spawner = shutdown.clone();
+    let (spawner, current) = (shutdown.clone(), Routings(routings.clone()));
     spawner.spawn_critical("topology view watcher", async move {
         loop {
             tokio::select! {
@@ -231,9 +231,8 @@ pub(super) fn start(
                 () = shutdown.begun() => return,
             }
             let view = Arc::clone(&views.borrow_and_update());
-            let routings = manager.routings(&view);
-            owners.update(&view, &routings, &shutdown);
-            for (sender, routing) in senders.iter().zip(routings) {
+            owners.update(&view, &current, &shutdown);
+            for (sender, routing) in senders.iter().zip(manager.routings(&view)) {
                 sender.send_replace(routing);
             }
         }

@@ -417,7 +417,7 @@ impl Router {
             let epoch = match result {
                 None => return Err(RouteError::Deadline),
                 Some(Err(CallError::Unreachable | CallError::Lost)) => {
-                    failover.mark_lost((member, role));
+                    failover.mark_lost(self, (member, role));
                     continue;
                 }
                 Some(Err(CallError::Overloaded(full))) => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Routing;
+use super::{Routing, Routings};
 use crate::ids::NodeId;
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberStatus;
@@ -30,31 +30,35 @@ impl Owners {
         Self(owners)
     }
 
-    /// Takes a new view, and each core's routing for it.
-    pub(super) fn update(&mut self, view: &View, routings: &[Arc<Routing>], shutdown: &Shutdown) {
+    /// Takes a new view.
+    pub(super) fn update(&mut self, view: &View, routings: &Routings, shutdown: &Shutdown) {
         let previous = std::mem::replace(self, Self::of(view));
-        let former = previous.0.difference(&self.0);
-        for member in former.filter_map(|id| view.index_of(*id)) {
-            // It completes its loads, which the new owners would have to repeat.
-            if view.at(member).status == MemberStatus::Leaving {
-                continue;
-            }
-            let (routings, owners, stop) = (routings.to_vec(), self.0.clone(), shutdown.clone());
+        for &former in previous.0.difference(&self.0) {
+            let (routings, stop) = (routings.clone(), shutdown.clone());
             shutdown.spawn(async move {
                 tokio::select! {
                     () = sleep(GRACE) => {}
                     () = stop.begun() => return,
                 }
-                for routing in routings {
-                    // A slow response is better than none.
-                    if routing
-                        .reachable_members()
-                        .any(|it| owners.contains(&it.id))
-                    {
-                        routing.pipelines[member.get()].abandon_reads();
-                    }
+                for receiver in routings.all() {
+                    let routing = Arc::clone(&receiver.borrow());
+                    abandon_reads(&routing, former);
                 }
             });
         }
+    }
+}
+
+/// A leaving member keeps its reads, because it is healthy and the new owners would repeat its loads.
+fn abandon_reads(routing: &Routing, former: NodeId) {
+    let Owners(owners) = Owners::of(&routing.view);
+    if let Some(member) = routing.view.index_of(former)
+        && routing.view.at(member).status != MemberStatus::Leaving
+        && !owners.contains(&former)
+        && routing
+            .reachable_members()
+            .any(|it| owners.contains(&it.id))
+    {
+        routing.pipelines[member.get()].abandon_reads();
     }
 }

@@ -42,8 +42,16 @@ impl Failover {
         next(&self.routing, hash, &self.tried, &self.lost)
     }
 
-    /// Records that a member became unreachable.
-    pub(super) fn mark_lost(&mut self, candidate: Candidate) {
+    /// Records that a member became unreachable. If it has only lost its partitions, starts over with the newer view.
+    pub(super) fn mark_lost(&mut self, router: &Router, candidate: Candidate) {
+        if self.routing.reachable(candidate.0).is_some()
+            && let current = router.routing()
+            && current.view.epoch() > self.routing.view.epoch()
+            && current.view.cluster() == self.routing.view.cluster()
+        {
+            *self = Self::new(current);
+            return;
+        }
         self.tried.push(candidate);
         self.lost.push(candidate.0);
     }

@@ -63,7 +63,7 @@ pub(super) async fn finish(
     let mut failover = Failover::new(Arc::clone(&params.routing));
     match cause {
         FallbackCause::Unsent => {}
-        FallbackCause::Lost { owner } => failover.mark_lost((owner, Role::Owner)),
+        FallbackCause::Lost { owner } => failover.mark_lost(router, (owner, Role::Owner)),
         FallbackCause::NotOwner { owner, epoch } => {
             let candidate = (owner, Role::Owner);
             failover

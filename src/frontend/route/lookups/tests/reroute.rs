@@ -39,6 +39,7 @@ async fn reads_leave_a_former_owner_but_invalidations_wait_for_it() {
         cluster.views.send_replace(Arc::new(view.unwrap()));
 
         let retries = cluster.received(&mut lookups, 1).await;
+        assert_eq!((&retries[0].key, retries[0].call.epoch), (&keys[0], 2));
         first_calls
             .iter()
             .chain(&retries)
@@ -46,7 +47,7 @@ async fn reads_leave_a_former_owner_but_invalidations_wait_for_it() {
         assert_eq!(
             results(&mut lookups, 2).await,
             [
-                served(0, Role::Standby, &keys[0]),
+                served(0, Role::Owner, &keys[0]),
                 served(1, Role::Owner, &keys[1])
             ]
         );
