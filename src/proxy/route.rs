@@ -93,7 +93,7 @@ pub(super) struct Route {
     trials: u32,
     reads_since_trial: u32,
     remaining_trial_lookups: u32,
-    /// Whether the trial is expected to lose. It then lasts only while its hits are faster than an execution.
+    /// Whether the trial is expected to lose. A fast hit then extends it, and a very slow one ends it.
     is_unlikely_trial: bool,
     /// When the skip of each declined set of arguments ends, and its doublings.
     declined: HashMap<u64, (Duration, u32)>,
@@ -178,8 +178,10 @@ impl Route {
 
     pub(super) fn record_hit_time(&mut self, time: Duration) {
         self.hits.add(time);
-        if self.is_unlikely_trial {
-            self.remaining_trial_lookups = TRIAL_LOOKUPS * u32::from(time < self.execution_time());
+        if self.is_unlikely_trial && time < self.execution_time() {
+            self.remaining_trial_lookups = TRIAL_LOOKUPS;
+        } else if self.is_unlikely_trial && time >= self.execution_time() * MAX_TRIAL_RATIO {
+            self.remaining_trial_lookups = 0;
         }
     }
 
@@ -287,7 +289,13 @@ mod tests {
                     if !pays {
                         route.record_execution(4 * MS);
                     } else if consecutive > misses {
-                        let time = MS * if slow_reads.contains(index) { 200 } else { 1 };
+                        let usual = if consecutive == 1 { 5 } else { 1 };
+                        let time = MS
+                            * if slow_reads.contains(index) {
+                                200
+                            } else {
+                                usual
+                            };
                         route.record_hit_time(time);
                         all_hits.add(time);
                     }
