@@ -181,13 +181,14 @@ class Gcache {
   /**
    * Null if no statement matches or gcache fails, and empty if the results must not be stored.
    * @param {Statement} statement
+   * @param {boolean} mayAsk
    * @returns {Promise<import("./recipes.cjs").Recipe | null>}
    */
-  async recipe(statement) {
+  async recipe(statement, mayAsk) {
     const [key, askedAt] = [digest(statement.text), performance.now()];
     const known = this.#recipes.get(key);
     const lifetimeMs = this.store.statements.has(known?.recipe.statement ?? "") ? MAX_AGE_MS : RETRY_MS;
-    if (known && askedAt < known.askedAt + lifetimeMs) return known.recipe;
+    if (!mayAsk || (known && askedAt < known.askedAt + lifetimeMs)) return known?.recipe ?? {};
     try {
       const reply = await this.#pool.send(["GCACHE.RECIPE", ...this.#command(statement).slice(1)]);
       if (typeof reply !== "string") return null;

@@ -181,8 +181,8 @@ class Interceptor {
    */
   #run(call) {
     if (call.readText || call.effect === Effect.READ) counts.uncached++;
-    // gcache has proved that an admitted read cannot write, and could have loaded it. So it does not end the sync.
-    if (call.read?.stamp) call.effect = Effect.NONE;
+    // An admitted read commits nothing, so it does not end the sync.
+    if (call.read?.isAdmitted) call.effect = Effect.NONE;
     if (call.effect) this.#session.budget.recordDatabase(Boolean(call.read?.isDiverted), call.effect >= Effect.WRITE);
     this.#wire.copied = call.read?.stamp && this.#session.mayFill ? [] : null;
     call.sent = mark();

@@ -20,8 +20,11 @@ class Read {
   stamp = null;
   /** @type {import("./store.cjs").Entry | null} */
   stored = null;
-  /** Whether it is routed by its measured times, because it shares no sync, and whether they chose the database. */
+  /** Whether it is routed by its measured times, because it shares no sync. */
   isTimed = false;
+  /** Whether the sync lists its statement. gcache has then proved that the read cannot write. */
+  isAdmitted = false;
+  /** Whether it goes to the database, although it could have shared a sync. */
   isDiverted = false;
   hasOlderSync = false;
   #storeKey = "";
@@ -64,8 +67,11 @@ class Read {
     this.#shouldStore = Boolean(this.#storeKey) && route.shouldStore();
     this.#giveUpAt = now + timeoutMs - 2 * gcache.options.timeoutMs;
     this.#skip = gcache.isServing && !this.stored ? route.skips(key, now) : "";
-    const fills = this.#skip === "declined" && this.#session.mayFill && this.#shouldStore;
-    if (this.#skip && !fills) return this.#bypass(this.#skip);
+    const usesSync = this.#storeKey && (this.hasOlderSync || (this.#session.mayFill && this.#shouldStore));
+    if (this.#skip && !(this.#skip === "declined" && usesSync)) {
+      this.isDiverted = this.#skip === "declined" && gcache.store.limit > 0;
+      return this.#bypass(this.#skip);
+    }
     return isShared || this.#prefersCache();
   }
 
@@ -96,7 +102,7 @@ class Read {
     if (performance.now() > this.#giveUpAt) return this.#bypass("unavailable");
     statement.zone = session.zone;
     if (!gcache.session()?.accepts(statement)) return this.#bypass(gcache.session() ? "arguments" : "unavailable");
-    if (this.#shouldStore && !(await this.#takeStamp())) return null;
+    if (this.#storeKey && !this.isTimed && !(await this.#applyRecipe())) return null;
     // gcache declines the statements whose results other processes have rarely loaded.
     if (this.#skip) return this.#bypass(this.#skip);
     const answer = await this.#query(this.isTimed ? "now" : gcache.store.cursor.position);
@@ -108,7 +114,7 @@ class Read {
   /** A hit without a sync needs a barrier of its own, which costs more than a cheap statement. */
   #prefersCache() {
     const { route, key } = this;
-    [this.isTimed, this.stored, this.#shouldStore] = [true, null, false];
+    [this.isTimed, this.stored] = [true, null];
     this.isDiverted = this.#gcache.isServing && !route.slow.has(key) && !route.cost.prefersCache();
     return !this.isDiverted || this.#bypass(route.cause || "direct");
   }
@@ -120,14 +126,17 @@ class Read {
     this.stored = this.#gcache.stored(this.#storeKey);
   }
 
-  /** Returns whether gcache may have the statement. */
-  async #takeStamp() {
-    const recipe = await this.#gcache.recipe(this.statement);
+  /** Sets `isAdmitted` and the stamp. Returns whether gcache may have the statement. */
+  async #applyRecipe() {
+    // With inlined values, each read would need a request.
+    const recipe = await this.#gcache.recipe(this.statement, this.#shouldStore);
     if (!recipe) {
       this.outcome = this.#gcache.isDown() ? "unavailable" : "unmatched";
       this.route.recordAdvice(this.key, "arguments", this.outcome);
       return false;
     }
+    this.isAdmitted = this.#gcache.store.statements.has(recipe.statement ?? "");
+    if (!this.#shouldStore) return true;
     this.route.recordFill(Boolean(this.#skip) && !this.hasOlderSync);
     const tags = tagsOf(recipe, this.statement.values);
     this.stamp = tags && this.#gcache.store.stamp(recipe.statement ?? "", tags);

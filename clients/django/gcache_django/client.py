@@ -182,11 +182,12 @@ class Client:
         session = self._session
         return self.store.get(key, session.ttl) if session and key is not None else None
 
-    def recipe(self, statement: Statement) -> dict[str, Any] | None:
+    def recipe(self, statement: Statement, may_ask: bool) -> dict[str, Any] | None:
         """None if no statement matches or gcache fails, and empty if the results must not be stored."""
         key, now = digest(statement.text), time.monotonic()
         recipe, asked_at = self._recipes.get(key, ({}, -math.inf))
-        if now < asked_at + (MAX_AGE_SECONDS if recipe.get("statement") in self.store.cursor.statements else 1):
+        lifetime = MAX_AGE_SECONDS if recipe.get("statement") in self.store.cursor.statements else RETRY_SECONDS
+        if not may_ask or now < asked_at + lifetime:
             return recipe
         try:
             if not (reply := self._pool.send(("GCACHE.RECIPE", self.options.group, statement.text, *_tail(statement)))):

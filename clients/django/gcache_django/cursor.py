@@ -105,8 +105,8 @@ class CachingCursor(psycopg.Cursor[Any]):
         if call.answer and mode == "serve":
             usage.add(call.sql, call.answer.outcome, 0 if call.answer.is_hit else call.answer.database_seconds)
             return self
-        # gcache has proved that an admitted read cannot write, and could have loaded it. So it does not end the sync.
-        if call.answer or (call.read and call.read.stamp):
+        # An admitted read commits nothing, so it does not end the sync.
+        if call.answer or (call.read and call.read.admission):
             call.effect = Effect.NONE
         session.running, started_at = call.effect, time.monotonic()
         try:
@@ -151,7 +151,7 @@ class CachingCursor(psycopg.Cursor[Any]):
 
     def _run_prepared(self, call: Call) -> bool:
         """Not if the statement has comments, which the database must receive, or if psycopg may prepare it."""
-        if not (call.read and call.read.stamp and call.text is call.query):
+        if not (call.read and call.read.admission and call.text is call.query):
             return False
         if self._conn.prepare_threshold is not None and not isinstance(self, psycopg.ClientCursor):
             return False

@@ -30,12 +30,15 @@ class Read:
     # Identifies the text, the arguments and the time zone exactly. None if the read has no entry.
     store_key: Hashable = None
     should_store: bool = False
+    # The ID of its statement, if the sync lists that. gcache has then proved that the read cannot write.
+    admission: str = ""
     # Set if the result is to be stored.
     stamp: Stamp | None = None
     # For the report, unless there is an answer.
     outcome: str = "arguments"
-    # Whether it was routed by its measured times, because it shares no sync, and whether they chose the database.
+    # Whether it was routed by its measured times, because it shares no sync.
     is_timed: bool = False
+    # Whether it goes to the database, although it could have shared a sync.
     is_diverted: bool = False
     has_older_sync: bool = False
     # Whether the session needs no preparation.
@@ -61,7 +64,9 @@ class Read:
         stored = client.stored(self.store_key)
         self.should_store = self.store_key is not None and self.route.should_store()
         skip = self.route.skips(self.key, now) if client.is_serving and not stored else ""
-        if skip and not (skip == "declined" and session.may_fill and self.should_store):
+        uses_sync = self.store_key is not None and (self.has_older_sync or (session.may_fill and self.should_store))
+        if skip and not (skip == "declined" and uses_sync):
+            self.is_diverted = skip == "declined" and client.store.limit > 0
             return self._bypass(skip)
         if is_shared:
             return self._look_up_in_scope(stored, skip)
@@ -97,7 +102,7 @@ class Read:
             self.route.record_store_hit(stored.size)
             self.budget.record_answer()
             return Answer(stored, is_hit=True)
-        if not (statement := self._bind()) or (self.should_store and not self._take_stamp(statement, skip)):
+        if not (statement := self._bind()) or (self.store_key is not None and not self._apply_recipe(statement, skip)):
             return None
         # gcache declines the statements whose results other processes have rarely loaded.
         answer = self._bypass(skip) if skip else self._query(statement, client.store.cursor.position)
@@ -105,18 +110,21 @@ class Read:
             self.budget.record_answer()
         return answer
 
-    def _take_stamp(self, statement: Statement, skip: str) -> bool:
-        """Returns whether gcache may have the statement."""
+    def _apply_recipe(self, statement: Statement, skip: str) -> bool:
+        """Sets the admission and the stamp. Returns whether gcache may have the statement."""
         client = self.session.client
-        if (recipe := client.recipe(statement)) is None:
+        # With inlined values, each read would need a request.
+        if (recipe := client.recipe(statement, may_ask=self.should_store)) is None:
             self.outcome = "unavailable" if client.is_down() else "unmatched"
             self.route.record_advice(self.key, "arguments", self.outcome)
             return False
-        self.route.record_fill(has_own_sync=bool(skip) and not self.has_older_sync)
-        if recipe and (tags := recipes.tags_of(recipe, statement.arguments)) is not None:
-            self.stamp = client.store.stamp(
-                recipe["statement"], tags, len(statement.arguments), statement.argument_bytes
-            )
+        if recipe.get("statement") in client.store.cursor.statements:
+            self.admission = recipe["statement"]
+        if self.should_store:
+            self.route.record_fill(has_own_sync=bool(skip) and not self.has_older_sync)
+            if self.admission and (tags := recipes.tags_of(recipe, statement.arguments)) is not None:
+                size = len(statement.arguments), statement.argument_bytes
+                self.stamp = client.store.stamp(self.admission, tags, *size)
         return True
 
     def _bypass(self, outcome: str) -> Answer | None:
@@ -155,11 +163,11 @@ class Read:
     def run_prepared(self) -> Any:
         """libpq's result, if a miss of the store has run as a prepared statement."""
         session, plans, sent_at = self.session, self.route.plans, time.monotonic()
-        if not (self.stamp and session.may_fill and session.client.is_serving and (statement := self.bind())):
+        if not (self.admission and session.may_fill and session.client.is_serving and (statement := self.bind())):
             return None
         if session.timeouts.statement < MIN_STATEMENT_TIMEOUT or self.key in self.route.slow:
             return None
-        key = self.stamp.statement, digest(statement.text), self.zone
+        key = self.admission, digest(statement.text), self.zone
         if not (session.prepared.is_due(key, statement) and plans.should_prepare(sent_at)):
             return None
         self.is_prepared, cancelled = True, Cancellation()

@@ -1,12 +1,15 @@
 """Reads that gcache declines, or that are not worth asking for."""
 
+import itertools
 import time
 
 from testkit import until
 
 from .scenarios import (
+    COUNTED,
     NAME,
     PADDED,
+    UNLISTED,
     cost_of_hits,
     database_statements,
     declining,
@@ -16,12 +19,63 @@ from .scenarios import (
     served,
     with_fast_load,
 )
+from .store import commands, decline_all, stored
 
 
 def lookups(app, count, *statements):
     app.relay.afters.clear()
     app.call("scoped", "repeat", count, *statements)
     return len(app.relay.afters)
+
+
+def unique_reads(app):
+    """Reads of a statement that gcache declines, and whose results the hook has stopped storing."""
+    decline_all(app)
+    reads = ([COUNTED, key] for key in itertools.count(1000))
+    for read in itertools.islice(reads, 300):
+        app.sql(*read)
+    return reads
+
+
+def has_hits(app, statements, hits, max_syncs):
+    """In Node.js, the test application's own promises can end the first sync."""
+    before = len(app.relay.syncs), app.count("store_hits")
+    app.call("scoped", "repeat", 1, *statements)
+    return len(app.relay.syncs) - before[0] <= max_syncs and app.count("store_hits") - before[1] >= hits
+
+
+@scenario()
+def a_declined_read_that_is_not_stored_does_not_end_the_sync(app):
+    stored(app, NAME, 1)
+    reads = unique_reads(app)
+
+    def page():
+        return [it for _ in range(10) for it in ([NAME, 1], next(reads))]
+
+    until("all hits share a sync", lambda: has_hits(app, page(), hits=10, max_syncs=2), 30)
+
+
+@scenario()
+def a_request_without_credit_syncs_again_among_declined_reads(app):
+    stored(app, NAME, 1)
+    reads = unique_reads(app)
+
+    def page():
+        return [[NAME, 1], [UNLISTED]] * 3 + [it for _ in range(20) for it in ([NAME, 1], next(reads))]
+
+    until("the later reads hit", lambda: has_hits(app, page(), hits=15, max_syncs=3), 30)
+
+
+@scenario()
+def new_texts_that_are_not_stored_request_no_recipe(app):
+    stored(app, NAME, 1)
+    decline_all(app)
+    for key in range(1000, 1300):
+        app.sql(COUNTED % key)
+    names = commands(app)
+    for key in range(2000, 2032):
+        app.call("scoped", "repeat", 1, [NAME, 1], [NAME, 1], [COUNTED % key])
+    assert names.count("GCACHE.RECIPE") < 8, names
 
 
 @scenario(store_bytes=0)

@@ -6,8 +6,9 @@ import threading
 
 from testkit import until
 
+from .declines import unique_reads
 from .scenarios import DISTANCE, DIVIDE, GATED, LARGE, NAME, OPTIONAL, PARTS, scenario, served
-from .store import decline_all
+from .store import decline_all, stored
 
 COUNT = "SELECT count(*) FROM pg_prepared_statements"
 KEYS = itertools.count(10)
@@ -49,6 +50,18 @@ class Connection:
 
     def prepare(self, text):
         self.until_prepared(lambda: self.miss(text, next(KEYS)))
+
+
+@scenario(only="django")
+def a_miss_is_prepared_even_if_it_is_not_stored(app):
+    connection, reads = Connection(app), unique_reads(app)
+
+    def read_twice():
+        with app.scope():
+            stored(app, NAME, 1)
+            return None, all(app.sql(*next(reads)) == [] and connection.was_prepared() for _ in range(2))
+
+    connection.until_prepared(read_twice)
 
 
 @scenario(only="django")
