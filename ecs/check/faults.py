@@ -30,7 +30,7 @@ RESULTS = ECS.parent / "bench/results/ecs/faults.md"
 # The database's CPU is averaged over this many seconds.
 WINDOW = 5
 # In seconds: a baseline, the time that the cache has to warm up, and how long a fault is observed after its last step.
-BASELINE, WARM_UP, OBSERVED = 20, 30, 40
+BASELINE, WARM_UP, OBSERVED = 20, 90, 40
 # The greatest load, as a multiple of the uncached one.
 MAX_LOAD = 1.3
 # This share of the saving must be back after this many seconds.
