@@ -14,7 +14,7 @@ use crate::security::Stream;
 /// Delay between connection attempts to a host's addresses, as RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// A short timeout still covers this many attempts.
+/// The delay is at most this fraction of the timeout, so that all concurrent attempts start in time.
 const ATTEMPTS_PER_TIMEOUT: u32 = 8;
 
 /// Connects to a node, with mTLS if `from` enables it. In `migrate` mode, falls back to plaintext if the node does not

@@ -13,7 +13,7 @@ pub enum CallError {
     /// The node cannot be reached. Nothing was sent.
     #[error("the node is unreachable")]
     Unreachable,
-    /// The node stopped responding while the call was pending. The call may have been executed.
+    /// The node stopped responding, or lost its partitions, while the call was pending. The call may have been executed.
     #[error("the node stopped responding")]
     Lost,
     /// `pipeline.max_in_flight` or `max_in_flight_per_group` was reached. Nothing was sent.
