@@ -72,7 +72,7 @@ def new_texts_that_are_not_stored_request_no_recipe(app):
     decline_all(app)
     for key in range(1000, 1300):
         app.sql(COUNTED % key)
-    names = commands(app)
+    names = commands(app, app.relay.tamper)
     for key in range(2000, 2032):
         app.call("scoped", "repeat", 1, [NAME, 1], [NAME, 1], [COUNTED % key])
     assert names.count("GCACHE.RECIPE") < 8, names

@@ -48,10 +48,16 @@ def restock(app, part):
     return stock
 
 
-def commands(app):
+def commands(app, tamper=None):
     """Collects the names of the commands that the hook sends, except its periodic ones."""
     names, periodic = [], (b"GCACHE.SESSION", b"GCACHE.REPORT")
-    app.relay.tamper = lambda command, reply: (command[0] in periodic or names.append(command[0].decode()), reply)[1]
+
+    def collect(command, reply):
+        if command[0] not in periodic:
+            names.append(command[0].decode())
+        return tamper(command, reply) if tamper else reply
+
+    app.relay.tamper = collect
     return names
 
 
