@@ -83,15 +83,25 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
     }
 
 
-def table(results: dict[str, Result]) -> str:
-    columns = {
-        side.title: column(name, results) for name, side in SIDES.items() if name in results.keys() - {"ceiling"}
-    }
-    if not columns:
+def summarize(cells: list[str]) -> str:
+    """One cell of several runs: the sum of a check's counts, or the median and the range of a figure."""
+    if " of " in cells[0]:
+        counts = [map(int, it.split(" of ")) for it in cells]
+        return " of ".join(str(sum(it)) for it in zip(*counts, strict=True))
+    ordered = sorted(filter(None, cells), key=lambda it: float(it.rstrip("%×")))
+    if len(set(ordered)) <= 1:
+        return "".join(set(ordered))
+    return f"{ordered[len(ordered) // 2]} ({ordered[0]} to {ordered[-1]})"
+
+
+def table(runs: list[dict[str, Result]]) -> str:
+    names = [name for name in SIDES if name in runs[0].keys() - {"ceiling"}]
+    if not names:
         return ""
-    rows = [["Per request", *columns], ["---", *["--:"] * len(columns)]]
-    for row in next(iter(columns.values())):
-        if any(cells := [cells[row] for cells in columns.values()]):
+    columns = [[column(name, results) for results in runs] for name in names]
+    rows = [["Per request", *(SIDES[name].title for name in names)], ["---", *["--:"] * len(names)]]
+    for row in columns[0][0]:
+        if any(cells := [summarize([run[row] for run in side]) for side in columns]):
             rows.append([row, *cells])
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
@@ -112,27 +122,27 @@ other statements {share["other"]:.0%}, and work outside statements {max(0, 1 - s
 """
 
 
-def describe(dataset: Path, options: Options, results: dict[str, Result]) -> str:
+def describe(dataset: Path, options: Options, runs: list[dict[str, Result]]) -> str:
+    results = runs[0]
+    first = next(iter(results.values()))
     clients = "One client" if options.clients == 1 else f"{options.clients} clients"
     if options.workers and options.workers > 1:
         restarts = f" that restart every {options.restart} requests" if options.restart else ""
         clients += f", with {options.workers} Django workers{restarts},"
     conditions = f"""\
 {(dataset / "summary.txt").read_text()}
-{clients} sent {options.requests:,} measured requests, after {options.warmup:,} to warm up.
-The seed is {options.seed}. {describe_warmup(next(iter(results.values())))}
+{clients} sent {options.requests:,} measured requests, after {first.warmup:,} to warm up.
+The seed is {options.seed}. {describe_warmup(first)}
 """
-    parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(results)]
+    if len(runs) > 1:
+        conditions += f"The table has the median and the range of {len(runs)} runs, and the sum of their checks.\n"
+    parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(runs)]
     return "\n".join(filter(None, parts))
 
 
-def report(application: Application, options: Options) -> tuple[str, bool]:
-    """Returns the results, and whether every response was correct."""
-    dataset, results = datasets.prepare(application), dict[str, Result]()
-    omitted = [] if application.supports_cachalot else ["cachalot", "psycopg2"]
-    names = [name for name in SIDES if name in options.sides and name not in omitted]
-    if not names:
-        return "None of the chosen sides applies.\n", True
+def measure(application: Application, dataset: Path, names: list[str], options: Options) -> dict[str, Result]:
+    """One run, with new processes and databases."""
+    results: dict[str, Result] = {}
     bindings = {SIDES[name].is_prepared for name in names if SIDES[name].needs_recording}
     recordings = {is_prepared: record(application, dataset, options, is_prepared) for is_prepared in bindings}
     with ExitStack() as stack:
@@ -156,6 +166,19 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
                 next(side)
         for side in running:
             next(side, None)
-    text = describe(dataset, options, results)
-    (options.details / application.name / "report.md").write_text(text)
-    return text, not any(result.wrong.total() for name, result in results.items() if name != "pgpool")
+    return results
+
+
+def report(application: Application, options: Options) -> tuple[str, bool]:
+    """Returns the results, and whether every response was correct."""
+    dataset, runs = datasets.prepare(application), list[dict[str, Result]]()
+    omitted = [] if application.supports_cachalot else ["cachalot", "psycopg2"]
+    names = [name for name in SIDES if name in options.sides and name not in omitted]
+    if not names:
+        return "None of the chosen sides applies.\n", True
+    for _ in range(options.runs):
+        runs.append(measure(application, dataset, names, options))
+        options = replace(options, warmup=next(iter(runs[0].values())).warmup)
+        text = describe(dataset, options, runs)
+        (options.details / application.name / "report.md").write_text(text)
+    return text, not any(it.wrong.total() for results in runs for name, it in results.items() if name != "pgpool")

@@ -68,6 +68,7 @@ class Options:
     gcache: Path
     parts: list[str]
     sides: list[str]
+    runs: int
     requests: int
     warmup: int | None
     max_warmup: int
@@ -98,6 +99,7 @@ def parse(default_parts: list[str]) -> Options:
     add("gcache", type=Path, help="gcache executable")
     add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} ({', '.join(default_parts)})")
     add("--sides", default=DEFAULT_SIDES, help=f"comma-separated sides of {', '.join(SIDES)} (%(default)s)")
+    add("--runs", type=int, default=1, help="odd number of runs of each application, for a median (%(default)s)")
     add("--requests", type=int, default=1000, help="measured requests per side (%(default)s)")
     add("--warmup", type=int, help="requests before the measurement (until the hit ratio is steady)")
     add("--max-warmup", type=int, default=4000, help="limit of a warm-up without --warmup (%(default)s)")
@@ -138,6 +140,8 @@ def parse(default_parts: list[str]) -> Options:
         parser.error("--requests must be at least 2, and --warmup, --max-warmup and --checks at least 0")
     if min(options.record, options.clients, options.memory) < 1 or (options.rate is not None and options.rate <= 0):
         parser.error("--record, --clients, --memory and --rate must be positive")
+    if options.runs < 1 or options.runs % 2 == 0:
+        parser.error("--runs must be positive and odd")
     if options.workers is not None and (options.workers < 1 or options.clients > 1):
         parser.error("--workers must be positive, and needs --clients 1")
     if options.restart is not None and (options.restart < 1 or not options.workers):
