@@ -16,7 +16,7 @@ SIDES = {
 }
 
 WIDTH, MARGIN, TOP, ROW_HEIGHT = 720, 16, 44, 20
-LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT = 156, 324, 320, 16
+LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT = 156, 316, 250, 16
 
 # The chart has its own background, so it is legible whatever the theme of the page around it.
 STYLE = """\
@@ -37,14 +37,13 @@ def text(x: float, y: int, content: str, style: str = "label") -> str:
     return f'<text class="{style}" x="{x:.0f}" y="{y}">{content}</text>'
 
 
-def shares(section: str) -> dict[str, float]:
-    """Each side's CPU, relative to the run without a cache in the first table that has that side."""
-    result: dict[str, float] = {}
+def shares(section: str) -> dict[str, list[float]]:
+    """Each side's CPU relative to no cache, from the first table that has it: the median, and any range."""
+    result: dict[str, list[float]] = {}
     for table in section.split("\n\n"):
         if table.startswith("| Per request |"):
-            times = [float(it) for it in cells("PostgreSQL CPU, ms", table)]
-            sides = zip(cells("Per request", table), times, strict=True)
-            result = {side: ms / times[0] for side, ms in sides} | result
+            for side, cell in zip(cells("Per request", table), cells("Saved", table), strict=True):
+                result.setdefault(side, [1 - int(it) / 100 for it in re.findall(r"-?\d+", cell)] or [1])
     return result
 
 
@@ -53,9 +52,10 @@ def draw_application(section: str, y: int) -> list[str]:
     measured = shares(section)
     rows: list[str] = []
     for side in filter(measured.__contains__, SIDES):
-        (label, style), width, top = SIDES[side], BAR_WIDTH * measured[side], y + len(rows) * ROW_HEIGHT
+        (label, style), (share, *ends), top = SIDES[side], measured[side], y + len(rows) * ROW_HEIGHT
+        width, figure = BAR_WIDTH * share, f"{share:.0%}" + (f" ({min(ends):.0%} to {max(ends):.0%})" if ends else "")
         bar = f'<rect class="{style}" x="{BAR_X}" y="{top}" width="{width:.1f}" height="{BAR_HEIGHT}"/>'
-        rows.append(text(LABEL_X, top + 13, label) + bar + text(BAR_X + width + 6, top + 13, f"{measured[side]:.0%}"))
+        rows.append(text(LABEL_X, top + 13, label) + bar + text(BAR_X + width + 6, top + 13, figure))
     return rows
 
 
@@ -71,7 +71,7 @@ def draw(report: str) -> str:
         "gcache serve has a learning group, a TTL of 8 h and one client. The alternatives have four clients.",
         "5% of the requests write, beside a background writer.",
         "All processes share one machine, without TLS or fsync. Shorter is better.",
-        "Each bar is from a single run, and relative to no cache in that run.",
+        "Each bar is relative to no cache in the same run. A range is that of three runs, whose median is drawn.",
     ]
     parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
     height = y + 4 + MARGIN * len(notes)
