@@ -147,8 +147,7 @@ def measure(application: Application, dataset: Path, names: list[str], options: 
     recordings = {is_prepared: record(application, dataset, options, is_prepared) for is_prepared in bindings}
     with ExitStack() as stack:
         running = []
-        # The first side chooses the length of the warm-up for all.
-        for name in sorted(names, key=lambda name: not SIDES[name].has_gcache):
+        for name in names:
             recording = recordings[SIDES[name].is_prepared] if SIDES[name].needs_recording else None
             running.append(stack.enter_context(closing(sides.run(application, dataset, name, options, recording))))
             results[name] = next(running[-1])
@@ -176,8 +175,12 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
     names = [name for name in SIDES if name in options.sides and name not in omitted]
     if not names:
         return "None of the chosen sides applies.\n", True
+    # The first side of the first run chooses the length of the warm-up for all.
+    names.sort(key=lambda name: not SIDES[name].has_gcache)
     for _ in range(options.runs):
         runs.append(measure(application, dataset, names, options))
+        # The first and the last side are idle for longer between their turns.
+        names.append(names.pop(0))
         options = replace(options, warmup=next(iter(runs[0].values())).warmup)
         text = describe(dataset, options, runs)
         (options.details / application.name / "report.md").write_text(text)
