@@ -15,6 +15,7 @@ from . import (  # noqa: F401
     deployment,
     freshness,
     hosts,
+    memory,
     modes,
     prepared,
     reports,
@@ -43,6 +44,7 @@ def parse_arguments():
     add("names", nargs="*", help="run only the tests whose names match all of these regular expressions")
     add("--operations", type=int, default=1000, help="requests per hook in `transfers` (%(default)s)")
     add("--seed", type=int, default=1, help="seed of `transfers` (%(default)s)")
+    add("--hits", type=int, default=25_000, help="hits per hook in `worker_memory` (%(default)s)")
     add("--quick", action="store_true", help="run fewer combinations of drivers and topologies, as CI does")
     add("--released", action="store_true", help=f"run everything with the hooks of {RELEASE}, to see tests fail")
     return parser.parse_intermixed_args()
@@ -81,6 +83,8 @@ def tests(site, options):
         check = partial(transfers.check, site, language, stack, options.operations, options.seed)
         yield "defaults", f"defaults/{stack}/{language}/transfers", check
         yield "defaults", f"defaults/{stack}/{language}/deployment", partial(deployment.check, site, language, stack)
+        check = partial(memory.check, site, language, stack, options.hits)
+        yield "defaults", f"defaults/{stack}/{language}/worker_memory", check
 
 
 def main():

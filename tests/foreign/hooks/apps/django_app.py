@@ -419,6 +419,19 @@ def store_memory(limit, count, value_chars):
     return size
 
 
+def read_results(text, first, step, requests, results, repeats):
+    """Each request's first result is `step` after that of the one before."""
+    for start in itertools.islice(itertools.count(first, step), requests):
+        scoped("repeat", repeats, *([text, str(it), "é" * (it % 500)] for it in range(start, start + results)))
+
+
+def heap_bytes():
+    """Counts from the first call."""
+    tracemalloc.start()
+    gc.collect()
+    return tracemalloc.get_traced_memory()[0]
+
+
 def finish_reads():
     return [it.result() for it in started]
 

@@ -33,7 +33,7 @@ const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 const reply = (value) => console.log(JSON.stringify(value ?? null));
 const nameOf = async (source, id) => (await source.query(NAME, [id])).rows[0]?.name;
 const withoutScope = AsyncResource.bind((action) => action());
-let notification, otherRequest, started;
+let collect, notification, otherRequest, started;
 
 function handle(method, view) {
   const response = new EventEmitter();
@@ -201,9 +201,6 @@ const calls = {
   // The memory of a store that has been offered `count` results.
   store_memory(limit, count, valueChars) {
     const { Store, storeKey } = require("gcache-pg/store.cjs");
-    require("node:v8").setFlagsFromString("--expose-gc");
-    const collect = require("node:vm").runInNewContext("gc");
-    const used = () => (collect(), collect(), process.memoryUsage().heapUsed + process.memoryUsage().arrayBuffers);
     const fill = () => {
       const store = new Store(limit);
       store.apply({ cursor: "", position: "", epoch: "", tags: null, statements: ["a"] });
@@ -215,9 +212,27 @@ const calls = {
       return store;
     };
     // The first fill compiles the code.
-    const [stores, before] = [[fill()], used()];
+    const [stores, before] = [[fill()], calls.heap_bytes()];
     stores.push(fill());
-    return (used() - before) / (stores.length - 1);
+    return (calls.heap_bytes() - before) / (stores.length - 1);
+  },
+
+  // Each request's first result is `step` after that of the one before.
+  async read_results(text, first, step, requests, results, repeats) {
+    for (let start = first; requests--; start += step) {
+      const numbers = Array.from({ length: results }, (_, index) => start + index);
+      await calls.scoped("repeat", repeats, ...numbers.map((it) => [text, String(it), "é".repeat(it % 500)]));
+    }
+  },
+
+  heap_bytes() {
+    if (!collect) {
+      require("node:v8").setFlagsFromString("--expose-gc");
+      collect = require("node:vm").runInNewContext("gc");
+    }
+    collect();
+    collect();
+    return process.memoryUsage().heapUsed + process.memoryUsage().arrayBuffers;
   },
 
   finish_reads: () => Promise.all(started),
