@@ -24,6 +24,11 @@ FUTILE_RELOADS = 8
 MAX_RELOADS = 10
 # This many cacheable reads in a row suggest that more will follow and share a sync.
 MAX_DIVERTED = 4
+# Binding a miss that is neither stored nor prepared only keeps the sync. A request's allowance of such misses: the
+# first, what an answer adds, and the greatest.
+FIRST_MISSES = 4
+MISSES_PER_ANSWER = 2
+MAX_MISSES = 16
 # A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
 FUTILE_WAIT_SECONDS = 0.05
 LONG_WAIT_SECONDS = 0.25
@@ -81,13 +86,18 @@ class Budget:
     def __init__(self, pause_seconds: float) -> None:
         self._pause_seconds, self._credit, self._diverted = pause_seconds, FIRST_CREDIT, 0
         self.paused_until = self.lagging_until = self._lag_seconds = self._synced_at = 0.0
-        self._long_wait_at, self._has_written = -math.inf, False
+        self._long_wait_at, self._has_written, self._misses = -math.inf, False, FIRST_MISSES
 
     def affords_sync(self, cost: Cost, now: float) -> bool:
         """One for each lifetime of a sync is free."""
-        has_credit = self._credit > 0 or now >= self._synced_at + MAX_AGE_SECONDS
+        has_credit = (self._credit > 0 and self._misses >= 0) or now >= self._synced_at + MAX_AGE_SECONDS
         is_futile = self._has_written and cost.reloads >= FUTILE_RELOADS
         return (has_credit and not is_futile) or self._diverted >= MAX_DIVERTED
+
+    def affords_miss(self) -> bool:
+        """Called once for each miss that is neither stored nor prepared."""
+        self._misses = max(self._misses - 1, -MISSES_PER_ANSWER)
+        return self._misses >= 0
 
     def record_sync(self, sent_at: float, now: float) -> None:
         """The change stream can be slow without ever timing out."""
@@ -99,6 +109,7 @@ class Budget:
 
     def record_answer(self) -> None:
         self._credit = min(self._credit + 1, MAX_CREDIT)
+        self._misses = min(self._misses + MISSES_PER_ANSWER, MAX_MISSES)
 
     def record_database(self, is_diverted: bool, may_write: bool) -> None:
         self._has_written |= may_write

@@ -110,7 +110,7 @@ class CachingCursor(psycopg.Cursor[Any]):
             call.effect = Effect.NONE
         session.running, started_at = call.effect, time.monotonic()
         try:
-            if kwargs or not self._run_prepared(call):
+            if not self._run_prepared(call):
                 super().execute(query, params, **kwargs)
         except psycopg.Error as error:
             # A malformed statement can have values outside its literals.
@@ -150,10 +150,7 @@ class CachingCursor(psycopg.Cursor[Any]):
         return True
 
     def _run_prepared(self, call: Call) -> bool:
-        """Not if the statement has comments, which the database must receive, or if psycopg may prepare it."""
-        if not (call.read and call.read.admission and call.text is call.query):
-            return False
-        if self._conn.prepare_threshold is not None and not isinstance(self, psycopg.ClientCursor):
+        if not (call.read and call.read.admission and call.read.is_preparable):
             return False
         self._begin(call.query, call.params)
         if result := call.read.run_prepared():
@@ -217,7 +214,9 @@ class CachingCursor(psycopg.Cursor[Any]):
         if not route.sql and (statement := bind_once()):
             route.sql = reported(statement.text, session.client.options.record_literals)
         call.sql = route.sql or masked(text)
-        call.read = Read(session, route, key_of(text, call.params), call.budget, zone, bind_once)
+        psycopg_prepares = not isinstance(self, psycopg.ClientCursor) and self._conn.prepare_threshold is not None
+        is_preparable = text is call.query and not (options or psycopg_prepares)
+        call.read = Read(session, route, key_of(text, call.params), call.budget, zone, bind_once, is_preparable)
         call.answer = call.read.look_up(store_key)
         if call.answer and not session.client.is_serving:
             bind_once()

@@ -48,10 +48,13 @@ class PlanCosts:
         self._misses, self._unprepared, self._lost, self._retry_at = 0, math.inf, 0.0, 0.0
         self._executions, self._backoff = 0, FIRST_BACKOFF_SECONDS
 
+    def may_prepare(self, now: float) -> bool:
+        return self._unprepared < MAX_SECONDS and now >= self._retry_at
+
     def should_prepare(self, now: float) -> bool:
         """Called once for each miss."""
         self._misses += 1
-        return self._unprepared < MAX_SECONDS and now >= self._retry_at and self._misses % SAMPLE_INTERVAL != 0
+        return self.may_prepare(now) and self._misses % SAMPLE_INTERVAL != 0
 
     def record_unprepared(self, seconds: float) -> None:
         mean = self._unprepared
@@ -77,8 +80,7 @@ class PreparedStatements:
 
     def is_due(self, key: Hashable, statement: Statement) -> bool:
         """Counts a miss. `key` must change with the schema, because a prepared statement keeps its parameter types."""
-        is_short = len(statement.text) <= MAX_TEXT_CHARS and len(statement.arguments) <= MAX_ARGUMENTS
-        if not (is_short and self._is_enabled and self._is_idle()):
+        if len(statement.text) > MAX_TEXT_CHARS or len(statement.arguments) > MAX_ARGUMENTS:
             return False
         if key in self._names:
             return True
@@ -87,9 +89,9 @@ class PreparedStatements:
         misses = self._misses[key] = self._misses.get(key, 0) + 1
         return misses > UNPREPARED_MISSES
 
-    def _is_idle(self) -> bool:
+    def is_possible(self) -> bool:
         """Inside a transaction, a failure could not be retried."""
-        return self._connection.autocommit and not self._connection.pgconn.transaction_status
+        return self._is_enabled and self._connection.autocommit and not self._connection.pgconn.transaction_status
 
     def run(self, key: Hashable, statement: Statement, is_cancelled: Callable[[], bool]) -> Any:
         """Returns libpq's result, or None if the application's own statement is to run instead.
@@ -102,7 +104,7 @@ class PreparedStatements:
         except psycopg.OperationalError:
             return None
         with self._connection.lock:
-            if not (self._is_idle() and (name := self._names.get(key) or self._prepare(key, statement))):
+            if not (self.is_possible() and (name := self._names.get(key) or self._prepare(key, statement))):
                 return None
             self._names.move_to_end(key)
             # One message is one transaction, with which the setting ends.

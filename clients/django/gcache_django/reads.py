@@ -27,6 +27,8 @@ class Read:
     budget: Budget
     zone: str
     bind: Callable[[], Statement | None]
+    # Not if the statement has comments, which the database must receive, or if psycopg may prepare it.
+    is_preparable: bool
     # Identifies the text, the arguments and the time zone exactly. None if the read has no entry.
     store_key: Hashable = None
     should_store: bool = False
@@ -64,14 +66,20 @@ class Read:
         stored = client.stored(self.store_key)
         self.should_store = self.store_key is not None and self.route.should_store()
         skip = self.route.skips(self.key, now) if client.is_serving and not stored else ""
-        uses_sync = self.store_key is not None and (self.has_older_sync or (session.may_fill and self.should_store))
-        if skip and not (skip == "declined" and uses_sync):
-            self.is_diverted = skip == "declined" and client.store.limit > 0
+        if skip and not (skip == "declined" and client.store.limit and self._uses_sync(now)):
             return self._bypass(skip)
         if is_shared:
             return self._look_up_in_scope(stored, skip)
         self.has_older_sync = False
         return self._look_up_alone()
+
+    def _uses_sync(self, now: float) -> bool:
+        """Decides for a read that gcache would decline."""
+        fills = self.session.may_fill and self.should_store
+        if not (fills or (self.route.plans.may_prepare(now) and self._can_prepare()) or self.budget.affords_miss()):
+            return False
+        self.is_diverted = self.store_key is None or not (self.has_older_sync or fills)
+        return not self.is_diverted
 
     def _look_up_alone(self) -> Answer | None:
         """A hit needs a barrier of its own, which costs more than a cheap statement."""
@@ -160,12 +168,16 @@ class Read:
         session.keep_alive()
         return answer
 
+    def _can_prepare(self) -> bool:
+        session = self.session
+        if not (self.is_preparable and session.may_fill and session.prepared.is_possible()):
+            return False
+        return session.timeouts.statement >= MIN_STATEMENT_TIMEOUT and self.key not in self.route.slow
+
     def run_prepared(self) -> Any:
         """libpq's result, if a miss of the store has run as a prepared statement."""
         session, plans, sent_at = self.session, self.route.plans, time.monotonic()
-        if not (self.admission and session.may_fill and session.client.is_serving and (statement := self.bind())):
-            return None
-        if session.timeouts.statement < MIN_STATEMENT_TIMEOUT or self.key in self.route.slow:
+        if not (self.admission and self._can_prepare() and session.client.is_serving and (statement := self.bind())):
             return None
         key = self.admission, digest(statement.text), self.zone
         if not (session.prepared.is_due(key, statement) and plans.should_prepare(sent_at)):

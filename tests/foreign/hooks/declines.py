@@ -55,6 +55,23 @@ def a_declined_read_that_is_not_stored_does_not_end_the_sync(app):
     until("all hits share a sync", lambda: has_hits(app, page(), hits=10, max_syncs=2), 30)
 
 
+@scenario(only="django")
+def a_request_of_mostly_unprepared_misses_stops_sharing_the_sync(app):
+    """Behind a pooler, a declined read is neither stored nor prepared."""
+    app.connect(url=app.site.pooler_url)
+    stored(app, NAME, 1)
+    reads = unique_reads(app)
+
+    def hits_among(misses):
+        page = [it for _ in range(10) for it in ([NAME, 1], *itertools.islice(reads, misses))]
+        before = app.count("store_hits")
+        app.call("scoped", "repeat", 1, *page)
+        return app.count("store_hits") - before
+
+    # The first result shows that the store is in use, and that the machine is not too busy.
+    until("only the page with few misses keeps its hits", lambda: hits_among(1) == 10 and 0 < hits_among(9) < 5, 30)
+
+
 @scenario()
 def a_request_without_credit_syncs_again_among_declined_reads(app):
     stored(app, NAME, 1)
