@@ -29,6 +29,8 @@ MAX_DIVERTED = 4
 FIRST_MISSES = 4
 MISSES_PER_ANSWER = 2
 MAX_MISSES = 16
+# A statement that exceeds the allowance begins no sync for this long, because the next request is probably alike.
+FUTILE_SECONDS = 1
 # A request pauses after one futile wait that any statement might meet, as for a lagging stream, or two long ones.
 FUTILE_WAIT_SECONDS = 0.05
 LONG_WAIT_SECONDS = 0.25
@@ -49,7 +51,7 @@ class Cost:
 
     def __init__(self) -> None:
         self._reads, self._database_seconds, self.was_fast = 0.0, math.inf, False
-        self.reloads = 0
+        self.reloads, self.futile_until = 0, 0.0
 
     def record_outcome(self, outcome: str) -> None:
         self.reloads = min(max(self.reloads + (outcome == "invalidated") - (outcome == "hit"), 0), MAX_RELOADS)
@@ -90,13 +92,15 @@ class Budget:
 
     def affords_sync(self, cost: Cost, now: float) -> bool:
         """One for each lifetime of a sync is free."""
-        has_credit = (self._credit > 0 and self._misses >= 0) or now >= self._synced_at + MAX_AGE_SECONDS
-        is_futile = self._has_written and cost.reloads >= FUTILE_RELOADS
+        has_credit = self._credit > 0 or now >= self._synced_at + MAX_AGE_SECONDS
+        is_futile = now < cost.futile_until or (self._has_written and cost.reloads >= FUTILE_RELOADS)
         return (has_credit and not is_futile) or self._diverted >= MAX_DIVERTED
 
-    def affords_miss(self) -> bool:
+    def affords_miss(self, cost: Cost, now: float) -> bool:
         """Called once for each miss that is neither stored nor prepared."""
         self._misses = max(self._misses - 1, -MISSES_PER_ANSWER)
+        if self._misses < 0:
+            cost.futile_until = now + FUTILE_SECONDS
         return self._misses >= 0
 
     def record_sync(self, sent_at: float, now: float) -> None:

@@ -75,8 +75,9 @@ class Read:
 
     def _uses_sync(self, now: float) -> bool:
         """Decides for a read that gcache would decline."""
-        fills = self.session.may_fill and self.should_store
-        if not (fills or (self.route.plans.may_prepare(now) and self._can_prepare()) or self.budget.affords_miss()):
+        route, fills = self.route, self.session.may_fill and self.should_store
+        gains = fills or (route.plans.may_prepare(now) and self._can_prepare())
+        if not (gains or self.budget.affords_miss(route.cost, now)):
             return False
         self.is_diverted = self.store_key is None or not (self.has_older_sync or fills)
         return not self.is_diverted

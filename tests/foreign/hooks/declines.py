@@ -72,6 +72,21 @@ def a_request_of_mostly_unprepared_misses_stops_sharing_the_sync(app):
     until("only the page with few misses keeps its hits", lambda: hits_among(1) == 10 and 0 < hits_among(9) < 5, 30)
 
 
+@scenario(only="django")
+def a_statement_of_mostly_unprepared_misses_begins_no_sync_until_that_changes(app):
+    app.connect(url=app.site.pooler_url)
+    stored(app, COUNTED, 1)
+    reads = unique_reads(app)
+
+    def has_no_sync():
+        before = len(app.relay.syncs)
+        app.call("scoped", "repeat", 1, [COUNTED, 1], *itertools.islice(reads, 9))
+        return len(app.relay.syncs) == before
+
+    until("requests begin no sync", lambda: has_no_sync() and has_no_sync(), 10)
+    stored(app, COUNTED, 1)
+
+
 @scenario()
 def a_request_without_credit_syncs_again_among_declined_reads(app):
     stored(app, NAME, 1)
