@@ -24,8 +24,8 @@ FUTILE_RELOADS = 8
 MAX_RELOADS = 10
 # This many cacheable reads in a row suggest that more will follow and share a sync.
 MAX_DIVERTED = 4
-# Binding a miss that is neither stored nor prepared only keeps the sync. A request's allowance of such misses: the
-# first, what an answer adds, and the greatest.
+# Only hits repay looking up and binding a miss that is neither stored nor prepared. A request's allowance of such
+# misses: the first, what an answer adds, and the greatest.
 FIRST_MISSES = 4
 MISSES_PER_ANSWER = 2
 MAX_MISSES = 16

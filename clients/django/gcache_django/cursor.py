@@ -192,6 +192,9 @@ class CachingCursor(psycopg.Cursor[Any]):
                 session.watch(settings.custom_names(original, call.params))
                 session.bypasses.before_write(text)
             return
+        if route.sql and session.client.is_down():  # As `Read.look_up` would decide, in fewer steps.
+            call.outcome, call.sql = "unavailable", route.sql
+            return
         zone = session.zone
         is_text = not (
             self.closed or self.connection.closed or self.format == pq.Format.BINARY or options.get("binary")

@@ -76,7 +76,7 @@ class Read:
     def _uses_sync(self, now: float) -> bool:
         """Decides for a read that gcache would decline."""
         route, fills = self.route, self.session.may_fill and self.should_store
-        gains = fills or (route.plans.may_prepare(now) and self._can_prepare())
+        gains = fills or (self.has_older_sync and route.plans.may_prepare(now) and self._can_prepare())
         if not (gains or self.budget.affords_miss(route.cost, now)):
             return False
         self.is_diverted = self.store_key is None or not (self.has_older_sync or fills)
