@@ -89,6 +89,18 @@ def a_skipped_read_keeps_the_cause_of_the_decline(app):
     assert reported(app)["SELECT id FROM items WHERE name = $1", "declined"][0] == 40
 
 
+@scenario()
+def the_reads_of_an_outage_are_reported_after_it(app):
+    app.sql(COUNTED, 1)
+    app.relay.tamper = lambda *_: None
+    until("a read fails", lambda: not is_hit(app) and app.count("errors"))
+    app.call("scoped", "repeat", 40, [COUNTED, 1])
+    app.relay.tamper = None
+    served(app)
+    found = {outcome: count for (sql, outcome), (count, _) in reported(app).items() if "AS counted" in sql}
+    assert found["unavailable"] >= 40, found
+
+
 @scenario(mode="verify")
 def verify_reports_while_it_runs_and_splits_a_large_report(app):
     padding = "x" * 60
