@@ -96,11 +96,9 @@ class Budget:
         is_futile = now < cost.futile_until or (self._has_written and cost.reloads >= FUTILE_RELOADS)
         return (has_credit and not is_futile) or self._diverted >= MAX_DIVERTED
 
-    def affords_miss(self, cost: Cost, now: float) -> bool:
+    def affords_miss(self) -> bool:
         """Called once for each miss that is neither stored nor prepared."""
         self._misses = max(self._misses - 1, -MISSES_PER_ANSWER)
-        if self._misses < 0:
-            cost.futile_until = now + FUTILE_SECONDS
         return self._misses >= 0
 
     def record_sync(self, sent_at: float, now: float) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from . import freshness, recipes, results, scopes
 from .client import Answer, Statement
-from .costs import Budget
+from .costs import FUTILE_SECONDS, Budget
 from .memo import digest
 from .prepared import MIN_STATEMENT_TIMEOUT
 from .routes import Route
@@ -77,7 +77,10 @@ class Read:
         """Decides for a read that gcache would decline."""
         route, fills = self.route, self.session.may_fill and self.should_store
         gains = fills or (self.has_older_sync and route.plans.may_prepare(now) and self._can_prepare())
-        if not (gains or self.budget.affords_miss(route.cost, now)):
+        if not (gains or self.budget.affords_miss()):
+            # A read that has skipped the store may have been a hit, and would renew the deadline forever.
+            if self.store_key is not None:
+                route.cost.futile_until = now + FUTILE_SECONDS
             return False
         self.is_diverted = self.store_key is None or not (self.has_older_sync or fills)
         return not self.is_diverted

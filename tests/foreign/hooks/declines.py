@@ -19,7 +19,7 @@ from .scenarios import (
     served,
     with_fast_load,
 )
-from .store import commands, decline_all, stored
+from .store import commands, decline_all, from_store, stored
 
 
 def lookups(app, count, *statements):
@@ -85,6 +85,20 @@ def a_statement_of_mostly_unprepared_misses_begins_no_sync_until_that_changes(ap
 
     until("requests begin no sync", lambda: has_no_sync() and has_no_sync(), 10)
     stored(app, COUNTED, 1)
+
+
+@scenario(only="django")
+def declined_reads_that_skip_the_store_cost_other_requests_no_hit(app):
+    """They may have been stored, so they are no evidence that the statement misses."""
+    stored(app, COUNTED, 1)
+    reads = unique_reads(app)
+
+    def has_hit_after_job():
+        with app.context("job"):
+            app.call("repeat", 1, *itertools.islice(reads, 9))
+        return from_store(app, COUNTED, 1)
+
+    until("each request hits", lambda: all(has_hit_after_job() for _ in range(10)), 10)
 
 
 @scenario()
