@@ -9,6 +9,8 @@ from testkit import HOST, ROOT, Postgres, Supervisor, free_ports
 
 PINGS = 1000
 MAX_PING_SECONDS = 2
+# A single calibration can meet a busy moment, which would shorten the round trip of every run.
+CALIBRATIONS = 7
 
 # The one-way delay for each round trip. It is calibrated once, so that all sides have the same.
 _delays: dict[float, float] = {}
@@ -25,7 +27,8 @@ class Network:
         if self.is_delayed:
             if round_trip_ms not in _delays:
                 # A relay's own wake-ups are part of the round trip.
-                excess = self._added_seconds(self.relay(database.port)) - round_trip_ms / 1000
+                port = self.relay(database.port)
+                excess = median(self._added_seconds(port) for _ in range(CALIBRATIONS)) - round_trip_ms / 1000
                 _delays[round_trip_ms] = max(0, self._delay - excess / 2)
             self._delay = _delays[round_trip_ms]
             self.database_port = self.relay(database.port)
