@@ -371,7 +371,7 @@ package-check: tested
 [group("packaging")]
 release-check *STEPS:
     @# These steps need no packages.
-    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs|hooks|manual|job-.*'; then just dist; fi
+    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install|(old|new)-postgres|mixed-versions|ecs|hooks|proxy|manual|job-.*'; then just dist; fi
     @tests/release/run "{{ target_directory }}/packages" "$@"
 
 # Record this checkout as the release NAME, for the compatibility checks
