@@ -529,6 +529,6 @@ def the_store_is_unused_while_syncs_fail_and_valid_afterwards(app):
 
 @scenario(warm=False)
 def the_memory_of_a_store_stays_within_its_limit(app):
-    for value_chars in 0, 30, 3000:
+    for value_chars in 0, 30, 1000, 3000:
         limit = 2 << 20
         assert limit / 5 < app.call("store_memory", limit, 20_000, value_chars) <= limit, value_chars
