@@ -44,6 +44,10 @@ def reader_role(values: dict[str, str]) -> str:
 
 def print_reader_sql(values: dict[str, str], file: str | None) -> None:
     try:
+        # The script ends with setting a password, which would replace the one that the setup has generated.
+        if file and {"learn" in group for group in database.read_groups(file).values()} == {True}:
+            say("database: nodes need the role that `gcache setup` has granted access to the groups' tables")
+            return
         sql = database.reader_sql(values, file, reader_role(values))
     except Lacking as error:
         say(f"database: warning: grant the nodes' role SELECT yourself, because no SQL can be generated: {error}")

@@ -254,6 +254,15 @@ class ExistingDatabase(Case):
         self.tool("groups", "prod", self.groups_file(), says=['"public"."scores" TO "shop_reader"'])
         self.assertEqual(self.started(), ["operator", "snapshot"])
 
+    def test_no_sql_is_printed_for_the_groups_of_gcache_setup(self):
+        self.start("existing")
+        file, learning = self.groups_file(), '[groups.app]\nlearn = ["orders"]\n'
+        file.write_text(learning + file.read_text())
+        self.tool("groups", "prod", file, says=['"public"."scores" TO "shop_reader"'])
+        file.write_text(learning)
+        for command in (*DEPLOY, "--groups"), ("groups", "prod"):
+            self.tool(*command, file, says=["`gcache setup`"], never=["CREATE ROLE", "set a password"])
+
     def test_reader_sql_needs_no_aws(self):
         self.start("existing", is_deployed=False)
         self.tool("reader-sql", "prod", "--role", "cache", "--groups", self.groups_file(), says=['TO "cache"'])
