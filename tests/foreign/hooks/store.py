@@ -497,10 +497,17 @@ def a_stored_result_does_not_hide_a_write_by_a_view(app):
 
 @scenario()
 def cheap_reads_between_uncached_ones_stop_syncing(app):
+    """After two syncs, a request gets another only when the last one has expired."""
     stored(app, NAME, 1)
-    before = len(app.relay.syncs)
-    app.call("scoped", "repeat", 25, [UNLISTED], [NAME, 1])
-    assert len(app.relay.syncs) - before <= 2
+    for pause in 0, 0.02:
+        before = len(app.relay.syncs)
+        with app.scope():
+            for _ in range(25):
+                app.call("repeat", 1, [UNLISTED], [NAME, 1])
+                time.sleep(pause)
+        times = [arrived_at for _, arrived_at in app.relay.syncs[before:]]
+        gaps = [later - earlier for earlier, later in itertools.pairwise(times[1:])]
+        assert times and all(gap >= 0.25 for gap in gaps), (pause, gaps)
 
 
 @scenario()
