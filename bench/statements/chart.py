@@ -38,13 +38,9 @@ def text(x: float, y: int, content: str, style: str = "label") -> str:
 
 
 def shares(section: str) -> dict[str, list[float]]:
-    """Each side's CPU relative to no cache, from the first table that has it: the median, and any range."""
-    result: dict[str, list[float]] = {}
-    for table in section.split("\n\n"):
-        if table.startswith("| Per request |"):
-            for side, cell in zip(cells("Per request", table), cells("Saved", table), strict=True):
-                result.setdefault(side, [1 - int(it) / 100 for it in re.findall(r"-?\d+", cell)] or [1])
-    return result
+    """Each side's CPU relative to no cache: the median, and any range. Only the first table counts."""
+    pairs = zip(cells("Per request", section), cells("Saved", section), strict=True)
+    return {side: [1 - int(it) / 100 for it in re.findall(r"-?\d+", cell)] or [1] for side, cell in pairs}
 
 
 def draw_application(section: str, y: int) -> list[str]:
@@ -68,10 +64,10 @@ def draw(report: str) -> str:
             parts += [text(MARGIN, y + 13, section.split()[0], "head"), *rows]
             y += len(rows) * ROW_HEIGHT + MARGIN
     notes = [
-        "gcache serve has a learning group, a TTL of 8 h and one client. The alternatives have four clients.",
-        "5% of the requests write, beside a background writer.",
+        "gcache is a driver hook and gcache serve, with a learning group and a TTL of 8 h.",
+        "One client sends the requests, of which 5% write, beside a background writer.",
         "All processes share one machine, without TLS or fsync. Shorter is better.",
-        "Each bar is relative to no cache in the same run. A range is that of three runs, whose median is drawn.",
+        "An application's bars come from the same three runs, and show the median and the range.",
     ]
     parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
     height = y + 4 + MARGIN * len(notes)
