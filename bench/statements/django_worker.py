@@ -44,10 +44,11 @@ def sql_seconds() -> float:
 
 def start(package: str, setup: Setup) -> None:
     """`package` has the modules `settings` and `urls`."""
+    module = import_module(f"{package}.settings")
     if setup.uses_psycopg2:
-        # Django takes psycopg 3 if it can import it.
+        # Django takes psycopg 3 if it can import it. The harness has imported it above.
         sys.modules["psycopg"] = None  # type: ignore[assignment]
-    site: dict[str, Any] = import_module(f"{package}.settings").configure(setup.files)
+    site: dict[str, Any] = module.configure(setup.files)
     database = site.setdefault("DATABASES", {"default": {}})["default"]
     database |= {"ENGINE": "django.db.backends.postgresql", "HOST": HOST, "PORT": setup.database_port}
     database |= {"NAME": "postgres", "USER": "app", "PASSWORD": "gcache", "CONN_MAX_AGE": None}
@@ -76,6 +77,8 @@ def start(package: str, setup: Setup) -> None:
         TIME_ZONE="UTC",
     )
     django.setup()
+    if setup.uses_psycopg2 and import_module("django.db.backends.postgresql.psycopg_any").is_psycopg3:
+        raise RuntimeError("Django has loaded psycopg 3, but this side needs psycopg2")
     connection.execute_wrappers.insert(0, _timed)
     connection.commit = partial(_timed, connection.commit)  # type: ignore[method-assign]
     if setup.valkey_url and setup.is_reference:
