@@ -8,7 +8,6 @@ import json
 import os
 import subprocess
 import sys
-import threading
 import time
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
@@ -19,6 +18,7 @@ from local import existing
 from tool import aws
 
 from . import shop
+from .database_load import WINDOW, Control, DatabaseLoad, control_database
 from .existing import ENV, IN_VPC, in_vpc, sql
 from .harness import ECS, MINUTE, ask, directory, image, local_ecs, report, require, run, tool
 from .load import metrics, tasks
@@ -27,10 +27,10 @@ from .week import owns, until
 CACHE = f"redis.gcache-{ENV}.internal:9379"
 RESULTS = ECS.parent / "bench/results/ecs/faults.md"
 
-# The database's CPU is averaged over this many seconds.
-WINDOW = 5
-# In seconds: a baseline, the time that the cache has to warm up, and how long a fault is observed after its last step.
-BASELINE, WARM_UP, OBSERVED = 20, 90, 40
+# The control renders half as many pages as the application, which leaves two cores enough room.
+CONTROL_PROCESSES = shop.PROCESSES // 2
+# In seconds: the time that the cache has to warm up, and how long a fault is observed after its last step.
+WARM_UP, OBSERVED = 90, 40
 # The greatest load, as a multiple of the uncached one.
 MAX_LOAD = 1.3
 # This share of the saving must be back after this many seconds.
@@ -41,41 +41,12 @@ MIN_PAGE_SHARE = 0.95
 MIN_SAVING = 0.6
 
 
-class DatabaseLoad:
-    """Samples the CPU time of the primary and its replica each second."""
-
-    def __init__(self) -> None:
-        self._samples: list[tuple[float, float]] = []
-        self._is_closed, self._thread = threading.Event(), threading.Thread(target=self._sample, daemon=True)
-        self._thread.start()
-
-    def _sample(self) -> None:
-        while not self._is_closed.wait(1):
-            self._samples.append((time.time(), float(ask("database-cpu"))))
-
-    def close(self) -> None:
-        self._is_closed.set()
-        self._thread.join()
-
-    def windows(self, since: float, length: int = WINDOW) -> list[tuple[float, float]]:
-        """The start of each window, and its load in cores."""
-        require(self._thread.is_alive(), "the databases' CPU time is no longer sampled")
-        samples = [it for it in self._samples if it[0] >= since]
-        pairs = zip(samples, samples[length:], strict=False)
-        return [(start, (after - before) / (end - start)) for (start, before), (end, after) in pairs]
-
-    def baseline(self) -> float:
-        since = time.time()
-        until("the baseline is measured", lambda: self.windows(since, BASELINE))
-        return self.windows(since, BASELINE)[0][1]
-
-
 @contextlib.contextmanager
 def running(log: Path, commands: list[list[str]], variables: Mapping[str, str]) -> Iterator[None]:
-    """Runs programs in the VPC, which must outlast the block."""
+    """Runs programs, which must outlast the block."""
     environment = os.environ | {"PYTHONPATH": str(ECS.parent / "clients/django"), **variables}
     with log.open("a") as output:
-        processes = [subprocess.Popen([*IN_VPC, *it], cwd=ECS, env=environment, stderr=output) for it in commands]
+        processes = [subprocess.Popen(it, cwd=ECS, env=environment, stderr=output) for it in commands]
     try:
         yield
         require(all(it.poll() is None for it in processes), f"a program has exited:\n{log.read_text()[-4000:]}")
@@ -89,10 +60,10 @@ def worker(folder: Path, number: int, *arguments: str) -> list[str]:
     return [sys.executable, "-P", shop.__file__, str(folder), str(number), *arguments]
 
 
-def pages(folder: Path, since: float) -> list[tuple[float, str]]:
+def pages(folder: Path, since: float, processes: int = shop.PROCESSES) -> list[tuple[float, str]]:
     """The duration and outcome of each page that has ended since then. Fails if a process has stalled."""
     found, expected = [], shop.PAGES_PER_SECOND * (time.time() - since)
-    for number in range(shop.PROCESSES):
+    for number in range(processes):
         lines = map(json.loads, (folder / f"pages-{number}").read_text().split("\n")[:-1])
         own = [(seconds, outcome) for at, seconds, outcome in lines if at + seconds >= since]
         require(len(own) >= MIN_PAGE_SHARE * expected, f"process {number} rendered {len(own)} of {expected:.0f} pages")
@@ -159,25 +130,39 @@ def cached_application(gcache: str, folder: Path) -> Iterator[None]:
     """Two processes with the hook, and two behind one proxy, all with default settings."""
     url, token, ca = urlsplit(ask("owner-url")), (folder / "app.token").read_text().strip(), folder / "ca.pem"
     login, _, address = url.netloc.partition("@")
-    proxy = [gcache, "proxy", f"--upstream=postgres://{address}?{url.query}", "--group=app"]
+    proxy = [*IN_VPC, gcache, "proxy", f"--upstream=postgres://{address}?{url.query}", "--group=app"]
     proxy += [f"--cache=rediss://{CACHE}", f"--ca={ca}"]
     hook = {"mode": "serve", "group": "app", "roles": [url.username], "url": f"rediss://:{token}@{CACHE}"}
     kinds = [[url.geturl(), json.dumps(hook)], [f"postgres://{login}@127.0.0.1:9432{url.path}"]]
-    workers = [worker(folder, number, *kinds[number % 2]) for number in range(shop.PROCESSES)]
+    workers = [IN_VPC + worker(folder, number, *kinds[number % 2]) for number in range(shop.PROCESSES)]
     with running(log := folder / "proxy.log", [proxy], {"GCACHE_TOKEN": token}):
         until("the proxy starts", lambda: "proxy started" in log.read_text())
         with running(folder / "application.log", workers, {"SSL_CERT_FILE": str(ca)}):
             yield
 
 
+@contextlib.contextmanager
+def control_application(control: Control, folder: Path) -> Iterator[None]:
+    """Renders pages from the control. Fails if any fails or a process stalls, which would distort every load."""
+    folder.mkdir()
+    subprocess.run(["psql", "-Xq", "-vON_ERROR_STOP=1", control.url], input=shop.SCHEMA, text=True, check=True)
+    (folder / "commits").write_bytes(bytes(shop.COMMITS_BYTES))
+    with running(folder / "application.log", [worker(folder, it, control.url) for it in range(CONTROL_PROCESSES)], {}):
+        time.sleep(WINDOW)
+        started_at = time.time()
+        yield
+        wrong = {outcome for _, outcome in pages(folder, started_at, CONTROL_PROCESSES)} - {"ok"}
+        require(not wrong, f"the control's pages were {', '.join(wrong)}")
+
+
 def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> tuple[str, bool]:
     """Returns the fault's row of the results, and whether it kept the limits."""
     title, step = FAULTS[name]
-    saving, began_at = 1 - load.baseline() / uncached, time.time()
+    saving, began_at = 1 - load.baseline().load / uncached, time.time()
     step(gcache)
     ended_at = time.time()
     time.sleep(OBSERVED)
-    windows, rendered = [(at, cores / uncached) for at, cores in load.windows(began_at)], pages(folder, began_at)
+    windows, rendered = [(it.start, it.load / uncached) for it in load.windows(began_at)], pages(folder, began_at)
     report(f"load by second: {' '.join(f'{it:.2f}' for _, it in windows)}")
     peak, wrong = max(it for _, it in windows), [outcome for _, outcome in rendered if outcome != "ok"]
     recovery = max([0, *(at + 1 - ended_at for at, it in windows if 1 - it < RECOVERED_SHARE * saving)])
@@ -209,7 +194,7 @@ Results of `./justw ecs-faults`, on a local ECS whose minute lasts {MINUTE} s; s
 def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) -> None:
     sql(shop.SCHEMA)
     (folder / "commits").write_bytes(bytes(shop.COMMITS_BYTES))
-    direct = [worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
+    direct = [IN_VPC + worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
     with running(folder / "application.log", direct, {}):
         time.sleep(WINDOW)
         uncached = load.baseline()
@@ -217,10 +202,10 @@ def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) ->
     with cached_application(gcache, folder):
         started_at = time.time()
         time.sleep(WARM_UP)
-        results = {name: inject(gcache, folder, name, load, uncached) for name in names or FAULTS}
+        results = {name: inject(gcache, folder, name, load, uncached.load) for name in names or FAULTS}
         wrong = {outcome for _, outcome in pages(folder, started_at)} - {"ok"}
     if not names:
-        write_results([row for row, _ in results.values()], uncached)
+        write_results([row for row, _ in results.values()], uncached.cores)
     require(not wrong, f"pages were {', '.join(wrong)}")
     failed = [name for name, (_, has_passed) in results.items() if not has_passed]
     require(not failed, f"the database's load exceeded its limits: {', '.join(failed)}")
@@ -229,7 +214,7 @@ def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) ->
 if __name__ == "__main__":
     unknown = set(sys.argv[2:]) - FAULTS.keys()
     require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
-    with directory() as temporary, local_ecs():
+    with directory() as temporary, local_ecs(), control_database() as control:
         run("local", "existing")
-        with contextlib.closing(DatabaseLoad()) as database_load:
-            scenario(os.path.abspath(sys.argv[1]), temporary, sys.argv[2:], database_load)
+        with control_application(control, temporary / "control"), contextlib.closing(DatabaseLoad(control)) as load:
+            scenario(os.path.abspath(sys.argv[1]), temporary, sys.argv[2:], load)

@@ -82,7 +82,8 @@ def main(directory: Path, number: int, url: str, hook: Any) -> None:
     application, rng, due_at = Shop(directory, number), random.Random(number), time.time()
     with (directory / f"pages-{number}").open("a", buffering=1) as pages:
         for page in itertools.count(number * PAGES_PER_WRITE // PROCESSES):
-            time.sleep(max(due_at - time.time(), 0))
+            # At fixed offsets, the same processes would always compete for a core, and others never.
+            time.sleep(max(due_at + rng.random() / PAGES_PER_SECOND - time.time(), 0))
             started_at, shop = time.time(), rng.randrange(SHOPS)
             outcome = "ok" if page % PAGES_PER_WRITE else handle("POST", application.order, shop)
             outcome = handle("GET", application.show, shop) if outcome == "ok" else outcome
