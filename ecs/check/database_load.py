@@ -25,6 +25,9 @@ class Control(NamedTuple):
     url: str
     cgroup: Limits
 
+    def execute(self, statements: str) -> None:
+        subprocess.run(["psql", "-Xq", "--set", "ON_ERROR_STOP=1", self.url], input=statements, text=True, check=True)
+
     def cpu_seconds(self) -> float:
         seconds = self.cgroup.seconds()
         require(seconds is not None, "the control's CPU time is unknown, because no cgroup could be created")

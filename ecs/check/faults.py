@@ -18,7 +18,7 @@ from local import existing
 from tool import aws
 
 from . import shop
-from .database_load import WINDOW, Control, DatabaseLoad, control_database
+from .database_load import BASELINE, WINDOW, Control, DatabaseLoad, control_database
 from .existing import ENV, IN_VPC, in_vpc, sql
 from .harness import ECS, MINUTE, ask, directory, image, local_ecs, report, require, run, tool
 from .load import metrics, tasks
@@ -27,6 +27,9 @@ from .week import owns, until
 CACHE = f"redis.gcache-{ENV}.internal:9379"
 RESULTS = ECS.parent / "bench/results/ecs/faults.md"
 
+# The tables are sized for about this load without a cache. On a nearly idle database, gcache's fixed cost and its
+# variation would decide the result.
+UNCACHED_CORES, MIN_ORDERS_PER_SHOP = 0.3, 10_000
 # The control renders half as many pages as the application, which leaves two cores enough room.
 CONTROL_PROCESSES = shop.PROCESSES // 2
 # In seconds: the time that the cache has to warm up, and how long a fault is observed after its last step.
@@ -142,17 +145,25 @@ def cached_application(gcache: str, folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def control_application(control: Control, folder: Path) -> Iterator[None]:
+def control_application(control: Control, folder: Path, orders_per_shop: int) -> Iterator[None]:
     """Renders pages from the control. Fails if any fails or a process stalls, which would distort every load."""
     folder.mkdir()
-    subprocess.run(["psql", "-Xq", "-vON_ERROR_STOP=1", control.url], input=shop.SCHEMA, text=True, check=True)
-    (folder / "commits").write_bytes(bytes(shop.COMMITS_BYTES))
+    shop.create(folder, orders_per_shop, control.execute)
     with running(folder / "application.log", [worker(folder, it, control.url) for it in range(CONTROL_PROCESSES)], {}):
         time.sleep(WINDOW)
         started_at = time.time()
         yield
         wrong = {outcome for _, outcome in pages(folder, started_at, CONTROL_PROCESSES)} - {"ok"}
         require(not wrong, f"the control's pages were {', '.join(wrong)}")
+
+
+def calibrate(folder: Path) -> int:
+    """The number of orders per shop at which the application needs `UNCACHED_CORES` on this machine."""
+    with control_database() as control, control_application(control, folder, MIN_ORDERS_PER_SHOP):
+        before = control.cpu_seconds()
+        time.sleep(BASELINE)
+        cores = (control.cpu_seconds() - before) / BASELINE * shop.PROCESSES / CONTROL_PROCESSES
+    return max(MIN_ORDERS_PER_SHOP, round(int(MIN_ORDERS_PER_SHOP * UNCACHED_CORES / cores), -3))
 
 
 def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> tuple[str, bool]:
@@ -178,26 +189,26 @@ def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: f
     return row, not wrong and saving >= MIN_SAVING and peak <= MAX_LOAD and recovery <= MAX_RECOVERY
 
 
-def write_results(rows: list[str], uncached: float) -> None:
+def write_results(rows: list[str], orders_per_shop: int, uncached: float) -> None:
     RESULTS.write_text(f"""\
 # An application through faults
 
 Results of `./justw ecs-faults`, on a local ECS whose minute lasts {MINUTE} s; see the
-[method](../../../docs/internals/local-ecs.md#an-application-through-faults). Without a cache, the databases use
-{uncached:.2f} cores.
+[method](../../../docs/internals/local-ecs.md#an-application-through-faults). A shop has {orders_per_shop:,} orders.
+Without a cache, the databases use {uncached:.2f} cores.
 
 | Fault | Duration, s | Pages | Failed | Stale | Slowest page, s | Saving before | Peak load | Recovery, s |
 |---|--:|--:|--:|--:|--:|--:|--:|--:|
 """ + "".join(f"{row}\n" for row in rows))  # fmt: skip
 
 
-def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) -> None:
-    sql(shop.SCHEMA)
-    (folder / "commits").write_bytes(bytes(shop.COMMITS_BYTES))
+def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, load: DatabaseLoad) -> None:
+    shop.create(folder, orders_per_shop, sql)
     direct = [IN_VPC + worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
     with running(folder / "application.log", direct, {}):
         time.sleep(WINDOW)
         uncached = load.baseline()
+    report(f"{orders_per_shop} orders per shop need {uncached.cores:.2f} cores without a cache")
     set_up(gcache, folder)
     with cached_application(gcache, folder):
         started_at = time.time()
@@ -205,16 +216,25 @@ def scenario(gcache: str, folder: Path, names: list[str], load: DatabaseLoad) ->
         results = {name: inject(gcache, folder, name, load, uncached.load) for name in names or FAULTS}
         wrong = {outcome for _, outcome in pages(folder, started_at)} - {"ok"}
     if not names:
-        write_results([row for row, _ in results.values()], uncached.cores)
+        write_results([row for row, _ in results.values()], orders_per_shop, uncached.cores)
     require(not wrong, f"pages were {', '.join(wrong)}")
     failed = [name for name, (_, has_passed) in results.items() if not has_passed]
     require(not failed, f"the database's load exceeded its limits: {', '.join(failed)}")
 
 
-if __name__ == "__main__":
-    unknown = set(sys.argv[2:]) - FAULTS.keys()
+def main(gcache: str, names: list[str]) -> None:
+    unknown = set(names) - FAULTS.keys()
     require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
-    with directory() as temporary, local_ecs(), control_database() as control:
+    with directory() as folder, local_ecs():
+        orders_per_shop = calibrate(folder / "calibration")
         run("local", "existing")
-        with control_application(control, temporary / "control"), contextlib.closing(DatabaseLoad(control)) as load:
-            scenario(os.path.abspath(sys.argv[1]), temporary, sys.argv[2:], load)
+        with (
+            control_database() as control,
+            control_application(control, folder / "control", orders_per_shop),
+            contextlib.closing(DatabaseLoad(control)) as load,
+        ):
+            scenario(gcache, folder, names, orders_per_shop, load)
+
+
+if __name__ == "__main__":
+    main(os.path.abspath(sys.argv[1]), sys.argv[2:])

@@ -10,6 +10,7 @@ import mmap
 import random
 import sys
 import time
+from array import array
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
@@ -21,14 +22,8 @@ from django.db import connection
 from django.http import HttpRequest
 from psycopg.conninfo import conninfo_to_dict
 
-PROCESSES, SHOPS, ORDERS_PER_SHOP = 4, 20, 10_000
+PROCESSES, SHOPS = 4, 20
 PAGES_PER_SECOND, PAGES_PER_WRITE = 4, 16
-SCHEMA = f"""CREATE TABLE shops AS SELECT id, 'Shop ' || id AS name FROM generate_series(0, {SHOPS - 1}) AS id;
-ALTER TABLE shops ADD PRIMARY KEY (id);
-CREATE TABLE orders (id serial PRIMARY KEY, shop int NOT NULL, total int NOT NULL);
-INSERT INTO orders (shop, total) SELECT n % {SHOPS}, n % 997 FROM generate_series(1, {SHOPS * ORDERS_PER_SHOP}) AS n;
-CREATE INDEX ON orders (shop);
-VACUUM ANALYZE shops, orders"""
 # Each returns the shop, and the number of its orders.
 REPORTS = [
     "SELECT min(shop), count(*), sum(total) FROM orders WHERE shop = %s",
@@ -36,8 +31,19 @@ REPORTS = [
     "SELECT shop, count(*), avg(total) FROM orders WHERE shop = %s GROUP BY shop",
 ]
 NAME = "SELECT name FROM shops WHERE id = %s"
-# The size of the file `commits`.
-COMMITS_BYTES = 8 * PROCESSES * SHOPS
+
+
+def create(directory: Path, orders_per_shop: int, execute: Callable[[str], object]) -> None:
+    """Creates the tables, and the file of commits, in which the first process has the initial orders."""
+    # Without parallel plans, a report's cost is proportional to its orders.
+    execute(f"""CREATE TABLE shops AS SELECT id, 'Shop ' || id AS name FROM generate_series(0, {SHOPS - 1}) AS id;
+ALTER TABLE shops ADD PRIMARY KEY (id);
+CREATE TABLE orders (id serial PRIMARY KEY, shop int NOT NULL, total int NOT NULL) WITH (parallel_workers = 0);
+INSERT INTO orders (shop, total) SELECT n % {SHOPS}, n % 997 FROM generate_series(1, {SHOPS * orders_per_shop}) AS n;
+CREATE INDEX ON orders (shop);
+VACUUM ANALYZE shops, orders""")
+    commits = array("q", [orders_per_shop] * SHOPS + [0] * SHOPS * (PROCESSES - 1))
+    (directory / "commits").write_bytes(commits.tobytes())
 
 
 class Shop:
@@ -47,7 +53,7 @@ class Shop:
         self._number = number
 
     def show(self, shop: int) -> str:
-        committed = ORDERS_PER_SHOP + sum(self._commits[shop::SHOPS])
+        committed = sum(self._commits[shop::SHOPS])
         with connection.cursor() as cursor:
             reports = [cursor.execute(text, [shop]).fetchone() for text in REPORTS]
             names = cursor.execute(NAME, [shop]).fetchall()
