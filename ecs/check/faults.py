@@ -3,6 +3,7 @@
 It fails if a page fails or misses an earlier commit, or if the database's load exceeds its limits.
 """
 
+import argparse
 import contextlib
 import json
 import os
@@ -12,6 +13,7 @@ import time
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import unquote, urlsplit
 
 from local import existing
@@ -20,12 +22,12 @@ from tool import aws
 from . import shop
 from .database_load import BASELINE, WINDOW, Control, DatabaseLoad, control_database
 from .existing import ENV, IN_VPC, in_vpc, sql
-from .harness import ECS, MINUTE, ask, directory, image, local_ecs, report, require, run, tool
+from .fault_results import Measurement, Run, row, write_results
+from .harness import ECS, ask, directory, image, local_ecs, report, require, run, tool
 from .load import metrics, tasks
 from .week import owns, until
 
 CACHE = f"redis.gcache-{ENV}.internal:9379"
-RESULTS = ECS.parent / "bench/results/ecs/faults.md"
 
 # The tables are sized for about this load without a cache. On a nearly idle database, gcache's fixed cost and its
 # variation would decide the result.
@@ -166,8 +168,7 @@ def calibrate(folder: Path) -> int:
     return max(MIN_ORDERS_PER_SHOP, round(int(MIN_ORDERS_PER_SHOP * UNCACHED_CORES / cores), -3))
 
 
-def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> tuple[str, bool]:
-    """Returns the fault's row of the results, and whether it kept the limits."""
+def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> Measurement:
     title, step = FAULTS[name]
     saving, began_at = 1 - load.baseline().load / uncached, time.time()
     step(gcache)
@@ -175,34 +176,33 @@ def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: f
     time.sleep(OBSERVED)
     windows, rendered = [(it.start, it.load / uncached) for it in load.windows(began_at)], pages(folder, began_at)
     report(f"load by second: {' '.join(f'{it:.2f}' for _, it in windows)}")
-    peak, wrong = max(it for _, it in windows), [outcome for _, outcome in rendered if outcome != "ok"]
-    recovery = max([0, *(at + 1 - ended_at for at, it in windows if 1 - it < RECOVERED_SHARE * saving)])
-    stale = wrong.count("stale")
-    cells = [title, f"{ended_at - began_at:.0f}", len(rendered), len(wrong) - stale, stale, f"{max(rendered)[0]:.2f}"]
-    row = f"| {' | '.join(map(str, cells))} | {saving:.0%} | {peak:.2f}× | {recovery:.0f} |"
-    report(" ".join([row, *set(wrong)]))
+    wrong = [outcome for _, outcome in rendered if outcome != "ok"]
+    measured = Measurement(
+        title=title,
+        duration=ended_at - began_at,
+        pages=len(rendered),
+        failed=len(wrong) - wrong.count("stale"),
+        stale=wrong.count("stale"),
+        slowest_page=max(rendered)[0],
+        saving=saving,
+        peak_load=max(it for _, it in windows),
+        recovery=max([0, *(at + 1 - ended_at for at, it in windows if 1 - it < RECOVERED_SHARE * saving)]),
+    )
+    report(" ".join([row([measured]), *set(wrong)]))
     ask("heal")
     if name == "zone":
         ask("zone-up", "c")
     wait_for_nodes(6 if name == "scale-out" else 3)
     until("the cluster tolerates another fault", is_redundant, 300)
-    return row, not wrong and saving >= MIN_SAVING and peak <= MAX_LOAD and recovery <= MAX_RECOVERY
+    return measured
 
 
-def write_results(rows: list[str], orders_per_shop: int, uncached: float) -> None:
-    RESULTS.write_text(f"""\
-# An application through faults
-
-Results of `./justw ecs-faults`, on a local ECS whose minute lasts {MINUTE} s; see the
-[method](../../../docs/internals/local-ecs.md#an-application-through-faults). A shop has {orders_per_shop:,} orders.
-Without a cache, the databases use {uncached:.2f} cores.
-
-| Fault | Duration, s | Pages | Failed | Stale | Slowest page, s | Saving before | Peak load | Recovery, s |
-|---|--:|--:|--:|--:|--:|--:|--:|--:|
-""" + "".join(f"{row}\n" for row in rows))  # fmt: skip
+def is_within_limits(fault: Measurement) -> bool:
+    return fault.saving >= MIN_SAVING and fault.peak_load <= MAX_LOAD and fault.recovery <= MAX_RECOVERY
 
 
-def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, load: DatabaseLoad) -> None:
+def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, load: DatabaseLoad) -> Run:
+    """Fails if any page was wrong, during a fault or between two."""
     shop.create(folder, orders_per_shop, sql)
     direct = [IN_VPC + worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
     with running(folder / "application.log", direct, {}):
@@ -213,19 +213,15 @@ def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, 
     with cached_application(gcache, folder):
         started_at = time.time()
         time.sleep(WARM_UP)
-        results = {name: inject(gcache, folder, name, load, uncached.load) for name in names or FAULTS}
+        faults = [inject(gcache, folder, name, load, uncached.load) for name in names]
         wrong = {outcome for _, outcome in pages(folder, started_at)} - {"ok"}
-    if not names:
-        write_results([row for row, _ in results.values()], orders_per_shop, uncached.cores)
     require(not wrong, f"pages were {', '.join(wrong)}")
-    failed = [name for name, (_, has_passed) in results.items() if not has_passed]
-    require(not failed, f"the database's load exceeded its limits: {', '.join(failed)}")
+    return Run(orders_per_shop, uncached.cores, faults)
 
 
-def main(gcache: str, names: list[str]) -> None:
-    unknown = set(names) - FAULTS.keys()
-    require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
-    with directory() as folder, local_ecs():
+def run_once(gcache: str, names: list[str]) -> Run:
+    # A local ECS sets variables that name its files, which the next run must not inherit.
+    with patch.dict(os.environ), directory() as folder, local_ecs():
         orders_per_shop = calibrate(folder / "calibration")
         run("local", "existing")
         with (
@@ -233,8 +229,24 @@ def main(gcache: str, names: list[str]) -> None:
             control_application(control, folder / "control", orders_per_shop),
             contextlib.closing(DatabaseLoad(control)) as load,
         ):
-            scenario(gcache, folder, names, orders_per_shop, load)
+            return scenario(gcache, folder, names, orders_per_shop, load)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="./justw ecs-faults")
+    parser.add_argument("gcache", type=os.path.abspath, help=argparse.SUPPRESS)
+    parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"{', '.join(FAULTS)} [default: all]")
+    parser.add_argument("--runs", type=int, default=1, help="number of runs, each on a new local ECS [default: 1]")
+    options = parser.parse_intermixed_args()
+    unknown = set(options.faults) - FAULTS.keys()
+    require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
+    require(options.runs > 0, "--runs must be at least 1")
+    runs = [run_once(options.gcache, options.faults or list(FAULTS)) for _ in range(options.runs)]
+    if not options.faults:
+        write_results(options.gcache, runs)
+    failed = [fault.title for it in runs for fault in it.faults if not is_within_limits(fault)]
+    require(not failed, f"the database's load exceeded its limits: {'; '.join(failed)}")
 
 
 if __name__ == "__main__":
-    main(os.path.abspath(sys.argv[1]), sys.argv[2:])
+    main()
