@@ -174,8 +174,11 @@ def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: f
     step(gcache)
     ended_at = time.time()
     time.sleep(OBSERVED)
-    windows, rendered = [(it.start, it.load / uncached) for it in load.windows(began_at)], pages(folder, began_at)
+    # The first windows begin before the fault, so that its first second is measured too.
+    sampled, rendered = load.windows(began_at - WINDOW), pages(folder, began_at)
+    windows = [(it.start, it.load / uncached) for it in sampled]
     report(f"load by second: {' '.join(f'{it:.2f}' for _, it in windows)}")
+    report(f"cores by second: {' '.join(f'{it.cores:.2f}' for it in sampled)}")
     wrong = [outcome for _, outcome in rendered if outcome != "ok"]
     measured = Measurement(
         title=title,

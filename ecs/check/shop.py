@@ -89,12 +89,13 @@ def main(directory: Path, number: int, url: str, hook: Any) -> None:
     with (directory / f"pages-{number}").open("a", buffering=1) as pages:
         for page in itertools.count(number * PAGES_PER_WRITE // PROCESSES):
             # At fixed offsets, the same processes would always compete for a core, and others never.
-            time.sleep(max(due_at + rng.random() / PAGES_PER_SECOND - time.time(), 0))
+            offset = rng.random() / PAGES_PER_SECOND
+            time.sleep(max(due_at + offset - time.time(), 0))
             started_at, shop = time.time(), rng.randrange(SHOPS)
             outcome = "ok" if page % PAGES_PER_WRITE else handle("POST", application.order, shop)
             outcome = handle("GET", application.show, shop) if outcome == "ok" else outcome
             print(json.dumps([started_at, time.time() - started_at, outcome]), file=pages)
-            due_at = max(due_at, started_at - 1 / PAGES_PER_SECOND) + 1 / PAGES_PER_SECOND
+            due_at = max(due_at, started_at - offset - 1 / PAGES_PER_SECOND) + 1 / PAGES_PER_SECOND
 
 
 if __name__ == "__main__":
