@@ -31,6 +31,8 @@ class Run(NamedTuple):
     orders_per_shop: int
     uncached_cores: float
     faults: list[Measurement]
+    # The outcomes of failed and stale pages, including those between two faults.
+    wrong_outcomes: set[str]
 
 
 def spread(values: Iterable[float], form: str) -> str:

@@ -205,7 +205,6 @@ def is_within_limits(fault: Measurement) -> bool:
 
 
 def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, load: DatabaseLoad) -> Run:
-    """Fails if any page was wrong, during a fault or between two."""
     shop.create(folder, orders_per_shop, sql)
     direct = [IN_VPC + worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
     with running(folder / "application.log", direct, {}):
@@ -218,8 +217,7 @@ def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, 
         time.sleep(WARM_UP)
         faults = [inject(gcache, folder, name, load, uncached.load) for name in names]
         wrong = {outcome for _, outcome in pages(folder, started_at)} - {"ok"}
-    require(not wrong, f"pages were {', '.join(wrong)}")
-    return Run(orders_per_shop, uncached.cores, faults)
+    return Run(orders_per_shop, uncached.cores, faults, wrong)
 
 
 def run_once(gcache: str, names: list[str]) -> Run:
@@ -247,8 +245,10 @@ def main() -> None:
     runs = [run_once(options.gcache, options.faults or list(FAULTS)) for _ in range(options.runs)]
     if not options.faults:
         write_results(options.gcache, runs)
-    failed = [fault.title for it in runs for fault in it.faults if not is_within_limits(fault)]
-    require(not failed, f"the database's load exceeded its limits: {'; '.join(failed)}")
+    wrong = {outcome for it in runs for outcome in it.wrong_outcomes}
+    require(not wrong, f"pages were {', '.join(wrong)}")
+    failed = [row([fault]) for it in runs for fault in it.faults if not is_within_limits(fault)]
+    require(not failed, "\n".join(["the saving, the peak load or the recovery missed its limit:", *failed]))
 
 
 if __name__ == "__main__":
