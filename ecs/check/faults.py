@@ -28,6 +28,10 @@ from .load import metrics, tasks
 from .week import owns, until
 
 CACHE = f"redis.gcache-{ENV}.internal:9379"
+LEADER, READER = "gcache_raft_leader_info", "gcache_changes_stream_up"
+# The zone that each fault loses.
+ZONES = {"partition": "b", "zone": "c"}
+MAX_READER_KILLS = 8
 
 # The tables are sized for about this load without a cache. On a nearly idle database, gcache's fixed cost and its
 # variation would decide the result.
@@ -90,10 +94,28 @@ def is_redundant() -> bool:
     return has_voters and any(it.get("gcache_changes_spare_ready") for it in found)
 
 
-def kill(metric: str) -> None:
-    """Kills the node whose gauge is 1."""
-    (task,) = (task for task, address in nodes().items() if metrics(address).get(metric))
-    ask("kill-task", task)
+def holder(gauge: str) -> str:
+    """The task of the node whose gauge is 1."""
+    (task,) = (task for task, address in nodes().items() if metrics(address).get(gauge))
+    return task
+
+
+def settle(count: int) -> None:
+    wait_for_nodes(count)
+    until("the cluster tolerates another fault", is_redundant, 300)
+
+
+def move_reader(zone: str) -> None:
+    """Kills the WAL reader until it is in the zone, whose loss then costs the most."""
+    for _ in range(MAX_READER_KILLS):
+        task = holder(READER)
+        (described,) = aws.call("ecs", "describe-tasks", "--cluster", f"gcache-{ENV}", "--tasks", task)["tasks"]
+        if described["availabilityZone"].endswith(zone):
+            return
+        ask("kill-task", task)
+        time.sleep(MAX_RECOVERY)
+        settle(3)
+    require(False, f"the WAL reader is not in zone {zone} after {MAX_READER_KILLS} kills")
 
 
 def scale(gcache: str, count: int) -> None:
@@ -110,12 +132,12 @@ def deploy(gcache: str) -> None:
 FAULTS: dict[str, tuple[str, Callable[[str], object]]] = {
     "scale-out": ("Scale from 3 to 6 nodes", lambda gcache: scale(gcache, 6)),
     "scale-in": ("Scale back to 3 nodes", lambda gcache: scale(gcache, 3)),
-    "leader": ("Kill the Raft leader", lambda _: kill("gcache_raft_leader_info")),
-    "reader": ("Kill the WAL reader", lambda _: kill("gcache_changes_stream_up")),
+    "leader": ("Kill the Raft leader", lambda _: ask("kill-task", holder(LEADER))),
+    "reader": ("Kill the WAL reader", lambda _: ask("kill-task", holder(READER))),
     "deploy": ("Deploy a new version", deploy),
-    "partition": ("Isolate the replica's zone", lambda _: ask("isolate", "b")),
+    "partition": ("Isolate the zone of the replica and the WAL reader", lambda _: ask("isolate", ZONES["partition"])),
     # Last, because the local ECS does not move tasks back to a restored zone.
-    "zone": ("Kill a zone without a database", lambda _: ask("zone-down", "c")),
+    "zone": ("Kill the WAL reader's zone, which has no database", lambda _: ask("zone-down", ZONES["zone"])),
 }
 
 
@@ -170,6 +192,8 @@ def calibrate(folder: Path) -> int:
 
 def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> Measurement:
     title, step = FAULTS[name]
+    if name in ZONES:
+        move_reader(ZONES[name])
     saving, began_at = 1 - load.baseline().load / uncached, time.time()
     step(gcache)
     ended_at = time.time()
@@ -194,9 +218,8 @@ def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: f
     report(" ".join([row([measured]), *set(wrong)]))
     ask("heal")
     if name == "zone":
-        ask("zone-up", "c")
-    wait_for_nodes(6 if name == "scale-out" else 3)
-    until("the cluster tolerates another fault", is_redundant, 300)
+        ask("zone-up", ZONES[name])
+    settle(6 if name == "scale-out" else 3)
     return measured
 
 
