@@ -50,10 +50,14 @@ def row(runs: Sequence[Measurement]) -> str:
     return f"| {' | '.join(cells)} |"
 
 
+def rows(runs: Sequence[Run]) -> list[str]:
+    return [row(fault) for fault in zip(*(it.faults for it in runs), strict=True)]
+
+
 def write_results(gcache: str, runs: Sequence[Run]) -> None:
     models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()) or [platform.machine()]
     version = subprocess.run([gcache, "--version"], capture_output=True, text=True, check=True).stdout.strip()
-    rows = "\n".join(map(row, zip(*(it.faults for it in runs), strict=True)))
+    table = "\n".join(rows(runs))
     RESULTS.write_text(f"""\
 # An application through faults
 
@@ -61,11 +65,11 @@ Results of `./justw ecs-faults --runs {len(runs)}`; see the
 [method](../../../docs/internals/local-ecs.md#an-application-through-faults). Pages are counted over all runs, and the
 slowest is that of any run. The other figures are the median and the range.
 
-- Setup: {version} on {len(models)} cores of {models[0]}, and a local ECS whose minute lasts {MINUTE} s.
+- Setup: {version} on {len(models)} vCPUs of {models[0]}, and a local ECS whose minute lasts {MINUTE} s.
 - Orders per shop: {spread((it.orders_per_shop for it in runs), "{:,.0f}")}.
 - Cores that the databases use without a cache: {spread((it.uncached_cores for it in runs), "{:.2f}")}.
 
 | Fault | Duration, s | Pages | Failed | Stale | Slowest page, s | Saving before | Peak load | Recovery, s |
 |---|--:|--:|--:|--:|--:|--:|--:|--:|
-{rows}
+{table}
 """)

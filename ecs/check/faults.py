@@ -22,7 +22,7 @@ from tool import aws
 from . import shop
 from .database_load import BASELINE, WINDOW, Control, DatabaseLoad, control_database
 from .existing import ENV, IN_VPC, in_vpc, sql
-from .fault_results import Measurement, Run, row, write_results
+from .fault_results import Measurement, Run, row, rows, write_results
 from .harness import ECS, ask, directory, image, local_ecs, report, require, run, tool
 from .load import metrics, tasks
 from .week import owns, until
@@ -33,8 +33,8 @@ LEADER, READER = "gcache_raft_leader_info", "gcache_changes_stream_up"
 ZONES = {"partition": "b", "zone": "c"}
 MAX_READER_KILLS = 8
 
-# The tables are sized for about this load without a cache. On a nearly idle database, gcache's fixed cost and its
-# variation would decide the result.
+# By default, the tables are sized for about this load without a cache. On a nearly idle database, gcache's fixed cost
+# and its variation decide the result.
 UNCACHED_CORES, MIN_ORDERS_PER_SHOP = 0.3, 10_000
 # The control renders half as many pages as the application, which leaves two cores enough room.
 CONTROL_PROCESSES = shop.PROCESSES // 2
@@ -181,13 +181,13 @@ def control_application(control: Control, folder: Path, orders_per_shop: int) ->
         require(not wrong, f"the control's pages were {', '.join(wrong)}")
 
 
-def calibrate(folder: Path) -> int:
-    """The number of orders per shop at which the application needs `UNCACHED_CORES` on this machine."""
+def calibrate(folder: Path, uncached_cores: float) -> int:
+    """The number of orders per shop at which the application needs `uncached_cores` on this machine."""
     with control_database() as control, control_application(control, folder, MIN_ORDERS_PER_SHOP):
         before = control.cpu_seconds()
         time.sleep(BASELINE)
         cores = (control.cpu_seconds() - before) / BASELINE * shop.PROCESSES / CONTROL_PROCESSES
-    return max(MIN_ORDERS_PER_SHOP, round(int(MIN_ORDERS_PER_SHOP * UNCACHED_CORES / cores), -3))
+    return max(MIN_ORDERS_PER_SHOP, round(int(MIN_ORDERS_PER_SHOP * uncached_cores / cores), -3))
 
 
 def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: float) -> Measurement:
@@ -243,10 +243,10 @@ def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, 
     return Run(orders_per_shop, uncached.cores, faults, wrong)
 
 
-def run_once(gcache: str, names: list[str]) -> Run:
+def run_once(gcache: str, names: list[str], uncached_cores: float) -> Run:
     # A local ECS sets variables that name its files, which the next run must not inherit.
     with patch.dict(os.environ), directory() as folder, local_ecs():
-        orders_per_shop = calibrate(folder / "calibration")
+        orders_per_shop = calibrate(folder / "calibration", uncached_cores)
         run("local", "existing")
         with (
             control_database() as control,
@@ -261,12 +261,15 @@ def main() -> None:
     parser.add_argument("gcache", type=os.path.abspath, help=argparse.SUPPRESS)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"{', '.join(FAULTS)} [default: all]")
     parser.add_argument("--runs", type=int, default=1, help="number of runs, each on a new local ECS [default: 1]")
+    parser.add_argument("--cores", type=float, default=UNCACHED_CORES, help="uncached load [default: %(default)s]")
     options = parser.parse_intermixed_args()
     unknown = set(options.faults) - FAULTS.keys()
     require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
     require(options.runs > 0, "--runs must be at least 1")
-    runs = [run_once(options.gcache, options.faults or list(FAULTS)) for _ in range(options.runs)]
-    if not options.faults:
+    require(0 < options.cores <= 1, "--cores must be above 0 and at most 1")
+    runs = [run_once(options.gcache, options.faults or list(FAULTS), options.cores) for _ in range(options.runs)]
+    print(*rows(runs), sep="\n")
+    if not options.faults and options.cores == UNCACHED_CORES:
         write_results(options.gcache, runs)
     wrong = {outcome for it in runs for outcome in it.wrong_outcomes}
     require(not wrong, f"pages were {', '.join(wrong)}")
