@@ -345,6 +345,8 @@ def results_that_are_never_read_again_stop_being_stored(app):
     before = app.count("store_hits")
     app.call("scoped", "repeat", 2, *[[NAME, key] for key in range(2000, 2008)])
     assert app.count("store_hits") - before < 8
+    # After so many misses, the Django hook begins no sync for the statement for a second.
+    app.call("advance_clock", 1)
     # A busy machine can waste a fill.
     assert any(from_store(app, NAME, 3) for _ in range(2048))
 
