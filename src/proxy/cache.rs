@@ -59,6 +59,13 @@ impl Cache {
         }
     }
 
+    /// Lowers the limit of connections, for a process with few file descriptors.
+    pub(super) fn limited_to(self, connections: usize) -> Self {
+        self.permits
+            .forget_permits(MAX_CONNECTIONS.saturating_sub(connections));
+        self
+    }
+
     /// Sends a command, without a timeout. Dropping the future closes its connection.
     pub(super) async fn call(&self, command: &[u8]) -> io::Result<Reply> {
         let permit = self.permits.try_acquire();
