@@ -43,6 +43,13 @@ INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME", "CARGO_INCREMENTAL", "
 # Compiling the library again would add minutes to the pages that build an image.
 SETTINGS = {"GCACHE_BUILD_PROFILE": "release", "CI_TESTED_GCACHE": "1"}
 
+# The reader's password file. The guides for other hosts add their own line for gcache's role.
+PASSWORDS = """*:*:*:postgres:PASSWORD
+*:*:*:owner:PASSWORD
+localhost:*:*:gcache:SECRET
+127.0.0.1:*:*:gcache:SECRET
+"""
+
 BASH = ["bash", "--noprofile", "--norc", "-e", "-o", "pipefail"]
 TOKEN = re.compile(r"^ *<!-- test: (\S+) ?([^\n]*?) ?-->$|^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 
@@ -94,7 +101,10 @@ class Session:
     def __init__(self, folder: Path, scratch: Path) -> None:
         self.folder, self.scratch = folder, scratch
         self.env = {name: os.environ[name] for name in INHERITED if name in os.environ}
-        self.env |= SETTINGS | {"TMPDIR": str(scratch)}
+        passwords = scratch / "pgpass"
+        passwords.touch(0o600)
+        passwords.write_text(PASSWORDS)
+        self.env |= SETTINGS | {"TMPDIR": str(scratch), "PGPASSFILE": str(passwords)}
         self.shell = subprocess.Popen(BASH, cwd=folder, env=self.env, stdin=subprocess.PIPE, bufsize=0)
         self.servers: list[subprocess.Popen[bytes]] = []
 
