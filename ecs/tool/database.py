@@ -39,6 +39,13 @@ QUERY_END = re.compile(r""";(?:[\s;]|--[^\n'"$]*(?:\n|\Z))*\Z""")
 PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----([^-]*)-----END CERTIFICATE-----")
 KEY_TYPES = ("text", "smallint", "integer", "bigint", "uuid", "date")
 
+# The database's owner could otherwise shadow a function or operator, and so run code as the role that runs the script.
+SECURE_SEARCH_PATH = """-- Only the groups' queries use this session's search_path.
+DO $$ BEGIN
+  PERFORM pg_catalog.set_config('gcache.search_path', pg_catalog.current_setting('search_path'), true);
+END $$;
+SET LOCAL search_path = pg_catalog, pg_temp;"""
+
 
 def is_existing(values: Mapping[str, str]) -> bool:
     """Whether the user brings the database. `values` may also be the parameters of a deployed data stack."""
@@ -279,7 +286,9 @@ def query_grants(role: str, query: str, key_type: str) -> str:
     return "-- A temporary function reveals which tables the query reads. It is not called.\n" + block(f"""
 DECLARE t record;
 BEGIN
+  PERFORM set_config('search_path', current_setting('gcache.search_path'), true);
   EXECUTE {literal(function)};
+  SET LOCAL search_path = pg_catalog, pg_temp;
   FOR t IN SELECT DISTINCT c.oid::regclass AS name, c.relnamespace::regnamespace AS schema
            FROM pg_depend d JOIN pg_class c ON d.refclassid = 'pg_class'::regclass AND d.refobjid = c.oid
            WHERE d.classid = 'pg_proc'::regclass AND d.objid = 'pg_temp.gcache_query'::regproc LOOP
@@ -368,6 +377,7 @@ END """
     parts = [
         f"-- Run this in {place} as the owner of its tables. The first run also needs CREATEROLE.\n"
         "-- Run it again to grant access to new tables.\nBEGIN;",
+        SECURE_SEARCH_PATH,
         refuse_conflict(role),
         block(setup),
         *(group_grants(role, groups_file) if groups_file else [schema_grants(role)]),

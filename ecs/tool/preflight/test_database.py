@@ -138,7 +138,7 @@ class ReaderSql(unittest.TestCase):
 
     def test_the_schema(self):
         role = "a \"b\" 'c' $$ \\ %s $"
-        self.assertIn("skipped foreign_table", self.apply(role))
+        self.assertIn("skipped public.foreign_table", self.apply(role))
         self.psql("SET ROLE owner; CREATE TABLE later (id int)")
         self.assertEqual(self.readable(role), ["later", "order", "private", "shown"])
 
@@ -153,7 +153,7 @@ class ReaderSql(unittest.TestCase):
         self.psql("""CREATE ROLE app LOGIN; GRANT DELETE ON foreign_table TO app;
                      CREATE ROLE migrations; CREATE SCHEMA staging AUTHORIZATION migrations""")
         for role, reason in (
-            ("app", "has the DELETE privilege on foreign_table"),
+            ("app", "has the DELETE privilege on public.foreign_table"),
             ("migrations", "owns schema staging"),
             ("owner", "is the role that this session is connected as"),
         ):
@@ -172,12 +172,30 @@ class ReaderSql(unittest.TestCase):
             {database.reader_sql(VALUES, None, "limited")}""")
         self.assertIn("must run: GRANT CONNECT ON DATABASE other TO limited", said)
         self.assertIn("must run: GRANT USAGE ON SCHEMA public TO limited", said)
-        self.assertIn("skipped lent", said)
+        self.assertIn("skipped public.lent", said)
         said = self.psql(f"""\\connect other
             GRANT USAGE ON SCHEMA public TO limited;
             SET SESSION AUTHORIZATION guest;
             {database.reader_sql(VALUES, None, "limited")}""")
-        self.assertIn("row-level security applies to tenants: ", said)
+        self.assertIn("row-level security applies to public.tenants: ", said)
+
+    def test_a_superuser_runs_no_code_of_the_owner(self) -> None:
+        file = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()), "groups.toml")
+        file.write_text("[groups.items]\nquery = 'SELECT id, id FROM items'\nkey_type = 'integer'")
+        body = "LANGUAGE plpgsql AS $$ BEGIN RAISE 'the code of the owner ran'; END $$"
+        self.psql(f"""CREATE DATABASE shadowed OWNER owner;
+            \\connect shadowed
+            SET SESSION AUTHORIZATION owner;
+            ALTER DATABASE shadowed SET search_path = sales, pg_catalog;
+            CREATE SCHEMA sales; CREATE TABLE sales.items (id int);
+            CREATE FUNCTION sales.equal(oid, regclass) RETURNS boolean {body};
+            CREATE OPERATOR sales.= (LEFTARG = oid, RIGHTARG = regclass, FUNCTION = sales.equal);
+            CREATE FUNCTION sales.current_database() RETURNS name {body};
+            CREATE FUNCTION sales.current_setting(text) RETURNS text {body};
+            CREATE FUNCTION sales.set_config(text, text, boolean) RETURNS text {body};""")
+        scripts = [database.reader_sql(VALUES, groups, "shadowed") for groups in (None, str(file))]
+        check = "SELECT has_table_privilege('shadowed', 'sales.items', 'SELECT'); SHOW search_path"
+        self.assertEqual(self.psql("\n".join(["\\connect shadowed", *scripts, check])), "t\nsales, pg_catalog\n")
 
     def test_invalid_role_names(self):
         for role in ("", "a" * 64, "a\nDROP TABLE private;"):
