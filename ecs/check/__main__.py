@@ -5,12 +5,12 @@ import inspect
 import re
 import sys
 
-from . import api_strings, availability, in_place, nlb, ownership, pages, rules
+from . import api_strings, availability, exposure, in_place, nlb, ownership, pages, rules
 from .mistakes import MISTAKES
 from .resolve import ORDER, resolve, texts
 from .parameter_sets import LONGEST_ENV, SCENARIOS
 
-RULE_MODULES = [rules, api_strings, availability, ownership, nlb]
+RULE_MODULES = [rules, api_strings, availability, ownership, nlb, exposure]
 
 
 def problems(given, sources=None):

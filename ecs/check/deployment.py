@@ -21,7 +21,8 @@ def refused():
     """Invalid parameters are reported with their remedies."""
     run("tool", "deploy", "dev", code=2, says=["DomainName: is required", "HostedZoneId: is required"])
     given = ["DomainName=cache.example.com", "GrafanaCidr=10.0.0.0/8", "CertificateArn=arn:aws:acm:us-east-1:000000000000:certificate/1"]
-    run("tool", "deploy", "dev", *given, "Access=open", code=2, says=["anyone on the internet read and invalidate keys"])
+    for access in ("Access=open", "Access=delete"):
+        run("tool", "deploy", "dev", *given, access, code=2, says=["anyone on the internet read every cached row"])
     run("tool", "deploy", "dev", "Sizes=large", code=2, says=["unknown parameter 'Sizes'"])
     run("tool", "deploy", "dev", "large", code=2, says=["expected PARAMETER=VALUE"])
 

@@ -40,7 +40,8 @@ MISTAKES = [
     ("nobody is started", "nodes", "{CapacityProvider: FARGATE, Base: 3, Weight: 1}", "{CapacityProvider: FARGATE, Base: 3, Weight: 0}", "nodes.Voters: all weights are 0"),
     ("Spot nodes that vote", "nodes", 'GCACHE__RAFT__MAY_VOTE, Value: "false"', 'GCACHE__RAFT__MAY_VOTE, Value: "true"', "nodes.SpotTask: Spot nodes must not vote"),
     ("Spot nodes with another command", "nodes", "-spot-node\"", "-spot-node\"\n      PidMode: task", "Task and SpotTask differ in more than that"),
-    ("a database open to everybody on the internet", "frontends", "Default: all, AllowedValues: [all, delete, open]", "Default: open, AllowedValues: [all, delete, open]", "Access must be all or delete when the ALB is internet-facing"),
+    ("a database open to everybody on the internet", "frontends", "Default: all, AllowedValues: [all, delete, open]", "Default: open, AllowedValues: [all, delete, open]", "Access must be all when the ALB is internet-facing"),
+    ("rows for everybody on the internet", "frontends", "Default: all, AllowedValues: [all, delete, open]", "Default: delete, AllowedValues: [all, delete, open]", "Access must be all when the ALB is internet-facing"),
     ("a policy beside its line in the dashboard", "frontends", "TargetValue: 70", "TargetValue: 60", "the panel 'CPU scaling policy' has its line elsewhere than at 60"),
     ("a container that waits for one that is not there", "monitoring", "ContainerName: files, Condition", "ContainerName: file, Condition", "monitoring.Task.prometheus: there is no container file"),
     ("memory that Fargate does not give to half a core", "frontends", "Cpu: !Ref FrontendCpu\n      Memory: !Ref FrontendMemory", 'Cpu: "512"\n      Memory: "512"', "frontends.Task: 512 units of CPU do not go with 512 MiB"),
@@ -125,6 +126,13 @@ MISTAKES = [
     ("cross-zone load balancing", "frontends", 'cross_zone.enabled, Value: "false"', 'cross_zone.enabled, Value: "true"', "a failed zone affects every zonal name", "NLB without TLS"),
     ("an ALB's attribute on the NLB", "frontends", "zonal_shift.config.enabled", "client_keep_alive.seconds", "frontends.Nlb: load balancers have no attribute", "NLB without TLS"),
     ("a RESP port in every environment", "frontends", "!If [HasNlb, {ContainerPort: 9379, Name: resp}, !Ref AWS::NoValue]", "{ContainerPort: 9379, Name: resp}", "although Resp is off"),
+    # exposure.py
+    ("rows for everybody in the VPC", "frontends", "Default: all, AllowedValues: [all, delete, open]", "Default: delete, AllowedValues: [all, delete, open]", "frontends.Task: serves reads without the token", "large"),
+    ("nodes that accept plaintext", "nodes", "GCACHE__TLS__MODE, Value: required", "GCACHE__TLS__MODE, Value: migrate", "nodes.Task: does not require mTLS"),
+    ("a trial node on the network", "trial", "--bootstrap, --host, 127.0.0.1", "--bootstrap, --host, 0.0.0.0", "trial.Task: does not require mTLS"),
+    ("metrics for everybody", "cluster", "SourceSecurityGroupId: !Ref MonitoringGroup, Description: Prometheus}", "CidrIp: !Ref ClientCidr}", "cluster.FrontendGroup: admits an address range to port 2112"),
+    ("Grafana's default password", "monitoring", "GF_SECURITY_ADMIN_PASSWORD", "GF_ADMIN_PASSWORD", "Grafana has its default password"),
+    ("Grafana for everybody", "monitoring", "[!Ref GrafanaCidr]", "[0.0.0.0/0]", "is not limited to GrafanaCidr"),
     # in_place.py
     ("a trial that needs a newer cluster stack", "trial", "${Env}-Logs", "${Env}-DatabaseCa", "trial: imports gcache-dev-DatabaseCa before", "upgrade"),
     ("a renamed database", "data", "DBName: gcache", "DBName: cache", "data.Primary: changing DBName replaces it", "upgrade"),

@@ -142,7 +142,7 @@ def print_summary(env: str, values: dict[str, str]) -> None:
     if has_private_ca:
         say(f"  CA       ./justw client-ca {env} > ca.pem")
     trust = "--cacert ca.pem " if has_private_ca else ""
-    say(f'  request  curl {trust}-H "Authorization: Bearer $TOKEN" {url}/v1/GROUP/KEY')
+    say(f'  request  echo "Authorization: Bearer $TOKEN" | curl {trust}-H @- {url}/v1/GROUP/KEY')
     for line in nlb.summary(env, values):
         say(line)
     if values.get("Monitoring") != "false":

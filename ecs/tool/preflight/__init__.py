@@ -58,6 +58,7 @@ def check(env: str, values: Mapping[str, str], groups_file: str | None = None, *
     rules.check_sizes(context)
     rules.check_existing(context)
     rules.check_exposure(context)
+    rules.check_access(context)
     rules.check_nlb(context)
     rules.check_changes(context)
     rules.check_logical_replication(context)

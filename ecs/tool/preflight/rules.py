@@ -277,13 +277,23 @@ def check_exposure(context: Context) -> None:
             context.refuse(
                 "HostedZoneId", "is required; set the zone of DomainName, or CertificateArn if you manage DNS"
             )
-    if values["Scheme"] == "internet-facing":
-        if values["Access"] == "open":
-            context.refuse(
-                "Access", "open would let anyone on the internet read and invalidate keys; use all or delete"
-            )
-        if context.has_monitoring and "GrafanaCidr" not in {*context.given, *context.held("monitoring")}:
-            context.refuse("GrafanaCidr", "is required; set the range that may open Grafana, such as 203.0.113.0/24")
+    has_grafana_range = "GrafanaCidr" in {*context.given, *context.held("monitoring")}
+    if values["Scheme"] == "internet-facing" and context.has_monitoring and not has_grafana_range:
+        context.refuse("GrafanaCidr", "is required; set the range that may open Grafana, such as 203.0.113.0/24")
+
+
+def check_access(context: Context) -> None:
+    if not context.is_valid("Access", "Scheme"):
+        return
+    access, token = context.values["Access"], f"the token in the secret gcache/{context.env}/token"
+    remedy = f"have clients send {token}, and set Access=all"
+    if access == "all":
+        if context.held("frontends").get("Access", access) != access:
+            context.warnings.append(f"Access=all refuses reads without {token}")
+    elif context.values["Scheme"] == "internet-facing":
+        context.refuse("Access", f"{access} would let anyone on the internet read every cached row; {remedy}")
+    else:
+        context.warnings.append(f"Access={access} lets whoever reaches a load balancer read every cached row; {remedy}")
 
 
 def check_nlb(context: Context) -> None:

@@ -77,6 +77,15 @@ class Values(Case):
             values = self.passes(preset(name))
             self.assertEqual(values["Zones"], "us-east-1a,us-east-1b,us-east-1c")
             self.assertEqual(values["DatabaseIops"], "12000" if name == "large" else "0")
+            self.assertEqual(values["Access"], "all")
+
+    def test_only_an_internal_alb_may_serve_reads_without_the_token(self):
+        for access in ("delete", "open"):
+            self.setUp()
+            self.passes({"Scheme": "internal", "Access": access}, f"Access={access} lets .* read every cached row")
+            self.deploy("frontends", Access=access)
+            self.refuses({}, "Access: .*anyone on the internet read.*Access=all$")
+            self.passes({"Access": "all"}, "Access=all refuses reads without the token")
 
     def test_invalid_values(self):
         for name, values in {
@@ -94,7 +103,7 @@ class Values(Case):
             "FrontendsMax": ["1", "x"],
             "Scheme": ["public"],
             "Egress": ["none"],
-            "Access": ["open"],
+            "Access": ["open", "delete"],
             "Monitoring": ["no"],
             "Resp": ["true", ""],
             "RespClientCidr": ["10.0.0.1", "::/0"],
