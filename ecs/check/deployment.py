@@ -69,7 +69,8 @@ def day(gcache):
     tool("scale", "local", "nodes=99", code=2, says=["nodes=3 to 12"])
     tool("status", "local", says=["frontends", first])
     tool("task-definitions", "local", says=["gcache-local-spot-node", first])
-    tool("destroy", "local", "--yes", says=["deleting stack gcache-local-network"])
+    tool("destroy", "local", "--yes", code=2, says=["--delete-database"])
+    tool("destroy", "local", "--yes", "--delete-database", says=["deleting stack gcache-local-network"])
 
 
 def main():

@@ -116,7 +116,7 @@ def logs(args):
 
 def destroy(args):
     """Delete what gcache created for an environment, keeping EFS, the snapshot bucket and a final RDS snapshot."""
-    teardown.destroy(args.env, args.yes)
+    teardown.destroy(args.env, args.yes, args.delete_database)
 
 
 def task_definitions(args):
@@ -184,7 +184,9 @@ def make_parser():
     made.add_argument("--yes", action="store_true", help="allow the experiment to stop tasks and change task counts")
     made.add_argument("more", nargs=argparse.REMAINDER, help="extra flags for gcache loadgen, after --")
     command(logs).add_argument("more", nargs=argparse.REMAINDER, help="extra flags for aws logs tail")
-    command(destroy).add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    made = command(destroy)
+    made.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    made.add_argument("--delete-database", action="store_true", help="with --yes, confirm deleting a database that gcache created")
     command(task_definitions, "task-definitions")
     return parser
 

@@ -3,6 +3,7 @@
 from . import (
     aws,
     database,
+    database_protection,
     dependents,
     private_certificate,
     records,
@@ -57,7 +58,20 @@ def print_kept(env: str, held: dict[str, str], buckets: list[str]) -> None:
     say("\n  ".join([f"environment {env} is deleted; kept:", *kept]))
 
 
-def destroy(env: str, is_confirmed: bool) -> None:
+def confirm(env: str, is_confirmed: bool, deletes_database: bool) -> None:
+    """Raises Lacking unless the user agrees. `destroy` lifts the deletion protection, so --yes alone is not enough."""
+    instance = database_protection.identifier(env)
+    if not is_confirmed:
+        own = f" and its database {instance}, of which a final snapshot is kept" if instance else ""
+        aws.confirm(env, f"type {env} to confirm deleting the environment{own}: ")
+    elif instance and not deletes_database:
+        raise Lacking(
+            f"destroying {env} deletes its database {instance}, and keeps only a final snapshot and the backups; "
+            "add --delete-database to confirm that"
+        )
+
+
+def destroy(env: str, is_confirmed: bool, deletes_database: bool) -> None:
     aws.need()
     found = [each for stack in stacks.ORDER[1:] if (each := stacks.describe(env, stack))]
     if not found:
@@ -67,8 +81,7 @@ def destroy(env: str, is_confirmed: bool) -> None:
     if blockers := dependents.find(env):
         lines = [f"these resources are not gcache's, but use the network or the cluster of {env}:", *blockers]
         raise Failed("\n  ".join(lines) + "\ndelete or move them, then run the same command again")
-    if not is_confirmed:
-        aws.confirm(env, f"type {env} to confirm deleting the environment: ")
+    confirm(env, is_confirmed, deletes_database)
     held = {**stacks.held(env, "network"), **stacks.held(env, "cluster"), **stacks.held(env, "data")}
     buckets = snapshots.record_buckets(env)
     if snapshots.stack_buckets(env) and services.tasks(env, "nodes"):

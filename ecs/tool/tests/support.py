@@ -43,6 +43,7 @@ ADDED += ["Resp", "RespClientCidr", "RespCertificateArn", "RespConnectionSeconds
 OLD_SNAPSHOT = "2026-12-01T031700Z"
 
 DEPLOY = ("deploy", "prod", f"Image={FIRST}")
+DESTROY = ("destroy", "prod", "--yes", "--delete-database")
 
 
 def prepare(fake, kind):

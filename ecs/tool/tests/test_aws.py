@@ -9,7 +9,7 @@ from local import where
 from tool import aws, stacks
 
 from .fake import FakeAws
-from .support import DEPLOY, Case
+from .support import DEPLOY, DESTROY, Case
 
 STACK = ("cloudformation", "describe-stacks", "--stack-name", "gcache-prod-data")
 
@@ -97,7 +97,7 @@ class Commands(Case):
         self.fake.before = throttle
         self.tool(*DEPLOY, never=["warning: could not"])
         self.assert_serving()
-        self.tool("destroy", "prod", "--yes", never=["warning"])
+        self.tool(*DESTROY, never=["warning"])
         self.assert_destroyed()
 
     def test_invalid_arguments_fail_before_any_call(self):

@@ -6,7 +6,7 @@ import unittest
 from tool import deployment, monitoring, services
 
 from .fake.resources import NLB_NAME
-from .support import BROKEN, DEPLOY, FIRST, OLD_SNAPSHOT, SECOND, Case
+from .support import BROKEN, DEPLOY, DESTROY, FIRST, OLD_SNAPSHOT, SECOND, Case
 
 PRIVATE_NLB = ["redis-cli --tls --cacert ca.pem -h redis.gcache-prod.internal -p 9379"]
 PRIVATE_NLB += [f"redis-us-east-1{zone}.gcache-prod.internal:9379" for zone in "abc"]
@@ -44,6 +44,11 @@ class NewDatabase(Case):
         self.assertEqual(self.started(), ["database-role", "operator", "operator", "snapshot"])
         self.assertEqual(len(self.account.databases), 3)
         self.assertTrue(self.account.roles_exist)
+
+    def test_the_printed_request_has_no_token_in_its_arguments(self):
+        self.start()
+        request = 'echo "Authorization: Bearer $TOKEN" | curl -H @- https://cache.example.com/v1/GROUP/KEY'
+        self.tool(*DEPLOY, says=["--secret-id gcache/prod/token", request])
 
     def test_repeating_it_changes_no_stack(self):
         self.start()
@@ -95,7 +100,7 @@ class NewDatabase(Case):
         self.tool("client-ca", "prod", says=[f"{ca}authority of redis."])
         self.tool(*DEPLOY, f"RespCertificateArn={second}", says=PRIVATE_NLB, never=[NLB_NAME])
         self.assertEqual([self.held(stack)["CertificateArn"] for stack in ("cluster", "frontends")], [first] * 2)
-        self.tool("destroy", "prod", "--yes")
+        self.tool(*DESTROY)
         self.assert_destroyed()
 
     def test_a_zone_of_the_nlb_without_a_healthy_frontend_fails_the_deployment(self):

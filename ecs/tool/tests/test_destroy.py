@@ -1,11 +1,10 @@
 """The `destroy` command removes what gcache created, and nothing else."""
 
 import copy
+from unittest import mock
 
 from .fake.resources import NLB, USER_GROUP, USER_VPC
-from .support import DEPLOY, EXISTING, USER_CERTIFICATE, USER_SECRET, Case
-
-DESTROY = ("destroy", "prod", "--yes")
+from .support import DEPLOY, DESTROY, EXISTING, USER_CERTIFICATE, USER_SECRET, Case
 
 # Every kind of change that `destroy` may make to an environment with an existing database.
 CHANGES = {"cloudformation delete-stack", "ecs run-task", "acm delete-certificate"}
@@ -112,6 +111,23 @@ class Destroy(Case):
         self.fake.fail("efs describe-file-systems", "AccessDeniedException")
         self.tool(*DESTROY, says=["warning: not checked for interfaces", "could not be listed"])
         self.assert_destroyed()
+
+    def test_yes_alone_deletes_no_database(self):
+        for kind in ("new", "legacy"):
+            self.start(kind)
+            self.tool("destroy", "prod", "--yes", code=2, says=["database gcache-prod", "--delete-database"])
+            self.assertEqual(self.fake.mutations(), [])
+        self.start("existing")
+        self.tool("destroy", "prod", "--yes")
+        self.assert_destroyed()
+
+    def test_the_question_names_the_database(self):
+        for kind, is_named in (("new", True), ("existing", False)):
+            self.start(kind)
+            with mock.patch("builtins.input", return_value="prod") as ask:
+                self.tool("destroy", "prod")
+            self.assertEqual("its database gcache-prod" in ask.call_args.args[0], is_named)
+            self.assert_destroyed()
 
     def test_it_needs_confirmation(self):
         self.start()

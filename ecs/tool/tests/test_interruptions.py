@@ -3,7 +3,7 @@
 import json
 
 from .fake import AwsError
-from .support import DEPLOY, FIRST, NEW, OLD_SNAPSHOT, SECOND, Case
+from .support import DEPLOY, DESTROY, FIRST, NEW, OLD_SNAPSHOT, SECOND, Case
 
 
 class Interruptions(Case):
@@ -83,7 +83,7 @@ class Interruptions(Case):
 
         for kind in ("new", "existing"):
             self.start(kind)
-            self.check(("destroy", "prod", "--yes"), verify)
+            self.check(DESTROY, verify)
 
     def test_rollback(self):
         self.start()

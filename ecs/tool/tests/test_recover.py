@@ -5,7 +5,7 @@ from unittest import mock
 
 from tool import recovery, snapshots
 
-from .support import DEPLOY, OLD_SNAPSHOT, Case
+from .support import DEPLOY, DESTROY, OLD_SNAPSHOT, Case
 
 RECOVER = ("recover", "prod")
 
@@ -184,7 +184,7 @@ class Snapshots(Case):
     def test_a_new_environment_of_the_same_name_finds_the_last_snapshot_of_the_old_one(self):
         self.start()
         (bucket,) = self.account.buckets
-        self.tool("destroy", "prod", "--yes")
+        self.tool(*DESTROY)
         last = max(set(self.account.buckets[bucket]) - {"latest"})
         self.tool(*DEPLOY)
         self.tool(*RECOVER, "--from", "latest", "--yes", says=[f"from s3://{bucket}/{last}"])

@@ -4,11 +4,10 @@ import botocore.session
 
 from tool import stack_events
 
-from .support import DEPLOY, FIRST, SECOND, Case
+from .support import DEPLOY, DESTROY, FIRST, SECOND, Case
 
 STATES = botocore.session.get_session().get_service_model("cloudformation").shape_for("StackStatus").enum
 
-DESTROY = ("destroy", "prod", "--yes")
 
 
 class EveryState(Case):

@@ -5,7 +5,7 @@ import copy
 from tool import database, verification
 
 from .fake.resources import USER_GROUP
-from .support import DEPLOY, EXISTING, SECOND, USER_SECRET, Case
+from .support import DEPLOY, DESTROY, EXISTING, SECOND, USER_SECRET, Case
 
 HOST = EXISTING["DatabaseEndpoint"]
 REFUSED = 'not checked: postgres://db/shop: PostgreSQL: database "shpo" does not exist (3D000)'
@@ -150,7 +150,7 @@ class Trial(Case):
         self.assertNotIn("trial", self.formation.statuses())
         self.interrupt_trial()
         self.account.groups[1]["IpPermissions"] = [{"UserIdGroupPairs": [{"GroupId": "sg-nodes"}]}]
-        self.tool("destroy", "prod", "--yes")
+        self.tool(*DESTROY)
         self.assert_destroyed()
 
     def test_another_owner_s_stack_of_that_name_is_left_alone(self):
@@ -158,5 +158,5 @@ class Trial(Case):
         self.formation.find("gcache-prod-trial").values = {}
         self.tool(*DEPLOY)
         self.tool(*DEPLOY, "DatabaseName=other", code=2, says=["did not create the stack gcache-prod-trial"])
-        self.tool("destroy", "prod", "--yes")
+        self.tool(*DESTROY)
         self.assertIn("trial", self.formation.statuses())
