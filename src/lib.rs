@@ -150,6 +150,8 @@ mod sql_lexer;
 
 mod sql_names;
 
+mod token_proof;
+
 mod version;
 
 #[cfg(any(test, feature = "fuzz"))]

@@ -25,6 +25,14 @@ pub(crate) use self::timer::RequestTimer;
 /// The response type of all handlers.
 pub type Reply = Response<Full<Bytes>>;
 
+/// The server's end of the connection. Only a request for a token proof has this extension.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalAddress(pub(crate) std::net::SocketAddr);
+
+/// The extension of a response that another request must follow, even on a connection that is about to be closed.
+#[derive(Clone, Copy)]
+pub(crate) struct KeepOpen;
+
 /// The minimum buffer size that hyper accepts.
 const MIN_HEADER_BYTES: usize = 8192;
 

@@ -23,10 +23,11 @@ use tokio::time::timeout;
 
 use super::parse_errors::ParseErrorStream;
 use super::timeouts::{TimeoutStream, Timeouts};
-use super::{Limits, MIN_HEADER_BYTES, Reply, RequestTimer, text};
+use super::{KeepOpen, Limits, LocalAddress, MIN_HEADER_BYTES, Reply, RequestTimer, text};
 use crate::net::{Affinity, Cores, Handoff, MobileStream, open_file_limit};
 use crate::security::{FrontendTls, Stream};
 use crate::shutdown::Shutdown;
+use crate::token_proof;
 
 /// Backoff after a failed accept, such as when file descriptors are exhausted.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -394,7 +395,7 @@ async fn handle_connection<S: Service>(
     state: Arc<ListenerState<S>>,
     shutdown: Shutdown,
 ) {
-    let stream = match set_up(handover, &affinity, state.front.as_ref()).await {
+    let mut stream = match set_up(handover, &affinity, state.front.as_ref()).await {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
     };
@@ -402,14 +403,20 @@ async fn handle_connection<S: Service>(
     let client = Client {
         address: stream.peer().address,
     };
+    let local_address = stream.local_address().map(LocalAddress);
     let (stream, requests) = TimeoutStream::new(stream, timeouts(limits, &slot));
     // A connection that starts out parked keeps the short idle timeout, so close it after one response.
     let was_parked = slot.is_parked.load(Ordering::Relaxed);
     let (timer, permit) = (RequestTimer::default(), OnceLock::new());
     let (state, slot, requests, timer) = (&*state, &slot, &requests, &timer);
     let (affinity, permit) = (&affinity, &permit);
-    let handler = service_fn(move |request| {
+    let handler = service_fn(move |mut request: Request<Incoming>| {
         requests.next();
+        if request.uri().path() == token_proof::HTTP_PATH
+            && let Some(address) = local_address
+        {
+            request.extensions_mut().insert(address);
+        }
         let is_last = was_parked || state.is_draining.load(Ordering::Relaxed);
         let service = &state.services[affinity.worker()];
         let reply = if let Some(refusal) = state.refusal(&request, permit) {
@@ -424,7 +431,7 @@ async fn handle_connection<S: Service>(
         };
         reply.map(move |mut reply| {
             requests.next();
-            if is_last {
+            if is_last && reply.extensions().get::<KeepOpen>().is_none() {
                 let close = HeaderValue::from_static("close");
                 reply.headers_mut().insert(header::CONNECTION, close);
             }

@@ -229,6 +229,10 @@ impl MobileStream {
     pub(crate) fn peer(&self) -> &Peer {
         self.stream.peer()
     }
+
+    pub(crate) fn local_address(&mut self) -> Option<std::net::SocketAddr> {
+        self.stream.socket_mut().local_addr().ok()
+    }
 }
 
 impl AsyncRead for MobileStream {

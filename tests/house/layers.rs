@@ -26,6 +26,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "resp_reply",
             "sql_lexer",
             "sql_names",
+            "token_proof",
             "version",
             "property",
         ],

@@ -84,9 +84,9 @@ fn logged_path(path: &str, has_keys: bool) -> String {
         return path.chars().take(MAX_LOGGED_KEY_CHARS).collect();
     }
     match path::parse(path) {
-        Ok(Path::Other(fixed_path @ ("/livez" | "/readyz" | "/health" | "/openapi.json"))) => {
-            fixed_path.to_owned()
-        }
+        Ok(Path::Other(
+            fixed_path @ ("/livez" | "/readyz" | "/health" | "/openapi.json" | "/prove"),
+        )) => fixed_path.to_owned(),
         Ok(Path::Group(group)) if is_group_name(&group) => format!("/v1/{group}"),
         Ok(Path::Key { group, .. }) if is_group_name(&group) => format!("/v1/{group}/{{key}}"),
         _ => "other".to_owned(),

@@ -100,7 +100,7 @@ pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
 }
 
 /// The response to a request that failed authorization.
-fn challenge(refusal: Refusal) -> Reply {
+pub(super) fn challenge(refusal: Refusal) -> Reply {
     let problem = Problem::no_access(refusal);
     let (problem, challenge) = match refusal {
         Refusal::Missing => (

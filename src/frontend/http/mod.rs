@@ -16,6 +16,7 @@ mod keys;
 mod list;
 mod path;
 mod problem;
+mod proof;
 mod query;
 mod respond;
 mod service;

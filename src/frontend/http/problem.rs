@@ -6,6 +6,7 @@ use super::caching::NO_STORE;
 use super::json::escaped_len;
 use crate::frontend::request::Problem;
 use crate::http::{Reply, why_refused, with_type};
+use crate::token_proof::MalformedChallenge;
 
 /// Upper bound of a problem's JSON apart from its type, title and detail.
 const FIELD_NAMES_BYTES: usize = 100;
@@ -77,6 +78,15 @@ impl Problem {
             "bad-host",
             "invalid Host header",
             detail,
+        )
+    }
+
+    pub(super) fn bad_challenge(error: &MalformedChallenge) -> Self {
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "bad-challenge",
+            "invalid Gcache-Challenge header",
+            format!("{error}, separated by a space"),
         )
     }
 

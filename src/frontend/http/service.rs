@@ -30,6 +30,7 @@ use crate::frontend::route::{RequestContext, Routed};
 use crate::http::{Client, Reply, RequestTimer, empty, text, with_type};
 use crate::rpc::pipeline::after;
 use crate::rpc::proto::{Op, Status};
+use crate::token_proof;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 
@@ -198,6 +199,9 @@ impl Service {
         let (name, mut key) = match path::parse(head.uri.path()) {
             Ok(Path::Key { group, key }) => (group, Some(Bytes::from(key.into_owned()))),
             Ok(Path::Group(group)) => (group, None),
+            Ok(Path::Other(token_proof::HTTP_PATH)) => {
+                return keyless_result(RequestOp::Other, self.prove(head));
+            }
             Ok(Path::Other(path)) => {
                 let reply = self.respond_fixed_path(path, &head.method, head.uri.query());
                 // A health check that reports "not ready" is not a failed request.

@@ -10,12 +10,13 @@ use metrics::Counter;
 
 use self::clients::Client;
 pub(in crate::frontend) use self::clients::ConnectionPermit;
-use self::source::{Digest, Entry, sha256};
+use self::source::Entry;
 use super::problem::Problem;
 use crate::config::{Access as AccessMode, FrontendConfig, Scope, TokenConfig, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 use crate::task::join_all;
+use crate::token_proof::{TokenDigest as Digest, digest as sha256};
 
 /// The credential that a client presented.
 #[derive(Clone, Copy)]
@@ -281,6 +282,12 @@ impl Guard {
     /// Whether `frontend.tokens` has an entry.
     pub(in crate::frontend) fn has_tokens(&self) -> bool {
         !self.access.entries.is_empty()
+    }
+
+    /// The digests of the current tokens of all entries.
+    pub(super) fn digests(&self) -> Vec<Digest> {
+        let entries = self.access.entries.iter();
+        entries.flat_map(Entry::digests).collect()
     }
 
     /// Checks a login, and counts a refusal. `user` is the name of an entry that has the token, or `None` for any.

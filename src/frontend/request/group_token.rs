@@ -1,8 +1,11 @@
 //! The tokens of statement groups. Such a group accepts no other token, and its token reads no other group.
 
+use std::net::SocketAddr;
+
 use subtle::ConstantTimeEq;
 
 use super::{Core, Credential, Grant, Refusal};
+use crate::token_proof::Challenge;
 use crate::topology::model::group::CacheGroup;
 
 /// Checks a read of a group that has tokens.
@@ -49,6 +52,24 @@ impl Core {
             self.router
                 .with_view(|it| it.has_group_tokens() || it.cache_groups().len() == 0)
         })
+    }
+
+    /// Responds to a challenge that was made with the token of a group or of `frontend.tokens`, and counts a refusal.
+    /// `server` is the local address of the connection.
+    pub(in crate::frontend) fn prove(
+        &self,
+        challenge: Challenge<'_>,
+        server: Option<SocketAddr>,
+    ) -> Result<[String; 3], Refusal> {
+        let mut keys = self.guard.digests();
+        self.router.with_view(|view| {
+            for group in view.cache_groups() {
+                keys.extend(group.definition.tokens.iter());
+            }
+        });
+        let fields = server.and_then(|server| challenge.respond(&keys, server));
+        let result = fields.ok_or(Refusal::Unknown);
+        result.inspect_err(|refusal| self.guard.count_refusal(*refusal))
     }
 
     /// Checks a login with the token of a group, or else as [`Guard::authenticate`](super::Guard::authenticate).

@@ -4,6 +4,7 @@ use super::errors::{ErrorReply, excerpt};
 use super::output::Version;
 use super::parser::Args;
 use super::query::Query;
+use crate::token_proof::Challenge;
 
 /// Upper bound of the length of a known command name.
 const NAME_MAX_BYTES: usize = 16;
@@ -102,6 +103,8 @@ pub(super) enum Command<'a> {
     Keys(KeyCommand<'a>),
     Hello(Hello<'a>),
     Auth(Login<'a>),
+    /// `GCACHE.PROVE`.
+    Prove(Challenge<'a>),
     Ping(Option<&'a [u8]>),
     Echo(&'a [u8]),
     Info,
@@ -124,7 +127,7 @@ pub(super) enum Command<'a> {
 
 /// Whether a command with this name is accepted without a valid token.
 pub(super) fn needs_no_login(name: &[u8]) -> bool {
-    let names: [&[u8]; 3] = [b"auth", b"hello", b"quit"];
+    let names: [&[u8]; 4] = [b"auth", b"hello", b"quit", b"gcache.prove"];
     names
         .iter()
         .any(|candidate| name.eq_ignore_ascii_case(candidate))
@@ -170,11 +173,14 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         b"gcache.recipe" => (Command::Recipe(args), args.len() >= 2),
         b"gcache.session" => (Command::Session(args.at(0)), args.len() == 1),
         b"gcache.report" => (Command::Report(args), args.len() == 2),
+        b"gcache.prove" if args.len() == 2 => return prove(args),
         b"hello" => return hello(args).map(Command::Hello),
         b"auth" if !args.is_empty() => return auth(args),
         b"client" if !args.is_empty() => return client(args),
         b"select" if args.len() == 1 => return select(args.at(0)),
-        b"gcache.get" | b"auth" | b"client" | b"select" => (Command::Ignored, false),
+        b"gcache.get" | b"gcache.prove" | b"auth" | b"client" | b"select" => {
+            (Command::Ignored, false)
+        }
         b"ping" if args.is_empty() => (Command::Ping(None), true),
         b"ping" => (Command::Ping(Some(args.at(0))), args.len() == 1),
         b"echo" => (Command::Echo(args.at(0)), args.len() == 1),
@@ -245,6 +251,13 @@ fn auth(args: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         _ => return Err(ErrorReply::generic("syntax error")),
     };
     Ok(Command::Auth(Login { user, password }))
+}
+
+fn prove(args: Args<'_>) -> Result<Command<'_>, ErrorReply> {
+    let challenge = Challenge::parse(args.at(0), args.at(1));
+    challenge
+        .map(Command::Prove)
+        .map_err(|error| ErrorReply::generic(&format!("syntax error; {error}")))
 }
 
 fn integer(text: &[u8]) -> Option<i64> {

@@ -25,7 +25,7 @@ use super::input::Input;
 use super::parser::{Parser, ProtocolError};
 use super::prefetch::Prefetcher;
 use super::schedule::Round;
-use super::session::{Action, Session};
+use super::session::{Action, ConnectionInfo, Session};
 use super::stats::Stats;
 use crate::http::Limits;
 
@@ -98,11 +98,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         stream: S,
         limits: &'a Limits,
         stats: &'a Stats,
-        id: u64,
+        info: ConnectionInfo,
         worker: Worker<'a>,
         signals: Signals<'a>,
     ) -> Self {
-        let session = Session::new(worker.core(), stats, id);
+        let session = Session::new(worker.core(), stats, info);
         let login_deadline = Instant::now() + limits.idle_timeout;
         Self {
             stream,

@@ -16,6 +16,7 @@ use super::closing::CloseSources;
 use super::connection::{Connection, Worker};
 use super::errors::ErrorReply;
 use super::record::Recorder;
+use super::session::ConnectionInfo;
 use super::stats::Stats;
 use crate::frontend::request::Core;
 use crate::http::{ACCEPT_BACKOFF, Limits, set_up};
@@ -103,7 +104,7 @@ impl Server {
         permit: OwnedSemaphorePermit,
     ) {
         let signals = self.closing.signals(&self.shutdown);
-        let stream = match Box::pin(self.open(handover, &affinity)).await {
+        let mut stream = match Box::pin(self.open(handover, &affinity)).await {
             Ok(stream) => stream,
             Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
         };
@@ -112,7 +113,11 @@ impl Server {
         self.stats.accepted_connections.fetch_add(1, Relaxed);
         let client = stream.peer().address;
         let worker = Worker::new(&affinity, &self.request_cores, client, self.read_timeout);
-        let connection = Connection::new(stream, &self.limits, &self.stats, id, worker, signals);
+        let info = ConnectionInfo {
+            id,
+            local_address: stream.local_address(),
+        };
+        let connection = Connection::new(stream, &self.limits, &self.stats, info, worker, signals);
         let mut stream = Box::pin(connection.run()).await;
         let _timed_out = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
         drop(permit);

@@ -1,6 +1,7 @@
 //! A connection's state: protocol version, credential, name and transaction. It responds to every command that has no
 //! keys.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,10 +48,17 @@ struct Transaction {
     count: usize,
 }
 
+/// What is known about a connection before its first command.
+#[derive(Clone, Copy)]
+pub(super) struct ConnectionInfo {
+    pub(super) id: u64,
+    pub(super) local_address: Option<SocketAddr>,
+}
+
 pub(super) struct Session<'a> {
     core: &'a Core,
     stats: &'a Stats,
-    id: u64,
+    info: ConnectionInfo,
     pub(super) version: Version,
     pub(super) credential: Credential,
     /// Reads need a token, and no valid one has been sent.
@@ -64,11 +72,11 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(core: &'a Core, stats: &'a Stats, id: u64) -> Self {
+    pub(super) fn new(core: &'a Core, stats: &'a Stats, info: ConnectionInfo) -> Self {
         Self {
             core,
             stats,
-            id,
+            info,
             version: Version::Resp2,
             credential: Credential::Missing,
             needs_login: core.guard.needs(Scope::Read),
@@ -191,11 +199,19 @@ impl<'a> Session<'a> {
                 let usage = Usage::parse(args.at(1)).map_err(ErrorReply::generic)?;
                 self.core.reports.add(group.id, usage);
             }
-            Command::ClientId => output::integer(&mut reply, self.id),
+            Command::ClientId => output::integer(&mut reply, self.info.id),
             Command::GetName if self.name.is_empty() => output::null(&mut reply, self.version),
             Command::GetName => output::bulk(&mut reply, &self.name),
             Command::SetName(name) => self.name = name.into(),
             Command::Auth(login) => self.log_in(login)?,
+            Command::Prove(challenge) => {
+                let fields = self.core.prove(challenge, self.info.local_address);
+                let fields = fields.map_err(Problem::no_access)?;
+                output::array(&mut reply, fields.len());
+                for field in fields {
+                    output::bulk(&mut reply, field.as_bytes());
+                }
+            }
             Command::Ignored => {}
             Command::Multi if self.is_in_transaction() => {
                 return Err(ErrorReply::generic("MULTI calls can not be nested"));
@@ -277,7 +293,7 @@ impl<'a> Session<'a> {
         strings(reply, &["proto"]);
         output::integer(reply, self.version as u8);
         strings(reply, &["id"]);
-        output::integer(reply, self.id);
+        output::integer(reply, self.info.id);
         strings(reply, &["mode", "standalone", "role", "master", "modules"]);
         output::array(reply, 0);
         Ok(())

@@ -4,6 +4,7 @@ mod authorities;
 mod between;
 mod clients;
 mod local_users;
+mod proof;
 mod redaction;
 mod secrets;
 mod tokens;

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -15,6 +14,7 @@ use crate::config::{Token, TokenList, TokenSource, TokenWarning, redact_path, re
 use crate::security::{read_token_file, read_variable};
 use crate::shutdown::Reloads;
 use crate::task::spawn_blocking;
+use crate::token_proof::{TokenDigest as Digest, digest as sha256};
 
 /// The time between two reads of a token file.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,14 +28,6 @@ const RELOAD_GRACE: Duration = Duration::from_secs(60);
 
 /// The maximum number of warnings per version of a file.
 const MAX_WARNINGS: usize = 100;
-
-/// The SHA-256 digest of a token.
-pub(in crate::frontend) type Digest = [u8; 32];
-
-pub(super) fn sha256(token: &[u8]) -> Digest {
-    let digest = digest(&SHA256, token);
-    digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
-}
 
 /// One entry of `frontend.tokens` with its current tokens.
 #[derive(Debug)]
@@ -110,6 +102,10 @@ impl Entry {
         digests.fold(false, |found, digest| {
             found | bool::from(digest[..].ct_eq(&candidate[..]))
         })
+    }
+
+    pub(super) fn digests(&self) -> Vec<Digest> {
+        self.current.read().digests.clone()
     }
 
     pub(super) fn is_empty(&self) -> bool {

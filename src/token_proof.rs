@@ -1,0 +1,97 @@
+//! The challenge and response by which a server proves that it knows a token, before a client sends that token.
+//!
+//! Both are HMACs under the token's SHA-256 digest, which is all that a server stores. The challenge is authenticated,
+//! so that a stranger gets no material for guessing the token. The response covers the server's address, so that a
+//! listener cannot obtain one from the real server at another address.
+
+use std::net::SocketAddr;
+
+use ring::digest::SHA256;
+use ring::hmac::{HMAC_SHA256, Key, sign};
+use subtle::ConstantTimeEq;
+
+/// The HTTP equivalent of `GCACHE.PROVE`.
+pub(crate) const HTTP_PATH: &str = "/prove";
+
+/// The header of a request to [`HTTP_PATH`], with the value `NONCE MAC`.
+pub(crate) const CHALLENGE_HEADER: &str = "gcache-challenge";
+
+const NONCE_DIGITS: usize = 32;
+const MAC_DIGITS: usize = 64;
+
+/// The SHA-256 digest of a token. It is a secret: its holder can pose as the server.
+pub(crate) type TokenDigest = [u8; 32];
+
+pub(crate) fn digest(token: &[u8]) -> TokenDigest {
+    let digest = ring::digest::digest(&SHA256, token);
+    digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// The MAC that a client sends with `nonce`.
+pub(crate) fn client_mac(key: &TokenDigest, nonce: &str) -> String {
+    mac(key, &format!("gcache client {nonce}"))
+}
+
+/// The proof of the server whose end of the connection is `server`.
+pub(crate) fn server_proof(key: &TokenDigest, nonce: &str, server: SocketAddr) -> String {
+    let (ip, port) = (server.ip().to_canonical(), server.port());
+    mac(key, &format!("gcache server {nonce} {ip} {port}"))
+}
+
+/// Compares MACs in constant time.
+pub(crate) fn is_equal(expected: &str, received: &[u8]) -> bool {
+    expected.as_bytes().ct_eq(received).into()
+}
+
+fn mac(key: &TokenDigest, message: &str) -> String {
+    hex(sign(&Key::new(HMAC_SHA256, key), message.as_bytes()).as_ref())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    nibbles
+        .map(|nibble| char::from(b"0123456789abcdef"[usize::from(nibble)]))
+        .collect()
+}
+
+/// A client's well-formed challenge.
+#[derive(Clone, Copy)]
+pub(crate) struct Challenge<'a> {
+    nonce: &'a str,
+    mac: &'a str,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "expected a nonce of {NONCE_DIGITS} and a MAC of {MAC_DIGITS} lowercase hexadecimal digits"
+)]
+pub(crate) struct MalformedChallenge;
+
+impl<'a> Challenge<'a> {
+    pub(crate) fn parse(nonce: &'a [u8], mac: &'a [u8]) -> Result<Self, MalformedChallenge> {
+        let digits = |text: &'a [u8], count| {
+            let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+            let text = str::from_utf8(text).ok();
+            text.filter(|it| it.len() == count && it.bytes().all(is_digit))
+                .ok_or(MalformedChallenge)
+        };
+        Ok(Self {
+            nonce: digits(nonce, NONCE_DIGITS)?,
+            mac: digits(mac, MAC_DIGITS)?,
+        })
+    }
+
+    /// Returns the IP address, port and proof of `server`, if one of `keys` made the challenge. It tries all of them,
+    /// so that the time taken does not reveal which.
+    pub(crate) fn respond(self, keys: &[TokenDigest], server: SocketAddr) -> Option<[String; 3]> {
+        let key = keys.iter().fold(None, |found, key| {
+            let is_match = is_equal(&client_mac(key, self.nonce), self.mac.as_bytes());
+            is_match.then_some(key).or(found)
+        })?;
+        Some([
+            server.ip().to_canonical().to_string(),
+            server.port().to_string(),
+            server_proof(key, self.nonce, server),
+        ])
+    }
+}

@@ -1,0 +1,83 @@
+//! A frontend proves that it knows a token, to a client that knows it too.
+
+use std::net::SocketAddr;
+
+use ring::digest::{SHA256, digest};
+use ring::hmac::{HMAC_SHA256, Key, sign};
+
+use crate::harness::followed::{Followed, Options};
+use crate::harness::learning::{TOKEN, learning_group};
+use crate::harness::metrics::sum;
+use crate::testkit::http::{Connection, request};
+use crate::testkit::resp::{self, Client, Reply};
+
+const FRONTEND_TOKEN: &str = "0123456789abcdef-frontend";
+const NONCE: &str = "00112233445566778899aabbccddeeff";
+
+fn hex(bytes: &[u8]) -> String {
+    let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    digits.concat()
+}
+
+fn mac(token: &str, message: &str) -> String {
+    let key = Key::new(HMAC_SHA256, digest(&SHA256, token.as_bytes()).as_ref());
+    hex(sign(&key, message.as_bytes()).as_ref())
+}
+
+fn challenge(token: &str) -> String {
+    format!("{NONCE} {}", mac(token, &format!("gcache client {NONCE}")))
+}
+
+fn expected(token: &str, server: SocketAddr) -> String {
+    let address = format!("{} {}", server.ip(), server.port());
+    let proof = mac(token, &format!("gcache server {NONCE} {address}"));
+    format!("{address} {proof}")
+}
+
+#[tokio::test]
+async fn only_a_holder_of_a_token_gets_its_proof() {
+    let entry = format!(
+        "frontend.tokens=name=all;sha256={}",
+        hex(digest(&SHA256, FRONTEND_TOKEN.as_bytes()).as_ref())
+    );
+    let options = Options {
+        sql: "create table t (id int primary key)",
+        groups: &learning_group("['t']"),
+        set: &[resp::ENABLE, "frontend.access=all", &entry],
+        ..Options::default()
+    };
+    let f = Followed::start(options).await;
+    let (resp, http) = (f.cluster.resp(0), f.cluster.http(0));
+    let mut client = Client::connect(resp).await;
+    let mut connection = Connection::open(http).await.unwrap();
+    let mut prove = async |challenge: &str| {
+        let request = request("GET", "/prove", &[("gcache-challenge", challenge)], b"");
+        connection.send(&request).await.unwrap();
+        let reply = client.call(&format!("GCACHE.PROVE {challenge}")).await;
+        (reply, connection.answer().await.unwrap())
+    };
+    for token in [TOKEN, FRONTEND_TOKEN] {
+        let (reply, answer) = prove(&challenge(token)).await;
+        let fields: Vec<_> = reply.elements().iter().map(Reply::text).collect();
+        assert_eq!(fields.join(" "), expected(token, resp));
+        answer.assert_value(&expected(token, http));
+        assert_eq!(answer.header("cache-control"), Some("no-store"));
+    }
+    let other_nonce = challenge(TOKEN).replacen('0', "1", 1);
+    for wrong in [challenge("0123456789abcdef-unknown"), other_nonce] {
+        let (reply, answer) = prove(&wrong).await;
+        reply.assert_error("WRONGPASS bad-token", "");
+        answer.assert_problem(401, "bad-token", &[]);
+    }
+    let valid = challenge(TOKEN);
+    for malformed in [&valid.to_uppercase(), &valid[1..], NONCE] {
+        let (reply, answer) = prove(malformed).await;
+        reply.assert_error("ERR", "");
+        answer.assert_problem(400, "bad-challenge", &[]);
+    }
+    // A proof is no login.
+    client.call("PING").await.assert_error("NOAUTH", "");
+    let refused = "gcache_frontend_refused_token_requests_total";
+    let admin = (http.ip(), crate::testkit::address::ADMIN).into();
+    assert_eq!(sum(admin, refused, &["reason=\"unknown\""]).await, 4.0);
+}
