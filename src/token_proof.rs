@@ -1,8 +1,8 @@
 //! The challenge and response by which a server proves that it knows a token, before a client sends that token.
 //!
 //! Both are HMACs under the token's SHA-256 digest, which is all that a server stores. The challenge is authenticated,
-//! so that a stranger gets no material for guessing the token. The response covers the server's address, so that a
-//! listener cannot obtain one from the real server at another address.
+//! so that a stranger gets no material for guessing the token. The response covers both ends of the connection, so
+//! that a listener cannot obtain one from the real server on another connection.
 
 use std::net::SocketAddr;
 
@@ -32,10 +32,27 @@ pub(crate) fn client_mac(key: &TokenDigest, nonce: &str) -> String {
     mac(key, &format!("gcache client {nonce}"))
 }
 
-/// The proof of the server whose end of the connection is `server`.
-pub(crate) fn server_proof(key: &TokenDigest, nonce: &str, server: SocketAddr) -> String {
-    let (ip, port) = (server.ip().to_canonical(), server.port());
-    mac(key, &format!("gcache server {nonce} {ip} {port}"))
+/// The server's proof on a connection with these two ends.
+pub(crate) fn server_proof(
+    key: &TokenDigest,
+    nonce: &str,
+    server: SocketAddr,
+    client: SocketAddr,
+) -> String {
+    let ends = end_fields(server, client).join(" ");
+    mac(key, &format!("gcache server {nonce} {ends}"))
+}
+
+fn end_fields(server: SocketAddr, client: SocketAddr) -> Vec<String> {
+    let fields = |end: SocketAddr| [end.ip().to_canonical().to_string(), end.port().to_string()];
+    [fields(server), fields(client)].concat()
+}
+
+/// The two ends of a connection, as its server sees them.
+#[derive(Clone, Copy)]
+pub(crate) struct Ends {
+    pub(crate) server: SocketAddr,
+    pub(crate) client: SocketAddr,
 }
 
 /// Compares MACs in constant time.
@@ -81,17 +98,15 @@ impl<'a> Challenge<'a> {
         })
     }
 
-    /// Returns the IP address, port and proof of `server`, if one of `keys` made the challenge. It tries all of them,
-    /// so that the time taken does not reveal which.
-    pub(crate) fn respond(self, keys: &[TokenDigest], server: SocketAddr) -> Option<[String; 3]> {
+    /// Returns the IP address and port of the server, those of the client, and the proof, if one of `keys` made the
+    /// challenge. It tries all of them, so that the time taken does not reveal which.
+    pub(crate) fn respond(self, keys: &[TokenDigest], ends: Ends) -> Option<Vec<String>> {
         let key = keys.iter().fold(None, |found, key| {
             let is_match = is_equal(&client_mac(key, self.nonce), self.mac.as_bytes());
             is_match.then_some(key).or(found)
         })?;
-        Some([
-            server.ip().to_canonical().to_string(),
-            server.port().to_string(),
-            server_proof(key, self.nonce, server),
-        ])
+        let mut fields = end_fields(ends.server, ends.client);
+        fields.push(server_proof(key, self.nonce, ends.server, ends.client));
+        Some(fields)
     }
 }

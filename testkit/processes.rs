@@ -244,6 +244,12 @@ impl Processes {
         {
             command.args(["--set", "tls.mode=off"]);
         }
+        if self.place.network().is_some()
+            && self.executable == Path::new(*GCACHE)
+            && !command.get_args().any(chooses_access)
+        {
+            command.args(["--set", "frontend.access=open"]);
+        }
         let command = self.place.command(host, self.with_names(command));
         let start = Start::new(name, self.folder()).env(env).bond(self.bond);
         start.spawn(command)
@@ -423,4 +429,10 @@ pub(crate) fn index_of(name: &str) -> Option<usize> {
 
 fn settings(set: &[String]) -> impl Iterator<Item = &str> {
     set.iter().flat_map(|set| ["--set", set.as_str()])
+}
+
+/// Whether an argument decides which clients a frontend serves.
+fn chooses_access(argument: &std::ffi::OsStr) -> bool {
+    let setting = argument.to_str().and_then(|it| it.split_once('='));
+    matches!(setting, Some(("frontend.access" | "frontend.tokens", _)))
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use nix::unistd::{User, geteuid};
 
 use super::args;
 use super::args::help::CLUSTER;
@@ -29,6 +30,9 @@ const SETTING_VARIABLE: &str = "GCACHE__TLS__BUNDLE";
 
 /// The environment variable for `tls.mode`.
 const MODE_VARIABLE: &str = "GCACHE__TLS__MODE";
+
+/// The environment variable for `node.peer_authentication`.
+const PEER_VARIABLE: &str = "GCACHE__NODE__PEER_AUTHENTICATION";
 
 /// The lifetime of an operator's certificate. Only `gcache top` can run for longer, and it renews the certificate.
 const OPERATOR_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -66,10 +70,9 @@ pub(super) struct Credentials {
 pub(super) fn for_process(config: &RuntimeConfig, role: Role) -> Result<Security, Failure> {
     let identity = Identity::new(&config.cluster.name, role, &name(config));
     let address = config.process.address();
-    let mut security = Security::from_config(&config.tls, identity, address)?;
-    if role == Role::Node {
-        security = security.with_peer_authentication(config.peer_authentication(address));
-    }
+    let security = Security::from_config(&config.tls, identity, address)?
+        .checking_clients(role == Role::Node && config.checks_clients(address))
+        .checking_servers(config.checks_servers());
     match security.mode() {
         mode if security.authenticates_peers() => {
             tracing::info!(
@@ -235,10 +238,23 @@ impl Credentials {
         let user = variable("USER").unwrap_or_else(|| "operator".to_owned());
         let identity = Identity::new(cluster, Role::Operator, &user);
         // Without a bundle, the command uses plaintext for any address. Enforcing TLS is up to the nodes.
-        Ok(Security::from_certificate(
-            &tls,
-            identity,
-            Ipv4Addr::LOCALHOST.into(),
-        )?)
+        let security = Security::from_certificate(&tls, identity, Ipv4Addr::LOCALHOST.into())?;
+        // Root administers the nodes of every user.
+        Ok(security.checking_servers(!geteuid().is_root() && checks_users()))
     }
+}
+
+fn checks_users() -> bool {
+    variable(PEER_VARIABLE).as_deref() != Some("never")
+}
+
+/// The users to whose local nodes root may send a secret: that of the packaged service, and the caller of `sudo`.
+/// `None` unless this is root, and users are checked.
+pub(super) fn users_trusted_by_root() -> Option<Vec<u32>> {
+    (geteuid().is_root() && checks_users()).then(|| {
+        let service = User::from_name("gcache").ok().flatten();
+        let caller = variable("SUDO_UID").and_then(|it| it.parse().ok());
+        let service = service.map(|it| it.uid.as_raw());
+        service.into_iter().chain(caller).collect()
+    })
 }

@@ -148,6 +148,12 @@ pub(super) fn checked_groups(
 ) -> Result<Vec<(String, GroupDefinition)>, Failure> {
     let groups = load_groups(path)?;
     check_sizes(config, &path.display().to_string(), &groups)?;
+    if groups.iter().any(|(_, it)| it.has_token()) && super::private_file::is_public(path) {
+        tracing::warn!(
+            file = %path.display(),
+            "all users can read token_sha256 in the groups file, and so pose as this server: run chmod o= on it"
+        );
+    }
     Ok(groups)
 }
 

@@ -25,7 +25,6 @@ pub(crate) use loader::location::Location;
 pub use loader::location::SourceFile;
 pub use loader::report::ConfigError;
 pub use prices::{Prices, Task as TaskPrices};
-pub(crate) use sections::PeerAuthentication;
 pub use sections::frontend::AccessLog;
 pub use sections::memory::CacheMemory;
 pub(crate) use sections::names::VoterEligibility;

@@ -65,10 +65,12 @@ impl Manifest {
 
     /// Finds a running `gcache dev` on the default HTTP port or, failing that, the default admin port.
     pub(crate) async fn find() -> Option<Self> {
-        match Self::fetch(DEFAULT_URL).await {
+        let found = match Self::fetch(DEFAULT_URL).await {
             None => Self::fetch(DEFAULT_ADMIN_URL).await,
             found => found,
-        }
+        };
+        // Any user may have responded, and the user of a node can be checked only on loopback.
+        found.filter(|it| it.seeds.iter().all(|seed| seed.ip().is_loopback()))
     }
 
     /// Fetches the manifest from a base URL. Returns `None` if no `gcache dev` responds within three seconds.

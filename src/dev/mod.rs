@@ -173,8 +173,7 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
         config,
         cores: &params.cores,
         internal_address,
-        security: Security::default()
-            .with_peer_authentication(config.peer_authentication(internal_address)),
+        security: Security::default().checking_clients(config.checks_clients(internal_address)),
         data_dir: &params.data_dir,
         origin: Arc::clone(&params.origin),
         registry: Registry::new(),

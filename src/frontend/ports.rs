@@ -12,7 +12,7 @@ use super::route::Router;
 use super::{Drainer, http, resp};
 use crate::admin::{Probe, Readiness, with_checks};
 use crate::config::RuntimeConfig;
-use crate::http::{Admit, ConnectionSlots, Limits, Permit, Port, serve_with_slots};
+use crate::http::{Admission, Admit, ConnectionSlots, Limits, Permit, Port, serve_with_slots};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::security::FrontendTls;
@@ -82,6 +82,7 @@ impl Ports<'_> {
         resp: Option<TcpListener>,
         dev_manifest: Option<Bytes>,
     ) -> PortChecks {
+        self.warn_of_refused_hosts(&listener);
         let port = Port {
             listener,
             cores: self.cores.clone(),
@@ -112,25 +113,45 @@ impl Ports<'_> {
                 readiness.check("tokens", Err("no token is loaded".into()));
             }
         });
-        let service = |core| {
-            http::ServiceHandle(Arc::new(http::Service {
-                core,
+        let services = |is_for_own_user| -> Vec<_> {
+            let service = |core: &Arc<Core>| http::Service {
+                core: Arc::clone(core),
+                is_for_own_user,
                 body_timeout: self.config.frontend.body_timeout,
                 ready: Arc::clone(&ready),
                 dev_manifest: dev_manifest.clone(),
-            }))
+            };
+            let services = request_cores.iter().map(service).map(Arc::new);
+            services.map(http::ServiceHandle).collect()
         };
-        let services: Vec<_> = request_cores.into_iter().map(service).collect();
+        let own_user_services = self.guard.checks_users().then(|| services(true));
+        let services = services(false);
         let first = Arc::clone(&services[0].0);
         let admit: Admit = Box::new(move |request| {
             let permit = first.admit_connection(request)?;
             Ok(permit.map(|permit| Box::new(permit) as Permit))
         });
-        let admit = self.guard.has_tokens().then_some(admit);
+        let admission = Admission {
+            admit: self.guard.has_tokens().then_some(admit),
+            own_user_services,
+        };
         let service = move |core: usize| services[core].clone();
-        let task = serve_with_slots(port, permits, admit, self.shutdown.clone(), service);
+        let task = serve_with_slots(port, permits, admission, self.shutdown.clone(), service);
         self.shutdown.spawn_critical("HTTP port", task);
         checks
+    }
+
+    fn warn_of_refused_hosts(&self, listener: &TcpListener) {
+        let address = listener.local_addr().ok();
+        if self.guard.checks_users()
+            && let Some(address) = address.filter(|it| !it.ip().is_loopback())
+        {
+            tracing::warn!(
+                %address,
+                "clients on other hosts are refused unless they have a group's token: set frontend.tokens, or set \
+                 frontend.access to \"open\" to let everyone read and invalidate"
+            );
+        }
     }
 
     fn serve_resp(&self, listener: TcpListener, permits: Arc<Semaphore>) {

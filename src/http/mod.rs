@@ -17,17 +17,13 @@ use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 
 pub(crate) use self::serve::{
-    ACCEPT_BACKOFF, Admit, ConnectionSlots, Permit, serve_with_slots, set_up,
+    ACCEPT_BACKOFF, Admission, Admit, ConnectionSlots, Permit, serve_with_slots, set_up,
 };
 pub use self::serve::{Client, Port, Service, serve, why_refused};
 pub(crate) use self::timer::RequestTimer;
 
 /// The response type of all handlers.
 pub type Reply = Response<Full<Bytes>>;
-
-/// The server's end of the connection. Only a request for a token proof has this extension.
-#[derive(Clone, Copy)]
-pub(crate) struct LocalAddress(pub(crate) std::net::SocketAddr);
 
 /// The extension of a response that another request must follow, even on a connection that is about to be closed.
 #[derive(Clone, Copy)]

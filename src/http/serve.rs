@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::parse_errors::ParseErrorStream;
 use super::timeouts::{TimeoutStream, Timeouts};
-use super::{KeepOpen, Limits, LocalAddress, MIN_HEADER_BYTES, Reply, RequestTimer, text};
+use super::{KeepOpen, Limits, MIN_HEADER_BYTES, Reply, RequestTimer, text};
 use crate::net::{Affinity, Cores, Handoff, MobileStream, open_file_limit};
 use crate::security::{FrontendTls, Stream};
 use crate::shutdown::Shutdown;
@@ -141,6 +141,13 @@ pub(crate) type Permit = Box<dyn Send + Sync>;
 pub(crate) type Admit =
     Box<dyn Fn(&Request<Incoming>) -> Result<Option<Permit>, Box<Reply>> + Send + Sync>;
 
+/// How a port distinguishes its clients.
+pub(crate) struct Admission<S> {
+    pub(crate) admit: Option<Admit>,
+    /// One service per worker for local connections of root and the user of this process, if that matters.
+    pub(crate) own_user_services: Option<Vec<S>>,
+}
+
 /// State shared by the connections of a port.
 struct ListenerState<S> {
     limits: Limits,
@@ -148,7 +155,7 @@ struct ListenerState<S> {
     is_draining: Arc<AtomicBool>,
     /// One service per worker.
     services: Vec<S>,
-    admit: Option<Admit>,
+    admission: Admission<S>,
 }
 
 impl<S: Service> ListenerState<S> {
@@ -159,7 +166,7 @@ impl<S: Service> ListenerState<S> {
         request: &Request<Incoming>,
         permit: &OnceLock<Permit>,
     ) -> Option<Box<Reply>> {
-        let admit = self.admit.as_ref()?;
+        let admit = self.admission.admit.as_ref()?;
         if permit.get().is_some() || S::is_urgent(request) {
             return None;
         }
@@ -174,14 +181,18 @@ impl<S: Service> ListenerState<S> {
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
     let slots = ConnectionSlots::for_port(&port);
-    serve_with_slots(port, slots, None, shutdown, service).await;
+    let admission = Admission {
+        admit: None,
+        own_user_services: None,
+    };
+    serve_with_slots(port, slots, admission, shutdown, service).await;
 }
 
 /// As [`serve`], with `slots` that another listener may share, and an optional check of each connection.
 pub(crate) async fn serve_with_slots<S: Service>(
     port: Port,
     slots: ConnectionSlots,
-    admit: Option<Admit>,
+    admission: Admission<S>,
     shutdown: Shutdown,
     service: impl Fn(usize) -> S,
 ) {
@@ -198,7 +209,7 @@ pub(crate) async fn serve_with_slots<S: Service>(
         front,
         is_draining,
         services: (0..cores.count()).map(service).collect(),
-        admit,
+        admission,
     });
     loop {
         let accepted = tokio::select! {
@@ -403,7 +414,11 @@ async fn handle_connection<S: Service>(
     let client = Client {
         address: stream.peer().address,
     };
-    let local_address = stream.local_address().map(LocalAddress);
+    let ends = stream.ends();
+    let services = match &state.admission.own_user_services {
+        Some(services) if stream.is_own_user().await => services,
+        _ => &state.services,
+    };
     let (stream, requests) = TimeoutStream::new(stream, timeouts(limits, &slot));
     // A connection that starts out parked keeps the short idle timeout, so close it after one response.
     let was_parked = slot.is_parked.load(Ordering::Relaxed);
@@ -413,12 +428,12 @@ async fn handle_connection<S: Service>(
     let handler = service_fn(move |mut request: Request<Incoming>| {
         requests.next();
         if request.uri().path() == token_proof::HTTP_PATH
-            && let Some(address) = local_address
+            && let Some(ends) = ends
         {
-            request.extensions_mut().insert(address);
+            request.extensions_mut().insert(ends);
         }
         let is_last = was_parked || state.is_draining.load(Ordering::Relaxed);
-        let service = &state.services[affinity.worker()];
+        let service = &services[affinity.worker()];
         let reply = if let Some(refusal) = state.refusal(&request, permit) {
             ready(*refusal).boxed().left_future()
         } else if slot.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request) {
@@ -438,9 +453,8 @@ async fn handle_connection<S: Service>(
             Ok::<_, Infallible>(reply)
         })
     });
-    let stream = ParseErrorStream::new(stream, |status| {
-        state.services[affinity.worker()].refused(status)
-    });
+    let stream =
+        ParseErrorStream::new(stream, |status| services[affinity.worker()].refused(status));
     // Keep the default of 100 headers. With a custom limit, hyper reinitializes its header arrays for every request.
     let connection = http1::Builder::new()
         .header_read_timeout(None)

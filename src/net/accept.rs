@@ -17,7 +17,6 @@ use tonic::transport::server::Connected;
 use super::affinity::Affinity;
 use super::cores::{ConnectionGuard, Core, Handoff};
 use super::delegate::delegate_writes;
-use crate::security::DeferredCheck;
 use crate::security::{Peer, Stream as SecureStream};
 
 /// Size of the HTTP/2 client preface and the first frame header.
@@ -80,8 +79,6 @@ struct ConnectionPermit {
     open: Gauge,
     /// Counts the connection in its core's load, once it has been handed to one.
     _load_guard: Option<ConnectionGuard>,
-    /// Set while the connection's user may still have to be checked.
-    check: Option<DeferredCheck>,
 }
 
 /// A connection being handed over to the core that will serve it.
@@ -97,7 +94,6 @@ impl Accepted {
             _slot: slot,
             open,
             _load_guard: None,
-            check: None,
         };
         Self::with_permit(permit, SecureStream::plain(stream))
     }
@@ -110,11 +106,6 @@ impl Accepted {
             received: 0,
             affinity: None,
         }
-    }
-
-    pub(super) fn with_deferred_check(mut self, check: Option<DeferredCheck>) -> Self {
-        self.permit.check = check;
-        self
     }
 
     /// Binds the connection to `affinity`. From now on only tasks of that affinity may use it.
@@ -197,11 +188,6 @@ impl AsyncRead for Accepted {
         let this = &mut *self;
         if let Some(affinity) = &this.affinity {
             affinity.migrate_if_needed(&mut this.stream);
-        }
-        if let Some(check) = this.permit.check.take_if(|it| it.is_due())
-            && !this.plain().is_some_and(|stream| check.admits(stream))
-        {
-            return Poll::Ready(Err(std::io::ErrorKind::PermissionDenied.into()));
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);

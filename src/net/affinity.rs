@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use super::cores::{ConnectionGuard, Core, Cores};
 use super::delegate::delegate_writes;
 use crate::security::{Peer, Stream};
+use crate::token_proof::Ends;
 
 /// The generation of a connection that must choose a worker at its first read.
 const UNASSIGNED: u64 = u64::MAX;
@@ -230,8 +231,20 @@ impl MobileStream {
         self.stream.peer()
     }
 
-    pub(crate) fn local_address(&mut self) -> Option<std::net::SocketAddr> {
-        self.stream.socket_mut().local_addr().ok()
+    /// `None` if the client has already reset the connection.
+    pub(crate) fn ends(&mut self) -> Option<Ends> {
+        Some(Ends {
+            server: self.stream.socket_mut().local_addr().ok()?,
+            client: self.peer().address?,
+        })
+    }
+
+    /// Whether the client is on loopback, and is root or the user of this process.
+    pub(crate) async fn is_own_user(&mut self) -> bool {
+        match self.ends() {
+            Some(ends) => crate::security::is_own_user(ends.client, ends.server).await,
+            None => false,
+        }
     }
 }
 

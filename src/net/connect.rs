@@ -24,13 +24,13 @@ const ATTEMPTS_PER_TIMEOUT: u32 = 8;
 /// The node is unreachable, or fails authentication.
 pub async fn dial(host: &str, port: u16, from: &Caller) -> io::Result<Stream> {
     let stream = open(host, port, from.address).await?;
-    match from.security.connect(stream).await {
+    let stream = match from.security.connect(stream).await {
         Err(error) if from.security.is_migrating() && is_plaintext_peer(&error) => {
-            let stream = open(host, port, from.address).await?;
-            Ok(Stream::plain(stream))
+            Stream::plain(open(host, port, from.address).await?)
         }
-        connected => connected,
-    }
+        connected => connected?,
+    };
+    from.security.check_server(stream).await
 }
 
 /// Whether a handshake error indicates a plaintext peer, which closes the connection or sends non-TLS data.

@@ -81,8 +81,8 @@ async fn secure(
         Ok(accepted) if security.is_on() => accepted,
         // Checked at once, so that another user cannot hold connections open.
         Ok(accepted) => {
-            let check = security.check_user(accepted.plain()?, port).await.ok()?;
-            return Some(Ok(accepted.with_deferred_check(check)));
+            let is_allowed = security.admits_user(accepted.plain()?, port).await;
+            return is_allowed.then_some(Ok(accepted));
         }
         failed => return Some(failed),
     };
@@ -93,9 +93,9 @@ async fn secure(
         return None;
     }
     if first != [HANDSHAKE] {
-        let check = security.check_user(plain, port).await.ok()?;
-        let is_allowed = security.admits_plain(plain, port);
-        return is_allowed.then(|| Ok(accepted.with_deferred_check(check)));
+        let is_allowed =
+            security.admits_user(plain, port).await && security.admits_plain(plain, port);
+        return is_allowed.then_some(Ok(accepted));
     }
     let accepted = accepted.upgrade(async |stream| security.accept(stream, port).await);
     accepted.await.ok().map(Ok)

@@ -3,7 +3,7 @@
 //! It covers all connections to the gRPC and Raft ports, unless `tls.mode` is `off`. Both ends present a certificate
 //! with their cluster, role and name ([`Identity`]), which must be signed by a CA for that role. A process with a
 //! bundle issues its own short-lived certificate. A certificate from an external CA is reloaded when its file changes.
-//! Without mTLS, a node on loopback can check the user of each connection instead (`peer_authentication`).
+//! Without mTLS, both ends of a loopback connection check each other's user instead (`peer_authentication`).
 //!
 //! ```text
 //! bundle or files → source → credentials (certificate, trusted CAs) → periodic renewal
@@ -51,14 +51,13 @@ pub(crate) use self::frontend_tls::FrontendTls;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 use self::peer_authentication::PeerAuthentication;
-pub(crate) use self::peer_authentication::{DeferredCheck, belongs_to_other_user};
+pub(crate) use self::peer_authentication::{belongs_to_other_user, is_own_user};
 use self::source::Source;
 pub(crate) use self::source::{pem_error, pem_text, read_variable};
 pub use self::stream::{Peer, Stream};
 pub(crate) use self::token_file::read_token_file;
 pub use self::trust::Refusal;
 use crate::clock::calendar;
-use crate::config::PeerAuthentication as PeerMode;
 use crate::config::{TlsConfig, TlsMode};
 
 // Released names.
@@ -161,7 +160,10 @@ impl Port {
 #[derive(Clone, Default)]
 pub struct Security {
     tls: Option<Arc<TlsState>>,
+    /// Set if the users of incoming plaintext connections are checked.
     peers: Option<Arc<PeerAuthentication>>,
+    /// Set if the users of loopback servers are checked: those that are trusted besides root and this process's.
+    server_users: Option<Arc<[u32]>>,
 }
 
 struct TlsState {
@@ -223,45 +225,57 @@ impl Security {
         };
         Ok(Self {
             tls: Some(Arc::new(state)),
-            peers: None,
+            ..Self::default()
         })
     }
 
-    /// Accepts plaintext connections only from root and the user of this process: always, never, or from the call of
-    /// [`Self::protect_group_tokens`]. The ports must be on loopback.
-    pub(crate) fn with_peer_authentication(mut self, mode: PeerMode) -> Self {
+    /// If `is_enabled`, accepts plaintext connections only from root and the user of this process. The ports must be on
+    /// loopback.
+    pub(crate) fn checking_clients(mut self, is_enabled: bool) -> Self {
         let accepts_plaintext = !self.is_on() || self.is_migrating();
-        let peers = || Arc::new(PeerAuthentication::new(mode == PeerMode::Always));
-        self.peers = (mode != PeerMode::Never && accepts_plaintext).then(peers);
+        self.peers = (is_enabled && accepts_plaintext).then(Arc::default);
         self
     }
 
-    /// Starts checking users, also of open connections, unless that is disabled.
-    pub(crate) fn protect_group_tokens(&self) {
-        if let Some(peers) = &self.peers {
-            peers.enforce();
+    /// If `is_enabled`, uses a plaintext connection to a loopback port only if root or the user of this process listens
+    /// there. Any user can take the port of a stopped node.
+    pub(crate) fn checking_servers(mut self, is_enabled: bool) -> Self {
+        self.server_users = is_enabled.then(Arc::default);
+        self
+    }
+
+    /// As [`Self::checking_servers`], but also trusts `users`.
+    pub(crate) fn trusting_servers_of(mut self, users: &[u32]) -> Self {
+        self.server_users = Some(users.into());
+        self
+    }
+
+    /// Whether the user of an incoming plaintext connection is checked.
+    pub(crate) fn authenticates_peers(&self) -> bool {
+        self.peers.is_some()
+    }
+
+    /// Whether the user of a plaintext connection to `port` is allowed.
+    pub(crate) async fn admits_user(&self, stream: &TcpStream, port: Port) -> bool {
+        match &self.peers {
+            Some(peers) => peers.admits(stream, port).await,
+            None => true,
         }
     }
 
-    /// Whether the user of a plaintext connection is checked.
-    pub(crate) fn authenticates_peers(&self) -> bool {
-        self.peers.as_ref().is_some_and(|it| it.is_enforced())
-    }
-
-    /// Checks the user of a plaintext connection to `port`, now or later.
+    /// Checks the user at the other end of an outgoing connection, if it is plaintext.
     ///
     /// # Errors
-    /// The user is not allowed.
-    pub(crate) async fn check_user(
-        &self,
-        stream: &TcpStream,
-        port: Port,
-    ) -> Result<Option<DeferredCheck>, ()> {
-        match &self.peers {
-            Some(peers) if peers.is_enforced() => {
-                peers.admits(stream, port).await.then_some(None).ok_or(())
+    /// The user is not allowed, or cannot be identified.
+    pub(crate) async fn check_server(&self, stream: Stream) -> std::io::Result<Stream> {
+        match stream.into_plain() {
+            Ok(plain) => {
+                if let Some(users) = &self.server_users {
+                    peer_authentication::check_server(&plain, users).await?;
+                }
+                Ok(Stream::plain(plain))
             }
-            peers => Ok(peers.clone().map(|it| DeferredCheck(it, port))),
+            Err(encrypted) => Ok(encrypted),
         }
     }
 

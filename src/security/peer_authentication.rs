@@ -1,19 +1,18 @@
 //! Peer authentication of plaintext loopback connections, as in PostgreSQL's `peer` method: the kernel names the user
-//! that owns the client's socket, and only root and the user of this process are accepted.
+//! that owns the other end's socket, and only root and the user of this process are accepted.
 //!
 //! The kernel reports root as the owner of a socket that its process has closed. Such a socket has no inode, so it
 //! counts as having no owner.
 
 use std::io::{self, Read};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::libc::{AF_INET, AF_INET6, AF_NETLINK, IPPROTO_TCP, NETLINK_SOCK_DIAG, NLM_F_REQUEST};
 use nix::unistd::geteuid;
 use parking_lot::Mutex;
-use procfs::net::TcpState;
+use procfs::net::{TcpNetEntry, TcpState};
 use socket2::{Socket, Type};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -38,14 +37,24 @@ const UID_OFFSET: usize = 80;
 const INODE_OFFSET: usize = 84;
 const RESPONSE_BYTES: usize = 88;
 
-const TCP_LISTEN: u8 = 10;
-
 /// Decides which local users may connect to the gRPC and Raft ports without mTLS.
+#[derive(Default)]
 pub(super) struct PeerAuthentication {
-    own_user: u32,
-    is_enforced: AtomicBool,
     last_logged: Mutex<Option<Instant>>,
 }
+
+/// What the kernel reports about a TCP socket.
+struct SocketEntry {
+    state: Option<TcpState>,
+    /// `None` if no process has it open: it has been closed, or not been accepted yet.
+    owner: Option<u32>,
+}
+
+/// Finds the socket with a local and a remote address, or else a listener for that local address.
+type Lookup = fn(SocketAddr, SocketAddr) -> io::Result<Option<SocketEntry>>;
+
+/// Finds the owner of one end of the connection between a client and a server.
+type Search = fn(Lookup, SocketAddr, SocketAddr) -> io::Result<Option<u32>>;
 
 /// Some kernels lack `sock_diag`. The alternative, `/proc/net/tcp`, lists every connection of the machine.
 static HAS_SOCK_DIAG: LazyLock<bool> = LazyLock::new(|| {
@@ -56,78 +65,14 @@ static HAS_SOCK_DIAG: LazyLock<bool> = LazyLock::new(|| {
     probe().is_ok()
 });
 
-/// The check of a connection that was accepted before users were checked.
-pub(crate) struct DeferredCheck(
-    pub(super) std::sync::Arc<PeerAuthentication>,
-    pub(super) Port,
-);
-
-impl DeferredCheck {
-    #[inline]
-    pub(crate) fn is_due(&self) -> bool {
-        self.0.is_enforced()
-    }
-
-    /// As [`PeerAuthentication::admits`]. Without `sock_diag`, it blocks once for each such connection.
-    #[cold]
-    pub(crate) fn admits(self, stream: &TcpStream) -> bool {
-        let find = if *HAS_SOCK_DIAG {
-            owner_by_sock_diag
-        } else {
-            owner_by_proc
-        };
-        addresses(stream)
-            .is_some_and(|(client, server)| self.0.decide(find(client, server), self.1))
-    }
-}
-
-/// The client's and the server's.
-fn addresses(stream: &TcpStream) -> Option<(SocketAddr, SocketAddr)> {
-    Some((
-        canonical(stream.peer_addr().ok()?),
-        canonical(stream.local_addr().ok()?),
-    ))
-}
-
 impl PeerAuthentication {
-    pub(super) fn new(is_enforced: bool) -> Self {
-        Self {
-            own_user: geteuid().as_raw(),
-            is_enforced: is_enforced.into(),
-            last_logged: Mutex::default(),
-        }
-    }
-
-    #[inline]
-    pub(super) fn is_enforced(&self) -> bool {
-        self.is_enforced.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn enforce(&self) {
-        if !self.is_enforced.swap(true, Ordering::Relaxed) {
-            tracing::info!(
-                "a group has a token, so the gRPC and Raft ports accept plaintext only from root and this user"
-            );
-        }
-    }
-
     /// Whether the client of `stream` is root or the user of this process. Logs a rejection, at a limited rate.
     pub(super) async fn admits(&self, stream: &TcpStream, port: Port) -> bool {
-        let Some((client, server)) = addresses(stream) else {
+        let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else {
             return false;
         };
-        let owner = if *HAS_SOCK_DIAG {
-            owner_by_sock_diag(client, server)
-        } else {
-            let search = spawn_blocking(move || owner_by_proc(client, server)).await;
-            search.unwrap_or_else(|error| Err(io::Error::other(error)))
-        };
-        self.decide(owner, port)
-    }
-
-    fn decide(&self, owner: io::Result<Option<u32>>, port: Port) -> bool {
-        let reason = match owner {
-            Ok(Some(user)) if user == ROOT || user == self.own_user => return true,
+        let reason = match find(client_owner, client, server).await {
+            Ok(Some(user)) if is_trusted(user) => return true,
             Ok(Some(user)) => format!("user {user} is neither root nor the user of this process"),
             // The client has disconnected.
             Ok(None) => return false,
@@ -146,8 +91,45 @@ impl PeerAuthentication {
     }
 }
 
-/// Whether the IPv4 loopback listener at `host` and `port` would refuse this process if it had peer authentication.
-/// Only for error messages. It reads `/proc`.
+/// Whether an accepted connection comes over loopback from root or the user of this process.
+pub(crate) async fn is_own_user(client: SocketAddr, server: SocketAddr) -> bool {
+    if !client.ip().to_canonical().is_loopback() {
+        return false;
+    }
+    let owner = find(client_owner, client, server).await;
+    let owner = owner.inspect_err(|error| tracing::debug!(%error, "failed to identify a client"));
+    matches!(owner, Ok(Some(user)) if is_trusted(user))
+}
+
+/// Fails if an outgoing connection leads over loopback to a user other than root, that of this process and `others`.
+pub(super) async fn check_server(stream: &TcpStream, others: &[u32]) -> io::Result<()> {
+    let (client, server) = (stream.local_addr()?, stream.peer_addr()?);
+    if !server.ip().to_canonical().is_loopback() {
+        return Ok(());
+    }
+    match find(server_owner, client, server).await? {
+        Some(user) if !is_trusted(user) && !others.contains(&user) => Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!(
+                "the port belongs to user {user}, which is neither root nor the user of this process \
+                 (node.peer_authentication)"
+            ),
+        )),
+        Some(_) => Ok(()),
+        // A lookup also misses a socket that is bound to a device, so this is no sign of a harmless listener.
+        None => Err(io::Error::new(
+            io::ErrorKind::ConnectionReset,
+            "the connection was closed, or its user is unknown (node.peer_authentication)",
+        )),
+    }
+}
+
+fn is_trusted(user: u32) -> bool {
+    user == ROOT || user == geteuid().as_raw()
+}
+
+/// Whether the IPv4 loopback listener at `host` and `port` and this process would refuse each other under peer
+/// authentication. Only for error messages. It reads `/proc`.
 pub(crate) fn belongs_to_other_user(host: &str, port: u16) -> bool {
     let address = match host {
         "localhost" => Ok(Ipv4Addr::LOCALHOST),
@@ -158,7 +140,10 @@ pub(crate) fn belongs_to_other_user(host: &str, port: u16) -> bool {
         return false;
     };
     procfs::net::tcp().unwrap_or_default().iter().any(|it| {
-        it.state == TcpState::Listen && it.local_address == (address, port).into() && it.uid != user
+        // A listener on all addresses does not check its clients, but they check it.
+        let is_checked = it.local_address == (address, port).into()
+            || (it.local_address == (Ipv4Addr::UNSPECIFIED, port).into() && it.uid != ROOT);
+        it.state == TcpState::Listen && is_checked && it.uid != user
     })
 }
 
@@ -166,15 +151,48 @@ fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// Returns the user that owns the open socket from `client` to `server`, if there is one.
-fn owner_by_sock_diag(client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
-    let response = match query_sock_diag(client, server) {
+async fn find(search: Search, client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
+    let (client, server) = (canonical(client), canonical(server));
+    if *HAS_SOCK_DIAG {
+        return search(by_sock_diag, client, server);
+    }
+    let owner = spawn_blocking(move || search(by_proc, client, server)).await;
+    owner.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+/// The user that has the client's socket open, if any.
+fn client_owner(lookup: Lookup, client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
+    let socket = lookup(client, server)?.filter(|it| it.state != Some(TcpState::Listen));
+    Ok(socket.and_then(|it| it.owner))
+}
+
+/// The user that has accepted the connection or will accept it.
+fn server_owner(lookup: Lookup, client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
+    // The listener comes first. Closing it resets its queue, so a connection that is still queued afterwards is its own.
+    let nowhere: IpAddr = match server {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let listener = lookup(server, (nowhere, 0).into())?.and_then(|it| it.owner);
+    let Some(socket) = lookup(server, client)? else {
+        return Ok(listener);
+    };
+    let is_queued = matches!(
+        socket.state,
+        Some(TcpState::Established | TcpState::SynRecv)
+    );
+    Ok(socket.owner.or(listener.filter(|_| is_queued)))
+}
+
+fn by_sock_diag(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketEntry>> {
+    let response = match query_sock_diag(local, remote) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         response => response?,
     };
-    // Without a matching connection, the kernel returns any listener at the client's address.
-    let is_open = response[STATE_OFFSET] != TCP_LISTEN && word(&response, INODE_OFFSET) != 0;
-    Ok(is_open.then(|| word(&response, UID_OFFSET)))
+    Ok(Some(SocketEntry {
+        state: TcpState::from_u8(response[STATE_OFFSET]),
+        owner: (word(&response, INODE_OFFSET) != 0).then(|| word(&response, UID_OFFSET)),
+    }))
 }
 
 /// Looks up one TCP socket. It does not block, because the kernel responds during the send.
@@ -220,57 +238,82 @@ fn word(response: &[u8; RESPONSE_BYTES], offset: usize) -> u32 {
     u32::from_ne_bytes(std::array::from_fn(|index| response[offset + index]))
 }
 
-/// As [`owner_by_sock_diag`], but blocks.
-fn owner_by_proc(client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
-    let search = || -> io::Result<Option<u32>> {
-        let ipv4 = procfs::net::tcp().map_err(io::Error::other)?;
+/// As [`by_sock_diag`], but blocks.
+fn by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketEntry>> {
+    let search = || -> io::Result<Option<SocketEntry>> {
+        let mut sockets = procfs::net::tcp().map_err(io::Error::other)?;
         // The second file is missing if IPv6 is disabled.
-        let mut sockets = ipv4
-            .into_iter()
-            .chain(procfs::net::tcp6().unwrap_or_default());
-        let socket = sockets.find(|it| {
-            (canonical(it.local_address), canonical(it.remote_address)) == (client, server)
-                && it.state == TcpState::Established
-        });
-        Ok(socket.filter(|it| it.inode != 0).map(|it| it.uid))
+        sockets.extend(procfs::net::tcp6().unwrap_or_default());
+        let is_connection = |it: &&TcpNetEntry| {
+            (canonical(it.local_address), canonical(it.remote_address)) == (local, remote)
+        };
+        let is_listener = |it: &&TcpNetEntry| {
+            let bound = canonical(it.local_address);
+            let is_wildcard = bound.ip().is_unspecified() && bound.port() == local.port();
+            it.state == TcpState::Listen && (bound == local || is_wildcard)
+        };
+        let socket = sockets.iter().find(is_connection);
+        let socket = socket.or_else(|| sockets.iter().find(is_listener));
+        Ok(socket.map(|it| SocketEntry {
+            state: Some(it.state.clone()),
+            owner: (it.inode != 0).then_some(it.uid),
+        }))
     };
     // A row is not read atomically, so a socket that is being closed can appear as root's, but only once.
     match search()? {
-        Some(ROOT) => search(),
-        owner => Ok(owner),
+        Some(socket) if socket.owner == Some(ROOT) => search(),
+        socket => Ok(socket),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Shutdown, TcpStream};
+
     use super::*;
+
+    /// The result of `search`, on which both kinds of lookup must agree.
+    fn owner(search: Search, client: SocketAddr, server: SocketAddr) -> Option<u32> {
+        let owner = search(by_proc, client, server).unwrap();
+        if *HAS_SOCK_DIAG {
+            assert_eq!(search(by_sock_diag, client, server).unwrap(), owner);
+        }
+        owner
+    }
 
     #[test]
     fn only_an_open_socket_has_an_owner() {
         // The second client has an IPv6 socket, as a Java program does.
-        for (bound, connected) in [
-            ("127.0.0.1", "127.0.0.1"),
-            ("127.0.0.1", "::ffff:127.0.0.1"),
-        ] {
-            let listener = TcpListener::bind((bound, 0)).unwrap();
+        for connected in ["127.0.0.1", "::ffff:127.0.0.1"] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let server = listener.local_addr().unwrap();
-            let stream = std::net::TcpStream::connect((connected, server.port())).unwrap();
+            let stream = TcpStream::connect((connected, server.port())).unwrap();
             let (_accepted, client) = listener.accept().unwrap();
-            let owners = |client, server| {
-                let by_sock_diag =
-                    HAS_SOCK_DIAG.then(|| owner_by_sock_diag(client, server).unwrap());
-                let by_proc = owner_by_proc(client, server).unwrap();
-                assert_eq!(by_sock_diag.unwrap_or(by_proc), by_proc);
-                by_proc
-            };
-            assert_eq!(owners(client, server), Some(geteuid().as_raw()));
+            let own = Some(geteuid().as_raw());
+            assert_eq!(owner(client_owner, client, server), own);
             assert_eq!(
-                owners(server, (Ipv4Addr::LOCALHOST, 1).into()),
+                owner(client_owner, server, (Ipv4Addr::LOCALHOST, 1).into()),
                 None,
                 "a listener is no client"
             );
+            stream.shutdown(Shutdown::Write).unwrap();
+            assert_eq!(owner(client_owner, client, server), own);
             drop(stream);
-            assert_eq!(owners(client, server), None);
+            assert_eq!(owner(client_owner, client, server), None);
         }
+    }
+
+    #[test]
+    fn a_server_has_an_owner_before_it_accepts_and_after_it_stops_listening() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(server).unwrap();
+        let (client, own) = (stream.local_addr().unwrap(), Some(geteuid().as_raw()));
+        assert_eq!(owner(server_owner, client, server), own);
+        let accepted = listener.accept().unwrap();
+        drop(listener);
+        assert_eq!(owner(server_owner, client, server), own);
+        drop(accepted);
+        assert_eq!(owner(server_owner, client, server), None);
     }
 }

@@ -142,7 +142,7 @@ impl Http {
         body: &[u8],
     ) -> anyhow::Result<&str> {
         let socket = &mut self.0;
-        let end = b" HTTP/1.1\r\nhost: rivals\r\n\r\n";
+        let end = b" HTTP/1.1\r\nhost: localhost\r\n\r\n";
         for part in [method.as_bytes(), b" /v1/rows/", key, end] {
             socket.request.extend_from_slice(part);
         }

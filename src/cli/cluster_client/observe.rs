@@ -196,7 +196,7 @@ impl Cluster {
                 "; the seeds may not name the gRPC port, or the nodes may not trust this command's certificate"
             }
             FailureKind::Other if self.is_other_users() => {
-                "; the node runs as another user, and may accept only that user and root: use sudo, or pass --tls-bundle if it requires TLS"
+                "; the node runs as another user: use sudo, pass --tls-bundle if it requires TLS, or set GCACHE__NODE__PEER_AUTHENTICATION=never if it is open to all users"
             }
             FailureKind::Other => {
                 "; the nodes probably require TLS: pass the operator bundle with --tls-bundle; otherwise the seeds do not name the gRPC port"
@@ -222,6 +222,32 @@ impl Cluster {
         }
         let reason = self.newest_among(&statuses).await;
         reason.map(drop).map_err(Failure::Failed)
+    }
+
+    /// Returns a client that may send token digests. Otherwise root trusts the local node of any user.
+    pub(in crate::cli) async fn for_secrets(self) -> Result<Self, Failure> {
+        let Some(users) = crate::cli::security::users_trusted_by_root() else {
+            return Ok(self);
+        };
+        let mut caller = self.caller.clone();
+        caller.security = caller.security.trusting_servers_of(&users);
+        let seeds = self.seeds.iter();
+        let seeds = seeds.map(|it| Target::new(&*it.host, it.port, caller.clone()));
+        let seeds: Vec<_> = seeds.collect();
+        // Every connection is checked, but a failed one is retried for a long time.
+        let attempts = seeds.iter().map(async |seed| {
+            let attempt = crate::net::dial(&seed.host, seed.port, &seed.from);
+            let result = tokio::time::timeout(QUICK_STATUS_TIMEOUT, attempt).await;
+            let error = result.ok()?.err()?;
+            (error.kind() == std::io::ErrorKind::PermissionDenied)
+                .then(|| format!("{seed}: {error}"))
+        });
+        if let Some(cause) = join_all(attempts).await.into_iter().flatten().next() {
+            return Err(Failure::Failed(format!(
+                "not sending token_sha256 to {cause}; if that user runs gcache, run this command as that user"
+            )));
+        }
+        Ok(Self::new(caller, seeds))
     }
 
     fn seed_names(&self) -> Vec<String> {

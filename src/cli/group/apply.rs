@@ -124,7 +124,10 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
         .iter()
         .map(|(name, definition)| (name.as_str().into(), definition.clone()));
     let all_groups: Vec<(Arc<str>, GroupDefinition)> = all_groups.collect();
-    let cluster = Cluster::from_args(&args.operator).await?;
+    let mut cluster = Cluster::from_args(&args.operator).await?;
+    if desired.iter().any(|(_, it)| it.has_token()) {
+        cluster = crate::task::boxed_local(cluster.for_secrets()).await?;
+    }
     let state = cluster.state().await?;
     let mut difference = difference(&state, desired, args.prune);
     if !difference.is_empty() {

@@ -1,7 +1,7 @@
 //! The files of `gcache setup`. A repeated setup keeps what the user has added to them.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::Setup;
 use crate::cli::failure::Failure;
 use crate::cli::group::init::{FOLLOWED_TTL, token, toml_text};
+use crate::cli::private_file::make_private;
 use crate::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
 use crate::file;
 use crate::origin::{Administrator, Reader};
@@ -45,6 +46,8 @@ pub(super) struct Login {
 pub(super) struct Files {
     group: String,
     includes_secrets: bool,
+    /// Whether a service reads the groups file through its group.
+    is_for_service: bool,
     pub(super) config_path: PathBuf,
     pub(super) groups_path: PathBuf,
     pub(super) token_path: PathBuf,
@@ -119,6 +122,7 @@ impl Files {
         Ok(Self {
             group: args.group.clone(),
             includes_secrets: args.include_secrets,
+            is_for_service: args.service,
             config: read(&config_path)?,
             groups: parse(&groups_path, &groups_text)?,
             token_path: dir.join(format!("{}.token", args.group)),
@@ -282,7 +286,51 @@ impl Files {
         {
             replace(&self.token_path, &format!("{token}\n"), 0o600)?;
         }
-        replace(&self.groups_path, &contents.groups_text, 0o644)
+        // The groups file has the token's digest, with which another user could pose as the server.
+        for path in [&self.config_path, &self.token_path, &self.groups_path] {
+            let is_shared = self.is_for_service && *path == self.groups_path;
+            if let Err(error) = File::open(path).and_then(|file| make_private(&file, is_shared))
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(Failure::Failed(format!(
+                    "cannot make {} private: {error}",
+                    path.display()
+                )));
+            }
+        }
+        self.hide_from_git()?;
+        let mode = if self.is_for_service { 0o640 } else { 0o600 };
+        replace(&self.groups_path, &contents.groups_text, mode)
+    }
+
+    /// In a Git checkout, lists the files with secrets in the `.gitignore` of their directory.
+    fn hide_from_git(&self) -> Result<(), Failure> {
+        let path = self.config_path.with_file_name(".gitignore");
+        let absolute = self.config_path.canonicalize().unwrap_or_default();
+        if self.is_for_service || !absolute.ancestors().any(|it| it.join(".git").exists()) {
+            return Ok(());
+        }
+        let (earlier, token) = (
+            read(&path)?.unwrap_or_default(),
+            format!("/{}.token", self.group),
+        );
+        let mut missing = vec!["/gcache.toml", "/groups.toml", &token, "/gcache-data/"];
+        missing.retain(|name| !earlier.lines().any(|line| line == *name));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let separator = if earlier.is_empty() || earlier.ends_with('\n') {
+            ""
+        } else {
+            "\n"
+        };
+        let lines = format!(
+            "{separator}# These have gcache's secrets.\n{}\n",
+            missing.join("\n")
+        );
+        let file = OpenOptions::new().append(true).create(true).open(&path);
+        file.and_then(|mut file| file.write_all(lines.as_bytes()))
+            .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", path.display())))
     }
 
     /// Deletes the configuration last, so that a failed undo can be repeated.

@@ -174,7 +174,7 @@ fn apply_defaults(config: &mut RuntimeConfig) -> Result<(), Failure> {
         config.resp.port = PortChoice::Number(DEFAULT_RESP_PORT);
     }
     let host = config.process.address();
-    let is_open = config.frontend.access != Access::All;
+    let is_open = matches!(config.frontend.access, Access::Open | Access::Delete);
     if is_open && !config.frontend.host.unwrap_or(host).is_loopback() {
         tracing::warn!(
             "every client that reaches the HTTP or RESP port can read all groups: set frontend.access to \"all\""

@@ -33,8 +33,7 @@ use self::names::{
     OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN, OPTIONAL_USER, OriginUrl,
     PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote, VoterEligibility,
 };
-use self::peer_authentication::PEER_AUTHENTICATION;
-pub(crate) use self::peer_authentication::PeerAuthentication;
+use self::peer_authentication::{PEER_AUTHENTICATION, PeerAuthentication};
 use self::pooler::{POOLER, Pooler};
 use self::replicas::{Replica, Replicas};
 use self::resp::{OptionalPort, PortChoice};

@@ -13,7 +13,7 @@ use crate::topology::model::rules::{is_group_name, is_name};
 /// Selects the requests that require a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Invalidations, if any token is configured.
+    /// All requests, except those of root and the same local user while no token is configured.
     Auto,
     /// No requests.
     Open,

@@ -7,10 +7,11 @@ use http::{HeaderMap, HeaderValue, Request, header};
 use hyper::body::Incoming;
 
 use super::caching;
+use super::host::is_for_loopback;
 use super::service::{Service, labels};
 use crate::config::Scope;
 use crate::frontend::request::{
-    Admitted, ConnectionPermit, Core, Credential, Op, Outcome, Problem, Refusal,
+    Admitted, ConnectionPermit, Credential, Op, Outcome, Problem, Refusal,
 };
 use crate::http::Reply;
 use crate::topology::model::group::CacheGroup;
@@ -23,7 +24,7 @@ impl Service {
         scope: Scope,
         group: &str,
     ) -> Result<Admitted, Box<Reply>> {
-        let credential = credential(&self.core, headers, scope);
+        let credential = self.credential(headers, scope);
         self.core
             .admit(&credential, scope, group)
             .map_err(|problem| {
@@ -72,23 +73,24 @@ impl Service {
 
     pub(super) fn may_delete(&self, head: &Parts, group: &CacheGroup) -> bool {
         let guard = &self.core.guard;
-        guard.may_delete(
-            &credential(&self.core, &head.headers, Scope::Delete),
-            &group.name,
-        )
+        guard.may_delete(&self.credential(&head.headers, Scope::Delete), &group.name)
     }
-}
 
-/// The credential of a request. If `scope` needs none, the header is ignored, which saves hashing it.
-#[inline]
-fn credential(core: &Core, headers: &HeaderMap, scope: Scope) -> Credential {
-    if !core.guard.needs(scope) && !core.has_group_tokens() {
-        return Credential::Missing;
+    /// The credential of a request. If `scope` needs none, the header is ignored, which saves hashing it.
+    #[inline]
+    fn credential(&self, headers: &HeaderMap, scope: Scope) -> Credential {
+        let guard = &self.core.guard;
+        let anonymous = guard.anonymous(self.is_for_own_user && is_for_loopback(headers));
+        if !guard.needs_token(&anonymous, scope) && !self.core.has_group_tokens() {
+            return anonymous;
+        }
+        let value = headers.get(header::AUTHORIZATION);
+        match value.map(|value| bearer(value.as_bytes())) {
+            Some(Some(token)) => anonymous.with_token(token),
+            Some(None) if !anonymous.is_own_user() => Credential::WrongScheme,
+            _ => anonymous,
+        }
     }
-    let Some(value) = headers.get(header::AUTHORIZATION) else {
-        return Credential::Missing;
-    };
-    bearer(value.as_bytes()).map_or(Credential::WrongScheme, Credential::token)
 }
 
 /// The token in an `Authorization` header.
@@ -111,6 +113,7 @@ pub(super) fn challenge(refusal: Refusal) -> Reply {
             problem.with_detail("the Authorization header must use the Bearer scheme"),
             "Bearer realm=\"gcache\"",
         ),
+        Refusal::User => (problem, "Bearer realm=\"gcache\""),
         Refusal::Unknown => (problem, "Bearer realm=\"gcache\", error=\"invalid_token\""),
         Refusal::Scope | Refusal::Group => (
             problem,

@@ -1,7 +1,9 @@
 //! Validation of the `Host` header. Pure.
 
 use http::request::Parts;
-use http::{HeaderValue, Version, header};
+use http::{HeaderMap, HeaderValue, Version, header};
+
+use crate::config::is_loopback_host;
 
 /// Whether a request has exactly one valid `Host`, as HTTP/1.1 requires (RFC 9112, 3.2). Otherwise a proxy and the
 /// server could interpret the request differently.
@@ -29,11 +31,48 @@ pub(super) fn is_host(value: &HeaderValue) -> bool {
         .all(|byte| IS_ALLOWED[usize::from(*byte)])
 }
 
+/// Whether a request names only loopback hosts. The user's browser also connects for foreign pages, which name
+/// themselves in `Origin`, or in `Host` after DNS rebinding.
+pub(super) fn is_for_loopback(headers: &HeaderMap) -> bool {
+    let is_host = |value: &HeaderValue| value.to_str().is_ok_and(is_loopback);
+    let is_origin = |value: &HeaderValue| {
+        let parts = value.to_str().ok().and_then(|it| it.split_once("://"));
+        parts.is_some_and(|(_, authority)| is_loopback(authority))
+    };
+    headers.get_all(header::HOST).iter().all(is_host)
+        && headers.get_all(header::ORIGIN).iter().all(is_origin)
+}
+
+/// Whether `HOST[:PORT]` means this machine whatever DNS says.
+fn is_loopback(authority: &str) -> bool {
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    };
+    let host = host.trim_matches(['[', ']']);
+    is_loopback_host(host) || matches!(host, "0.0.0.0" | "::")
+}
+
 #[cfg(test)]
 mod tests {
     use http::Request;
 
     use super::*;
+
+    #[test]
+    fn only_localhost_and_addresses_are_loopback_names() {
+        for name in
+            "LocalHost a.localhost:1 127.0.0.1 127.1.2.3:9999 [::1] [::1]:80 0.0.0.0:1".split(' ')
+        {
+            assert!(is_loopback(name), "{name}");
+        }
+        for name in
+            "a.example localhost.a.example 127.0.0.1.a.example:1 localhost:a 10.0.0.1 [::2] :1"
+                .split(' ')
+        {
+            assert!(!is_loopback(name), "{name}");
+        }
+    }
 
     #[test]
     fn a_request_names_one_host() {

@@ -7,13 +7,15 @@ use super::auth::challenge;
 use super::caching::NO_STORE;
 use super::service::Service;
 use crate::frontend::request::Problem;
-use crate::http::{KeepOpen, LocalAddress, Reply, text};
-use crate::token_proof::{CHALLENGE_HEADER, Challenge};
+use crate::http::{KeepOpen, Reply, text};
+use crate::token_proof::{CHALLENGE_HEADER, Challenge, Ends};
 
 impl Service {
     pub(super) fn prove(&self, head: &Parts) -> Reply {
         let mut reply = self.proof(head).unwrap_or_else(|reply| *reply);
         reply.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
+        // The outcome holds only for this connection.
+        reply.extensions_mut().insert(KeepOpen);
         reply
     }
 
@@ -26,11 +28,8 @@ impl Service {
         let (nonce, mac) = value.unwrap_or_default();
         let parsed = Challenge::parse(nonce.as_bytes(), mac.as_bytes());
         let parsed = parsed.map_err(|error| Problem::bad_challenge(&error).reply())?;
-        let server = head.extensions.get::<LocalAddress>().map(|it| it.0);
-        let fields = self.core.prove(parsed, server).map_err(challenge)?;
-        let mut reply = text(StatusCode::OK, fields.join(" "));
-        // The proof holds only for this connection.
-        reply.extensions_mut().insert(KeepOpen);
-        Ok(reply)
+        let ends = head.extensions.get::<Ends>().copied();
+        let fields = self.core.prove(parsed, ends).map_err(challenge)?;
+        Ok(text(StatusCode::OK, fields.join(" ")))
     }
 }

@@ -40,6 +40,8 @@ pub(super) const OPENAPI: &str = include_str!("openapi.json");
 /// Handles requests. Shared by all connections that one core serves.
 pub(in crate::frontend) struct Service {
     pub(in crate::frontend) core: Arc<Core>,
+    /// Whether it serves the connections of root and the user of this process, and no others.
+    pub(in crate::frontend) is_for_own_user: bool,
     pub(in crate::frontend) body_timeout: Duration,
     pub(in crate::frontend) ready: Probe,
     pub(in crate::frontend) dev_manifest: Option<Bytes>,

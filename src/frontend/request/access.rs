@@ -1,6 +1,7 @@
 //! Token authentication and authorization.
 
 mod clients;
+mod credential;
 mod source;
 
 use std::num::NonZeroUsize;
@@ -10,73 +11,14 @@ use metrics::Counter;
 
 use self::clients::Client;
 pub(in crate::frontend) use self::clients::ConnectionPermit;
+pub(in crate::frontend) use self::credential::{Credential, Refusal};
 use self::source::Entry;
 use super::problem::Problem;
 use crate::config::{Access as AccessMode, FrontendConfig, Scope, TokenConfig, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 use crate::task::join_all;
-use crate::token_proof::{TokenDigest as Digest, digest as sha256};
-
-/// The credential that a client presented.
-#[derive(Clone, Copy)]
-pub(in crate::frontend) enum Credential {
-    Missing,
-    /// A credential that is not a token, such as a password in HTTP's Basic scheme.
-    WrongScheme,
-    /// The SHA-256 digest of a token, which may or may not be known.
-    Token(Digest),
-}
-
-impl Credential {
-    /// Hashes a token.
-    pub(in crate::frontend) fn token(token: &[u8]) -> Self {
-        Self::Token(sha256(token))
-    }
-
-    pub(super) fn digest(&self) -> Result<&Digest, Refusal> {
-        match self {
-            Self::Missing => Err(Refusal::Missing),
-            Self::WrongScheme => Err(Refusal::Scheme),
-            Self::Token(digest) => Ok(digest),
-        }
-    }
-}
-
-impl std::fmt::Debug for Credential {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Missing => "Missing",
-            Self::WrongScheme => "WrongScheme",
-            Self::Token(_) => "Token",
-        })
-    }
-}
-
-/// Why a request is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::frontend) enum Refusal {
-    /// The request has no token.
-    Missing,
-    /// The `Authorization` scheme is not `Bearer`.
-    Scheme,
-    /// The token is unknown.
-    Unknown,
-    /// The token lacks the required scope.
-    Scope,
-    /// The token is restricted to other groups.
-    Group,
-}
-
-impl Refusal {
-    const ALL: [(Self, &'static str); 5] = [
-        (Self::Missing, "missing"),
-        (Self::Scheme, "scheme"),
-        (Self::Unknown, "unknown"),
-        (Self::Scope, "scope"),
-        (Self::Group, "group"),
-    ];
-}
+use crate::token_proof::TokenDigest;
 
 /// A configured token could not be loaded. This is a configuration error.
 #[derive(Debug, thiserror::Error)]
@@ -90,6 +32,8 @@ pub struct TokenError {
 #[derive(Debug, Default)]
 pub struct Access {
     needs: Vec<Scope>,
+    /// Whether only root and the user of this process are served without a token.
+    checks_users: bool,
     entries: Vec<Entry>,
     /// The connection limit of each entry.
     max_connections: Vec<Option<NonZeroUsize>>,
@@ -123,11 +67,12 @@ impl Access {
     /// # Errors
     /// A file or a variable cannot be read, or has no valid token.
     pub(crate) fn from_config(frontend: &FrontendConfig) -> Result<Self, TokenError> {
+        let checks_users = frontend.access == AccessMode::Auto && frontend.tokens.0.is_empty();
         let needs = match frontend.access {
             AccessMode::Open => Vec::new(),
-            AccessMode::Auto if frontend.tokens.0.is_empty() => Vec::new(),
-            AccessMode::Auto | AccessMode::Delete => vec![Scope::Delete],
-            AccessMode::All => vec![Scope::Read, Scope::Delete],
+            AccessMode::Auto if checks_users => Vec::new(),
+            AccessMode::Delete => vec![Scope::Delete],
+            AccessMode::Auto | AccessMode::All => vec![Scope::Read, Scope::Delete],
         };
         let configs = frontend.tokens.0.iter();
         let entries = configs.clone().map(|TokenConfig { token, .. }| {
@@ -138,9 +83,15 @@ impl Access {
         });
         Ok(Self {
             needs,
+            checks_users,
             entries: entries.collect::<Result<_, _>>()?,
             max_connections: configs.map(|config| config.max_connections).collect(),
         })
+    }
+
+    #[inline]
+    fn needs_token(&self, credential: &Credential, scope: Scope) -> bool {
+        self.needs.contains(&scope) || (self.checks_users && !credential.is_own_user())
     }
 
     fn has_files(&self) -> bool {
@@ -158,7 +109,7 @@ impl Access {
         scope: Scope,
         group: &str,
     ) -> Result<Option<usize>, Refusal> {
-        if !self.needs.contains(&scope) {
+        if !self.needs_token(credential, scope) {
             return Ok(None);
         }
         let digest = credential.digest()?;
@@ -255,7 +206,28 @@ impl Guard {
         }
     }
 
-    /// Whether requests of this scope need a token.
+    /// Whether a client's user decides if it needs a token.
+    pub(in crate::frontend) fn checks_users(&self) -> bool {
+        self.access.checks_users
+    }
+
+    /// The credential of a client that has sent no token.
+    #[inline]
+    pub(in crate::frontend) fn anonymous(&self, is_own_user: bool) -> Credential {
+        match (self.access.checks_users, is_own_user) {
+            (false, _) => Credential::Missing,
+            (true, false) => Credential::Stranger,
+            (true, true) => Credential::OwnUser(None),
+        }
+    }
+
+    /// Whether this client's requests of this scope need a token.
+    #[inline]
+    pub(in crate::frontend) fn needs_token(&self, credential: &Credential, scope: Scope) -> bool {
+        self.access.needs_token(credential, scope)
+    }
+
+    /// Whether all requests of this scope need a token.
     #[inline]
     pub(in crate::frontend) fn needs(&self, scope: Scope) -> bool {
         self.access.needs.contains(&scope)
@@ -285,7 +257,7 @@ impl Guard {
     }
 
     /// The digests of the current tokens of all entries.
-    pub(super) fn digests(&self) -> Vec<Digest> {
+    pub(super) fn digests(&self) -> Vec<TokenDigest> {
         let entries = self.access.entries.iter();
         entries.flat_map(Entry::digests).collect()
     }
@@ -380,6 +352,7 @@ impl Guard {
 mod tests {
     use super::*;
     use crate::config::Token;
+    use crate::token_proof::digest as sha256;
 
     const APP: &str = "app-0123456789abcdef";
     const OPS: &str = "ops-0123456789abcdef";

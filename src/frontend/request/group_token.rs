@@ -1,11 +1,9 @@
 //! The tokens of statement groups. Such a group accepts no other token, and its token reads no other group.
 
-use std::net::SocketAddr;
-
 use subtle::ConstantTimeEq;
 
 use super::{Core, Credential, Grant, Refusal};
-use crate::token_proof::Challenge;
+use crate::token_proof::{Challenge, Ends};
 use crate::topology::model::group::CacheGroup;
 
 /// Checks a read of a group that has tokens.
@@ -55,19 +53,18 @@ impl Core {
     }
 
     /// Responds to a challenge that was made with the token of a group or of `frontend.tokens`, and counts a refusal.
-    /// `server` is the local address of the connection.
     pub(in crate::frontend) fn prove(
         &self,
         challenge: Challenge<'_>,
-        server: Option<SocketAddr>,
-    ) -> Result<[String; 3], Refusal> {
+        ends: Option<Ends>,
+    ) -> Result<Vec<String>, Refusal> {
         let mut keys = self.guard.digests();
         self.router.with_view(|view| {
             for group in view.cache_groups() {
                 keys.extend(group.definition.tokens.iter());
             }
         });
-        let fields = server.and_then(|server| challenge.respond(&keys, server));
+        let fields = ends.and_then(|ends| challenge.respond(&keys, ends));
         let result = fields.ok_or(Refusal::Unknown);
         result.inspect_err(|refusal| self.guard.count_refusal(*refusal))
     }

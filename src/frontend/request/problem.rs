@@ -207,6 +207,10 @@ impl Problem {
             Refusal::Missing | Refusal::Scheme => {
                 no_token("authentication required; the password is the token")
             }
+            Refusal::User => no_token(
+                "without a token, this frontend serves only root and its own user, at localhost or a loopback \
+                 address; for other clients, configure frontend.tokens, or set frontend.access to open",
+            ),
             Refusal::Unknown => Self::new(
                 StatusCode::UNAUTHORIZED,
                 "bad-token",

@@ -93,7 +93,7 @@ fn visit<'a>(
     };
     // Without a valid token, report only the authentication failure, so that other errors leak no information.
     let invalid = |error: ErrorReply| {
-        if core.guard.needs(scope)
+        if core.guard.needs_token(credential, scope)
             && let Err(refusal) = core.authenticate(credential, None)
         {
             return Problem::no_access(refusal).into();

@@ -112,10 +112,12 @@ impl Server {
         self.stats.open_connections.fetch_add(1, Relaxed);
         self.stats.accepted_connections.fetch_add(1, Relaxed);
         let client = stream.peer().address;
+        let is_own_user = self.request_cores[0].guard.checks_users() && stream.is_own_user().await;
         let worker = Worker::new(&affinity, &self.request_cores, client, self.read_timeout);
         let info = ConnectionInfo {
             id,
-            local_address: stream.local_address(),
+            ends: stream.ends(),
+            is_own_user,
         };
         let connection = Connection::new(stream, &self.limits, &self.stats, info, worker, signals);
         let mut stream = Box::pin(connection.run()).await;

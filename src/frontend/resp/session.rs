@@ -1,7 +1,6 @@
 //! A connection's state: protocol version, credential, name and transaction. It responds to every command that has no
 //! keys.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use crate::config::Scope;
 use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem, RouteError};
 use crate::frontend::response_budget::Reservation;
 use crate::statements::usage::Usage;
+use crate::token_proof::Ends;
 use crate::topology::model::group::CacheGroup;
 
 /// The maximum command size before authentication.
@@ -52,7 +52,9 @@ struct Transaction {
 #[derive(Clone, Copy)]
 pub(super) struct ConnectionInfo {
     pub(super) id: u64,
-    pub(super) local_address: Option<SocketAddr>,
+    pub(super) ends: Option<Ends>,
+    /// The client is root or the user of this process. False if that does not matter.
+    pub(super) is_own_user: bool,
 }
 
 pub(super) struct Session<'a> {
@@ -73,13 +75,14 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub(super) fn new(core: &'a Core, stats: &'a Stats, info: ConnectionInfo) -> Self {
+        let credential = core.guard.anonymous(info.is_own_user);
         Self {
             core,
             stats,
             info,
             version: Version::Resp2,
-            credential: Credential::Missing,
-            needs_login: core.guard.needs(Scope::Read),
+            credential,
+            needs_login: core.guard.needs_token(&credential, Scope::Read),
             permit: None,
             is_refused: false,
             name: Vec::new(),
@@ -157,7 +160,7 @@ impl<'a> Session<'a> {
 
     /// Fails if reads need a token, and the connection's is missing or has been revoked.
     fn require_login(&self) -> Result<(), ErrorReply> {
-        if !self.core.guard.needs(Scope::Read) {
+        if !self.core.guard.needs_token(&self.credential, Scope::Read) {
             return Ok(());
         }
         let result = self.core.authenticate(&self.credential, None);
@@ -205,7 +208,7 @@ impl<'a> Session<'a> {
             Command::SetName(name) => self.name = name.into(),
             Command::Auth(login) => self.log_in(login)?,
             Command::Prove(challenge) => {
-                let fields = self.core.prove(challenge, self.info.local_address);
+                let fields = self.core.prove(challenge, self.info.ends);
                 let fields = fields.map_err(Problem::no_access)?;
                 output::array(&mut reply, fields.len());
                 for field in fields {
@@ -249,8 +252,8 @@ impl<'a> Session<'a> {
         let guard = &self.core.guard;
         // redis-cli sends an empty name for a URL that has only a password.
         let user = login.user.filter(|user| !matches!(*user, b"default" | b""));
-        let credential = Credential::token(login.password);
-        if !guard.has_tokens() && !guard.needs(Scope::Read) && user.is_none() {
+        let credential = self.credential.with_token(login.password);
+        if !guard.has_tokens() && !guard.needs_token(&credential, Scope::Read) && user.is_none() {
             if login.user.is_some() {
                 // Any password is accepted, and it may be or become a group's token.
                 self.credential = credential;

@@ -171,10 +171,11 @@ pub(super) const PART: Part = Part {
             "gcache_frontend_refused_token_requests_total",
             &[one_of(
                 "reason",
-                &["missing", "scheme", "unknown", "scope", "group"],
+                &["missing", "scheme", "unknown", "scope", "group", "user"],
             )],
             "Requests rejected by token authentication: no token (`missing`), a scheme other than Bearer (`scheme`), \
-             an `unknown` token, or a token without the required `scope` or `group`",
+             an `unknown` token, or a token without the required `scope` or `group`. `user` is a client without a \
+             token that is not the local user of the frontend or root",
         ),
         counter(
             "gcache_frontend_sent_bytes_total",

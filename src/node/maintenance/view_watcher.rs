@@ -15,7 +15,6 @@ use crate::node::control_state::ControlState;
 use crate::node::moves;
 use crate::node::request::near_cache::NearCacheState;
 use crate::ownership::streams;
-use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::task::spawn_blocking;
 use crate::topology::model::group::{Admission, CacheGroup};
@@ -32,12 +31,8 @@ fn pause(backoff: Duration) {
     std::thread::sleep(backoff);
 }
 
-/// Registers each group's eviction policy and memory share with the cache, and closes the ports to other users if a
-/// group has a token.
-fn list_groups(cache: &Cache, view: &View, security: &Security) {
-    if view.has_group_tokens() {
-        security.protect_group_tokens();
-    }
+/// Registers each group's eviction policy and memory share with the cache.
+fn list_groups(cache: &Cache, view: &View) {
     let lru_groups = view
         .cache_groups()
         .filter(|group| group.definition.admission == Admission::Lru);
@@ -76,7 +71,6 @@ pub(in crate::node) async fn watch_views(
         me,
         view: mut views,
         renewer,
-        from,
         ..
     } = control_state;
     let reclaimer = Reclaimer::default();
@@ -94,7 +88,7 @@ pub(in crate::node) async fn watch_views(
     };
     shutdown.spawn(reclaimer.clone().run(scan, shutdown.clone()));
     let mut before = Arc::clone(&views.borrow_and_update());
-    list_groups(&cache, &before, &from.security);
+    list_groups(&cache, &before);
     if near_cache.trackers().epoch() != before.epoch() {
         // The view changed after the near-cache state was created.
         near_cache.apply_view(before.epoch(), Recall::All).await;
@@ -116,7 +110,7 @@ pub(in crate::node) async fn watch_views(
             let entries = cleared.map_or(0, |cleared| cleared.entries);
             tracing::debug!(target: LOG_TARGET, cluster = view.cluster(), entries, "cache cleared");
         }
-        list_groups(&cache, &view, &from.security);
+        list_groups(&cache, &view);
         cache.close_partitions(|partition| streams::is_lost(&before, &view, me, partition));
         if let Some(moves) = &moves {
             moves.apply_view(&before, &view);

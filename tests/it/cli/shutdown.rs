@@ -101,7 +101,7 @@ async fn unfinished_work_is_aborted_after_the_grace_period() {
     .await;
     let mut waiting = Connection::open(cluster.http(0)).await.unwrap();
     waiting
-        .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: test\r\n\r\n")
+        .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: localhost\r\n\r\n")
         .await
         .unwrap();
     until("the load has begun", async || {

@@ -79,7 +79,7 @@ pub(super) async fn an_error_about_a_huge_or_deep_body_is_short(cluster: &Cluste
 }
 
 pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(cluster: &Cluster) {
-    let head = "POST /v1/scores HTTP/1.1\r\nhost: test\r\ncontent-length: 100000000\r\n\r\n";
+    let head = "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100000000\r\n\r\n";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;
     assert_eq!(
         (answer.status, answer.problem().as_str()),
@@ -90,7 +90,7 @@ pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(clu
 }
 
 pub(super) async fn a_body_that_grows_too_large_is_refused(cluster: &Cluster) {
-    let head = "POST /v1/scores HTTP/1.1\r\nhost: test\r\ntransfer-encoding: chunked\r\n\r\n";
+    let head = "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunk = format!("400\r\n{}\r\n", " ".repeat(1024)).repeat(2);
     let answer = ask_raw(cluster.http(0), [head, &chunk].concat().as_bytes()).await;
     assert_eq!(
@@ -123,7 +123,8 @@ pub(super) async fn a_client_that_sends_all_of_a_large_body_first_still_reads_wh
 }
 
 pub(super) async fn a_body_that_does_not_arrive_in_time_is_refused(cluster: &Cluster) {
-    let head = "POST /v1/scores HTTP/1.1\r\nhost: test\r\ncontent-length: 100\r\n\r\n{\"keys\":";
+    let head =
+        "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n{\"keys\":";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;
     assert_eq!(
         (answer.status, answer.problem().as_str()),

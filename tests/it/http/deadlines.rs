@@ -81,7 +81,7 @@ pub(super) async fn a_load_goes_on_when_all_its_callers_have_left(cluster: &Clus
     for http in cluster.all_http() {
         let mut leaving = Connection::open(http).await.unwrap();
         leaving
-            .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: test\r\n\r\n")
+            .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: localhost\r\n\r\n")
             .await
             .unwrap();
         until("its call has reached the node", async || {

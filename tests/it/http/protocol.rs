@@ -95,15 +95,15 @@ pub(super) async fn a_head_that_is_no_http_is_refused_and_others_are_served(clus
     for (request, status) in [
         ("nonsense\r\n\r\n".to_owned(), 400),
         (
-            "GET /v1/scores/T om HTTP/1.1\r\nhost: test\r\n\r\n".to_owned(),
+            "GET /v1/scores/T om HTTP/1.1\r\nhost: localhost\r\n\r\n".to_owned(),
             400,
         ),
         (
-            format!("GET {TOM} HTTP/1.1\r\nhost: test\r\n{many}\r\n"),
+            format!("GET {TOM} HTTP/1.1\r\nhost: localhost\r\n{many}\r\n"),
             431,
         ),
         (
-            format!("GET {TOM} HTTP/1.1\r\nhost: test\r\n{large}\r\n"),
+            format!("GET {TOM} HTTP/1.1\r\nhost: localhost\r\n{large}\r\n"),
             431,
         ),
     ] {

@@ -94,7 +94,7 @@ pub(super) async fn clients_that_leave_without_reading_give_their_places_back(cl
     for _ in 0..100 {
         let mut leaving = Connection::open(http).await.unwrap();
         leaving
-            .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: test\r\n\r\n")
+            .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: localhost\r\n\r\n")
             .await
             .unwrap();
     }

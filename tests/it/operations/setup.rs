@@ -5,6 +5,7 @@ mod checks;
 mod lifecycle;
 mod locks;
 mod neighbors;
+mod permissions;
 mod proxy;
 mod site;
 mod summary;
@@ -91,7 +92,7 @@ async fn it_leads_to_hits_and_can_be_repeated_and_undone() {
     }
     assert!(!format!("{ended:?}").contains(&token));
     assert!(!format!("{ended:?}{config}{}", read("groups.toml")).contains("Zq7xWk3v"));
-    for name in ["gcache.toml", "app.token"] {
+    for name in ["gcache.toml", "groups.toml", "app.token"] {
         assert_eq!(
             folder.join(name).metadata().unwrap().permissions().mode() & 0o77,
             0

@@ -40,12 +40,11 @@ async fn every_command_is_checked_against_the_current_tokens() {
     f.cluster.write("app", APP);
     f.cluster.write("ops", OPS);
     f.cluster.write("rotated", "old-0123456789abcdef");
-    f.add_frontend(&[TOKENS]).await;
-    by_default_only_invalidations_need_a_token(&f).await;
+    f.add_frontend(&[TOKENS, "frontend.access=delete"]).await;
+    only_invalidations_need_a_token(&f).await;
 
     let logged = ["frontend.access_log=all", "frontend.access_log_keys=true"];
-    f.add_frontend(&[&[TOKENS, "frontend.access=all"], &logged[..]].concat())
-        .await;
+    f.add_frontend(&[&[TOKENS], &logged[..]].concat()).await;
     claims!(&f;
         nothing_is_served_before_authentication,
         the_user_is_default_or_the_name_of_the_token,
@@ -62,7 +61,7 @@ async fn every_command_is_checked_against_the_current_tokens() {
     unauthenticated_connections_time_out(&f).await;
 }
 
-async fn by_default_only_invalidations_need_a_token(f: &Fixture) {
+async fn only_invalidations_need_a_token(f: &Fixture) {
     let mut client = f.connect().await;
     assert_eq!(client.call("GET scores:Tom").await, Reply::bulk("630"));
     for name in ["DEL", "UNLINK", "GCACHE.EXPIRE"] {

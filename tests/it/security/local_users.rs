@@ -1,4 +1,7 @@
-//! Without mTLS, other users of the machine cannot bypass tokens through the gRPC and Raft ports.
+//! Other users of the machine get neither rows nor administration without a credential.
+
+mod client_ports;
+mod stopped_node;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::fchown;
@@ -6,7 +9,7 @@ use std::os::unix::fs::fchown;
 use procfs::net::TcpState;
 use procfs::process::FDTarget;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
@@ -18,8 +21,7 @@ const ROOT: u32 = 0;
 const SERVICE: u32 = 61_001;
 const OTHER: u32 = 61_002;
 
-const TOKENS: &str =
-    "[frontend]\naccess = 'all'\n[[frontend.tokens]]\nname = 'app'\nfile = 'token'\n";
+const TOKENS: &str = "[[frontend.tokens]]\nname = 'app'\nfile = 'token'\n";
 
 /// The preface and empty settings, to which a gRPC or Raft server responds with its own settings.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -72,14 +74,20 @@ fn listening(process: &Process) -> Vec<SocketAddr> {
     own.map(|socket| socket.local_address).collect()
 }
 
-/// Sends `request` from a socket of `user`. Returns the start of the response, which is empty if the server closes.
-async fn exchange(user: u32, server: SocketAddr, request: &[u8]) -> Vec<u8> {
+fn socket_of(user: u32) -> TcpSocket {
     let socket = TcpSocket::new_v4().expect("a free descriptor");
     fchown(&socket, Some(user), None).expect("root may do so");
-    let mut stream = socket
-        .connect(server)
-        .await
-        .expect("the server is listening");
+    socket
+}
+
+async fn connect_as(user: u32, server: SocketAddr) -> TcpStream {
+    let stream = socket_of(user).connect(server).await;
+    stream.expect("the server is listening")
+}
+
+/// Sends `request` from a socket of `user`. Returns the start of the response, which is empty if the server closes.
+async fn exchange(user: u32, server: SocketAddr, request: &[u8]) -> Vec<u8> {
+    let mut stream = connect_as(user, server).await;
     // The server may have closed the connection already.
     let _reset = stream.write_all(request).await;
     let mut response = vec![0; 1024];
@@ -106,25 +114,27 @@ async fn until_healthy(cluster: &Grown, arguments: &str) -> String {
     .await
 }
 
+async fn until_ready(process: &Process, admin: SocketAddr) {
+    until("the process is ready", async || {
+        let status = crate::testkit::http::try_ask(admin, "GET", "/readyz").await;
+        let is_ready = status.is_ok_and(|it| it.status == 200);
+        is_ready.then_some(()).ok_or(process.stderr())
+    })
+    .await;
+}
+
 #[tokio::test]
-async fn with_tokens_no_listener_serves_another_user() {
+async fn no_listener_serves_another_user() {
     // `dev` has three nodes.
-    for (command, cluster_ports) in [("serve", 2), ("dev", 6)] {
+    for (command, cluster_ports) in [
+        ("serve", 2),
+        ("dev", 6),
+        ("serve --config tokens.toml", 2),
+        ("dev --config tokens.toml", 6),
+    ] {
         let cluster = prepare();
-        let process = server(
-            &cluster,
-            &format!("{command} --groups groups.toml --config tokens.toml"),
-        );
-        until("the process is ready", async || {
-            let status =
-                crate::testkit::http::try_ask((cluster.hosts[0], ADMIN).into(), "GET", "/readyz")
-                    .await;
-            status
-                .is_ok_and(|it| it.status == 200)
-                .then_some(())
-                .ok_or(process.stderr())
-        })
-        .await;
+        let process = server(&cluster, &format!("{command} --groups groups.toml"));
+        until_ready(&process, (cluster.hosts[0], ADMIN).into()).await;
         let mut protected = 0;
         for address in listening(&process) {
             // The HTTP and admin ports also speak HTTP/2.
@@ -148,10 +158,7 @@ async fn with_tokens_no_listener_serves_another_user() {
 
 #[tokio::test]
 async fn only_root_and_the_services_user_run_operator_commands() {
-    for protection in [
-        "--config tokens.toml",
-        "--set node.peer_authentication=always",
-    ] {
+    for protection in ["", "--set node.peer_authentication=always"] {
         let cluster = prepare();
         let _process = server(
             &cluster,
@@ -189,7 +196,7 @@ async fn only_root_and_the_services_user_run_operator_commands() {
 #[tokio::test]
 async fn doctor_warns_of_open_ports_only_if_there_are_tokens() {
     for (settings, is_reported) in [
-        ("", false),
+        ("--set node.peer_authentication=never", false),
         (
             "--config tokens.toml --set node.peer_authentication=never",
             true,
@@ -204,54 +211,6 @@ async fn doctor_warns_of_open_ports_only_if_there_are_tokens() {
 }
 
 #[tokio::test]
-async fn a_group_token_also_closes_the_connections_of_other_users() {
-    let mut cluster = prepare();
-    let (_folder, postgres) = crate::harness::fronted::server(
-        "create table t (id int primary key)",
-        &["wal_level=logical"],
-        None,
-    );
-    cluster.origin = postgres.url().to_owned();
-    let statements = |token| {
-        format!(
-            "[groups.g]\nttl = '1h'\nfollow = true\n{token}\nstatements = {{ s = 'SELECT id FROM t' }}\n"
-        )
-    };
-    cluster.write(
-        "groups.toml",
-        "[groups.t]\ntable = 't'\nkey_column = 'id'\nvalue_column = 'id'\nttl = '1h'\n",
-    );
-    cluster.write(
-        "token.toml",
-        &statements(format!("token_sha256 = '{}'", "a".repeat(64))),
-    );
-    let _process = server(&cluster, "serve --groups groups.toml");
-    let seeds = format!("--seeds {}", cluster.hosts[0]);
-    until_healthy(&cluster, &format!("--wait {seeds}")).await;
-    let socket = TcpSocket::new_v4().unwrap();
-    fchown(&socket, Some(OTHER), None).unwrap();
-    let mut stream = socket.connect(cluster.grpc(0)).await.unwrap();
-    stream.write_all(HTTP2).await.unwrap();
-    assert_ne!(stream.read(&mut [0; 9]).await.unwrap(), 0);
-
-    let apply = run_as(
-        &cluster,
-        ROOT,
-        &format!("group apply token.toml --unchecked {seeds}"),
-    )
-    .ended()
-    .await;
-    assert_eq!(apply.code, Some(0), "{apply:?}");
-    assert!(
-        !speaks_http2(OTHER, cluster.grpc(0)).await && speaks_http2(SERVICE, cluster.grpc(0)).await
-    );
-    let ping = [&b"\0\0\x08\x06\0\0\0\0\0"[..], b"unheard!"].concat();
-    let (_reset, mut rest) = (stream.write_all(&ping).await, Vec::new());
-    let _reset = in_time("the server closes", stream.read_to_end(&mut rest)).await;
-    assert!(!String::from_utf8_lossy(&rest).contains("unheard!"));
-}
-
-#[tokio::test]
 async fn plaintext_is_checked_during_a_migration_to_mtls() {
     let cluster = prepare();
     assert_eq!(
@@ -259,10 +218,7 @@ async fn plaintext_is_checked_during_a_migration_to_mtls() {
         Some(0)
     );
     let tls = "--set tls.mode=migrate --set tls.bundle=certs/node.pem";
-    let _process = server(
-        &cluster,
-        &format!("serve --groups groups.toml --config tokens.toml {tls}"),
-    );
+    let _process = server(&cluster, &format!("serve --groups groups.toml {tls}"));
     until_healthy(&cluster, &format!("--wait --seeds {}", cluster.hosts[0])).await;
     assert!(
         speaks_http2(SERVICE, cluster.grpc(0)).await && !speaks_http2(OTHER, cluster.grpc(0)).await

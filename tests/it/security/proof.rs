@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use ring::digest::{SHA256, digest};
 use ring::hmac::{HMAC_SHA256, Key, sign};
+use tokio::net::TcpStream;
 
 use crate::harness::followed::{Followed, Options};
 use crate::harness::learning::{TOKEN, learning_group};
@@ -28,10 +29,13 @@ fn challenge(token: &str) -> String {
     format!("{NONCE} {}", mac(token, &format!("gcache client {NONCE}")))
 }
 
-fn expected(token: &str, server: SocketAddr) -> String {
-    let address = format!("{} {}", server.ip(), server.port());
-    let proof = mac(token, &format!("gcache server {NONCE} {address}"));
-    format!("{address} {proof}")
+/// Checks a response, whose client is the one with `client_port`, if that is known.
+fn assert_proof(fields: &str, token: &str, server: SocketAddr, client_port: Option<u16>) {
+    let (ends, proof) = fields.rsplit_once(' ').expect("several fields");
+    let start = format!("{} {} 127.0.0.1 ", server.ip(), server.port());
+    let port = ends.strip_prefix(&start).and_then(|it| it.parse().ok());
+    assert!(port.is_some() && port == client_port.or(port), "{fields}");
+    assert_eq!(proof, mac(token, &format!("gcache server {NONCE} {ends}")));
 }
 
 #[tokio::test]
@@ -43,12 +47,14 @@ async fn only_a_holder_of_a_token_gets_its_proof() {
     let options = Options {
         sql: "create table t (id int primary key)",
         groups: &learning_group("['t']"),
-        set: &[resp::ENABLE, "frontend.access=all", &entry],
+        set: &[resp::ENABLE, &entry],
         ..Options::default()
     };
     let f = Followed::start(options).await;
     let (resp, http) = (f.cluster.resp(0), f.cluster.http(0));
-    let mut client = Client::connect(resp).await;
+    let stream = TcpStream::connect(resp).await.unwrap();
+    let client_port = stream.local_addr().unwrap().port();
+    let mut client = Client::over(stream);
     let mut connection = Connection::open(http).await.unwrap();
     let mut prove = async |challenge: &str| {
         let request = request("GET", "/prove", &[("gcache-challenge", challenge)], b"");
@@ -59,8 +65,8 @@ async fn only_a_holder_of_a_token_gets_its_proof() {
     for token in [TOKEN, FRONTEND_TOKEN] {
         let (reply, answer) = prove(&challenge(token)).await;
         let fields: Vec<_> = reply.elements().iter().map(Reply::text).collect();
-        assert_eq!(fields.join(" "), expected(token, resp));
-        answer.assert_value(&expected(token, http));
+        assert_proof(&fields.join(" "), token, resp, Some(client_port));
+        assert_proof(&answer.text(), token, http, None);
         assert_eq!(answer.header("cache-control"), Some("no-store"));
     }
     let other_nonce = challenge(TOKEN).replacen('0', "1", 1);

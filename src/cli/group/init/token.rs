@@ -1,18 +1,21 @@
 //! The token file of a generated statement group.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use ring::rand::{SystemRandom, generate};
 
 use crate::cli::failure::Failure;
-use crate::cli::private_file::create_private;
+use crate::cli::private_file::{create_private, make_private};
 use crate::config::{TokenList, redact_path};
 use crate::security::read_token_file;
 use crate::statements::keys::sha256_hex;
+use crate::telemetry::complain;
 use crate::topology::model::group::MAX_GROUP_TOKENS;
 
 /// Returns the `token_sha256` line for the tokens in `path`. Creates the file with a random token if it is missing.
+/// The line is a secret, so a file that receives the standard output becomes private.
 pub(super) fn field(path: &Path) -> Result<String, Failure> {
     let failure =
         |cause: String| Failure::Usage(format!("--token-file {}: {cause}", redact_path(path)));
@@ -26,6 +29,12 @@ pub(super) fn field(path: &Path) -> Result<String, Failure> {
         .map_err(|error| error.to_string())
         .and_then(checked)
         .map_err(failure)?;
+    let output = io::stdout().as_fd().try_clone_to_owned();
+    if let Err(error) = output.and_then(|it| make_private(&it.into(), false)) {
+        complain(&format!(
+            "gcache: warning: the output has token_sha256, a secret, but cannot be made private: {error}"
+        ));
+    }
     let digests: Vec<String> = tokens.iter().map(|it| sha256_hex(it.as_bytes())).collect();
     Ok(format!("token_sha256 = {digests:?}\n"))
 }
