@@ -15,6 +15,7 @@ use tokio_postgres::{Client, Config, Error, Transaction};
 pub(crate) use self::administrator::{Administrator, Progress};
 use self::login::{connect, describe};
 pub(crate) use self::verify::verify_reader;
+use super::pool::catalog_path::CATALOG_PATH;
 use super::pool::dial::connector::Connector;
 use super::url;
 pub(crate) use super::url::search_path::{search_path_in, with_search_path};
@@ -149,15 +150,12 @@ enum ApplyError {
     NoConnect { database: String, role: String },
 }
 
-/// Keeps users' objects from shadowing the catalog's, and makes `regclass` print qualified names.
-const CATALOG_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
-
 /// Begins a transaction, and fails if `role` exists and is not a dedicated reader.
 async fn begin<'c>(client: &'c mut Client, role: &str) -> Result<Transaction<'c>, ApplyError> {
     let transaction = client.transaction().await?;
     // Compiling these catalog queries takes longer than running them.
     transaction
-        .batch_execute(&format!("{CATALOG_SEARCH_PATH}; SET LOCAL jit = off"))
+        .batch_execute(&format!("{CATALOG_PATH}; SET LOCAL jit = off"))
         .await?;
     if let Some(conflict) = select(&transaction, CONFLICT, role).await?.pop() {
         return Err(ApplyError::Conflict(conflict));
@@ -182,8 +180,7 @@ async fn apply(
         .await?
         .join(";\n");
     // Event triggers on the grants inherit the search path. The names in the grants are qualified.
-    let statements =
-        format!("SET LOCAL search_path TO DEFAULT;\n{statements};\n{CATALOG_SEARCH_PATH}");
+    let statements = format!("SET LOCAL search_path TO DEFAULT;\n{statements};\n{CATALOG_PATH}");
     transaction.batch_execute(&statements).await?;
     let access = inspect(&transaction, role, schemas).await?;
     const CAN_CONNECT: &str =

@@ -7,6 +7,7 @@ mod locks;
 mod neighbors;
 mod permissions;
 mod proxy;
+mod search_path;
 mod site;
 mod summary;
 mod undo;

@@ -99,7 +99,7 @@ pub(in crate::origin::postgres) async fn describe_columns(
     });
     let (aliases, types): (Vec<_>, Vec<_>) = columns.unzip();
     let text = format!(
-        "SELECT ARRAY[{}]::oid[] FROM (SELECT q.* FROM {source}) AS r ({})",
+        "SELECT ARRAY[{}]::pg_catalog.oid[] FROM (SELECT q.* FROM {source}) AS r ({})",
         types.join(", "),
         aliases.join(", ")
     );

@@ -119,7 +119,7 @@ impl Table<'_> {
         }
         let (table, name) = (self.name.sql(), &self.key_columns[index]);
         let parameters: [Parameter<'_>; 2] = [(&table, Type::TEXT), (name, Type::TEXT)];
-        let rows = connection.rows(TEXT, &parameters).await;
+        let rows = connection.catalog_rows(TEXT, &parameters).await;
         let rows = rows.map_err(|error| statement_error(&error))?;
         let key_column = rows.first().and_then(|row| {
             KeyColumn::from_base_type(&BaseType {
@@ -201,7 +201,7 @@ impl Table<'_> {
             (&self.key_columns, Type::TEXT_ARRAY),
             (&listed, Type::TEXT_ARRAY),
         ];
-        let rows = connection.rows(TEXT, &parameters).await;
+        let rows = connection.catalog_rows(TEXT, &parameters).await;
         let rows = rows.map_err(|error| statement_error(&error))?;
         // The next statement reports a missing table.
         let Some(row) = rows.first() else {

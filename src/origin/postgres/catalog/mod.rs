@@ -222,7 +222,9 @@ impl Catalog {
                 connection.begin.as_deref().unwrap_or("BEGIN READ ONLY"),
                 limit.as_millis()
             );
-            let rows = connection.rows_after(&begin, text, parameters).await;
+            let rows = connection
+                .catalog_rows_after(&begin, text, parameters)
+                .await;
             rows.map_err(|error| catalog_error(&error))
         };
         let rows = timeout(limit + GRACE_PERIOD, query).await;

@@ -12,6 +12,7 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 use super::source::ChangeSource;
 use crate::origin::postgres::error::{PgError, bad_statement, statement_error, unavailable};
 use crate::origin::postgres::load::settings::DIGEST;
+use crate::origin::postgres::pool::catalog_path::CATALOG_PATH;
 use crate::origin::postgres::pool::dial::dedicated::Purpose;
 use crate::statements::comparison::{Comparison, EMPTY_DIGEST, custom_names, is_compared};
 
@@ -175,7 +176,7 @@ impl SettingNames {
             format!("pg_catalog.unnest('{{{list}}}'::text[]) WITH ORDINALITY AS l (name, n)");
         // Loads pin `quote_all_identifiers`, behind a pooler only for their own transactions.
         let query = format!(
-            "SET LOCAL quote_all_identifiers = off; SET LOCAL lock_timeout = '1s'; SET LOCAL jit = off; \
+            "{CATALOG_PATH}; SET LOCAL quote_all_identifiers = off; SET LOCAL lock_timeout = '1s'; SET LOCAL jit = off; \
              SELECT session_user, COALESCE((SELECT extract(epoch FROM backend_start) * 1000000 \
                FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid())), 0)::int8; \
              SELECT {DIGEST} FROM {listed} ORDER BY n; \

@@ -39,7 +39,7 @@ const MAX_PREPARED: usize = 2 * MAX_PREPARED_PER_GROUP;
 /// would be compiled on each execution, which cannot be interrupted.
 const BEGIN_FORCED: &str = "BEGIN; SET LOCAL jit = off; \
     SELECT pg_catalog.set_config('plan_cache_mode', 'force_generic_plan', true) \
-    WHERE pg_catalog.current_setting('plan_cache_mode') = 'auto'";
+    WHERE pg_catalog.current_setting('plan_cache_mode') OPERATOR(pg_catalog.=) 'auto'";
 
 /// A result needs no reservation up to this size, because the number of connections limits the total.
 const UNRESERVED_BYTES: u64 = 1 << 20;
@@ -264,8 +264,9 @@ impl Listed<'_> {
         let row = (self.columns.as_ref()).map_or("pg_catalog.row_to_json(q.*)", |it| &it.record);
         // OFFSET 0 converts each row only once.
         format!(
-            "SELECT CASE WHEN t IS NULL THEN '' WHEN pg_catalog.octet_length(t) <= {} THEN t END, {SESSION_ID} \
-             FROM (SELECT) AS base LEFT JOIN (SELECT {row}::text FROM (\n{}\n) AS q OFFSET 0) AS q (t) ON true",
+            "SELECT CASE WHEN t IS NULL THEN '' WHEN pg_catalog.octet_length(t) OPERATOR(pg_catalog.<=) {} THEN t END, \
+             {SESSION_ID} FROM (SELECT) AS base LEFT JOIN (SELECT {row}::pg_catalog.text FROM (\n{}\n) AS q OFFSET 0) \
+             AS q (t) ON true",
             self.max_value_bytes, self.sql
         )
     }

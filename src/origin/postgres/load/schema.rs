@@ -56,7 +56,7 @@ const FINGERPRINTS: &str = "WITH RECURSIVE used (place, oid, names) AS ( \
 /// The name that marks a group as a query in [`FINGERPRINTS`].
 const QUERY_MARKER: &str = "";
 
-const SNAPSHOT: &str = "SELECT pg_catalog.txid_current_snapshot()::text";
+const SNAPSHOT: &str = "SELECT pg_catalog.txid_current_snapshot()::pg_catalog.text";
 
 /// A snapshot of the relations that a group reads, taken before its plan is built.
 #[derive(Debug, Default)]
@@ -173,7 +173,7 @@ async fn fingerprints(
     let begin = connection.begin.as_deref().unwrap_or("BEGIN READ ONLY");
     let begin = format!("{begin}; SET LOCAL jit = off");
     let rows = connection
-        .rows_after(&begin, FINGERPRINTS, &parameters)
+        .catalog_rows_after(&begin, FINGERPRINTS, &parameters)
         .await;
     let rows = rows.map_err(|error| statement_error(&error))?;
     let entries = rows.iter().map(|row| {

@@ -23,8 +23,8 @@ use crate::statements::comparison::{Comparison, custom_names};
 const LOG_TARGET: &str = "gcache::origin::postgres::query::settings";
 
 /// An SQL expression for the digest of the setting in the column `name`.
-pub(in crate::origin::postgres) const DIGEST: &str = "('x' || pg_catalog.encode(pg_catalog.sha256(pg_catalog.convert_to(\
-    COALESCE(pg_catalog.current_setting(name, true), ''), 'UTF8')), 'hex'))::bit(64)::int8";
+pub(in crate::origin::postgres) const DIGEST: &str = "('x' OPERATOR(pg_catalog.||) pg_catalog.encode(pg_catalog.sha256(pg_catalog.convert_to(\
+    COALESCE(pg_catalog.current_setting(name, true), ''), 'UTF8')), 'hex'))::bit(64)::bigint";
 
 /// The SQL of a [`SessionId`], for the second and third column of a row.
 pub(super) const SESSION_ID: &str = "pg_catalog.pg_backend_pid(), pg_catalog.pg_conf_load_time()";

@@ -46,15 +46,16 @@ pub(super) async fn uncastable(
         .map(|FailedKey { db_error, .. }| [db_error.code().code(), db_error.message()].concat());
     let errors: Vec<String> = errors.collect();
     let text = format!(
-        "DO $$ DECLARE keys bytea[] := {keys}; errors bytea[] := {errors}; casts bytea[] := {casts}; \
-           expression bytea; positions text := ''; \
-         BEGIN FOR i IN 1..cardinality(keys) LOOP FOREACH expression IN ARRAY casts LOOP \
-           BEGIN EXECUTE 'SELECT ' || convert_from(expression, 'UTF8') \
-             USING ARRAY[convert_from(keys[i], 'UTF8')]::pg_catalog.{array}; \
-           EXCEPTION WHEN OTHERS THEN IF SQLSTATE || SQLERRM = convert_from(errors[i], 'UTF8') THEN \
-             positions := positions || ' ' || (i - 1); EXIT; END IF; END; \
+        "DO $$ DECLARE keys pg_catalog.bytea[] := {keys}; errors pg_catalog.bytea[] := {errors}; \
+           casts pg_catalog.bytea[] := {casts}; expression pg_catalog.bytea; positions pg_catalog.text := '{RESULT_PREFIX}'; \
+         BEGIN FOR i IN 1..pg_catalog.cardinality(keys) LOOP FOREACH expression IN ARRAY casts LOOP \
+           BEGIN EXECUTE pg_catalog.concat('SELECT ', pg_catalog.convert_from(expression, 'UTF8')) \
+             USING ARRAY[pg_catalog.convert_from(keys[i], 'UTF8')]::pg_catalog.{array}; \
+           EXCEPTION WHEN OTHERS THEN \
+             IF pg_catalog.concat(SQLSTATE, SQLERRM) OPERATOR(pg_catalog.=) pg_catalog.convert_from(errors[i], 'UTF8') THEN \
+               positions := pg_catalog.concat(positions, ' ', i OPERATOR(pg_catalog.-) 1); EXIT; END IF; END; \
          END LOOP; END LOOP; \
-         RAISE USING ERRCODE = '{RESULT_STATE}', MESSAGE = '{RESULT_PREFIX}' || positions; END $$",
+         RAISE USING ERRCODE = '{RESULT_STATE}', MESSAGE = positions; END $$",
         keys = hex_array(failed.iter().map(|failed| &failed.key[..])),
         errors = hex_array(errors.iter().map(String::as_bytes)),
         casts = hex_array(casts.iter().map(String::as_bytes)),
@@ -78,7 +79,7 @@ fn hex_array<'a>(items: impl Iterator<Item = &'a [u8]>) -> String {
         for byte in bytes {
             let _infallible = write!(hex, "{byte:02x}");
         }
-        format!("decode('{hex}', 'hex')")
+        format!("pg_catalog.decode('{hex}', 'hex')")
     };
     format!("ARRAY[{}]", items.map(item).collect::<Vec<_>>().join(", "))
 }

@@ -50,7 +50,7 @@ impl UniqueKeys {
         }
         let name = TableName::parse_or_literal(table).sql();
         let parameters: [Parameter<'_>; 1] = [(&name, Type::TEXT)];
-        let Ok(rows) = connection.rows(UNIQUE_KEYS, &parameters).await else {
+        let Ok(rows) = connection.catalog_rows(UNIQUE_KEYS, &parameters).await else {
             return false;
         };
         let read = TableKeys {

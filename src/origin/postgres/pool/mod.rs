@@ -14,6 +14,7 @@
 //! `server_limit` only warns if the server allows fewer connections than the cluster may open. The node's loader limits
 //! how many loads of a group request a slot (`origin.max_concurrent_loads`).
 
+pub(super) mod catalog_path;
 mod circuit;
 pub(super) mod connections;
 pub(super) mod credentials;

@@ -25,7 +25,7 @@ pub(in crate::origin::postgres) async fn limit_warning(
     cluster_limit: u32,
 ) -> Result<Option<String>, PgError> {
     let server_limit = server.query_monitor(async |connection: &Connection| {
-        let rows = connection.rows(LIMIT_QUERY, &[]).await;
+        let rows = connection.catalog_rows(LIMIT_QUERY, &[]).await;
         rows.map_err(|error| statement_error(&error))
     });
     let server_limit: Option<i64> = server_limit.await?.first().and_then(|row: &Row| row.get(0));

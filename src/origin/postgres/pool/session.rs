@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
+use super::catalog_path::CATALOG_PATH;
 use crate::config::{OriginConfig, Pooler};
 use crate::origin::postgres::url::Address;
 use crate::origin::timelines::Timelines;
@@ -208,10 +209,10 @@ impl Session {
             Pooler::Transaction => ("true".to_owned(), "quote_literal(value)".to_owned()),
         };
         // The catalog is read first, while the short lock timeout does not apply yet.
-        let check = format!("SELECT pg_is_in_recovery(), {columns}");
+        let check = format!("{CATALOG_PATH}; SELECT pg_is_in_recovery(), {columns}");
         let names = LOCALES.join("', '");
         let text = format!(
-            "SELECT name, {locale} FROM {ROLE_OVERRIDES} WHERE name IN ('{names}'); {check}"
+            "{CATALOG_PATH}; SELECT name, {locale} FROM {ROLE_OVERRIDES} WHERE name IN ('{names}'); {check}"
         );
         let response = match client.simple_query(&text).await {
             // A hardened database may hide the roles' settings.
@@ -261,7 +262,7 @@ impl Session {
         let limit = self.statement_timeout.max(MAX_EXECUTION);
         let timeout = lower_timeout("statement_timeout", limit, is_local);
         format!(
-            "{timeout} || set_config('client_connection_check_interval', '{CONNECTION_CHECK_MS}', {is_local})"
+            "{timeout}, pg_catalog.set_config('client_connection_check_interval', '{CONNECTION_CHECK_MS}', {is_local})"
         )
     }
 
@@ -270,19 +271,22 @@ impl Session {
         let statement = self.ordinary_timeout(is_local);
         let lock = lower_timeout("lock_timeout", LOCK_TIMEOUT, is_local);
         if !self.has_replicas {
-            return format!("{statement} || {lock}");
+            return format!("pg_catalog.concat({statement}, {lock})");
         }
         let on_replica = lower_timeout("lock_timeout", REPLICA_LOCK_TIMEOUT, is_local);
-        format!("{statement} || CASE WHEN pg_is_in_recovery() THEN {on_replica} ELSE {lock} END")
+        format!(
+            "pg_catalog.concat({statement}, CASE WHEN pg_catalog.pg_is_in_recovery() THEN {on_replica} ELSE {lock} END)"
+        )
     }
 }
 
 /// An SQL expression that sets a timeout, unless the role or the URL sets a shorter one.
 fn lower_timeout(setting: &str, limit: Duration, is_local: bool) -> String {
     let limit_ms = limit.as_millis().max(1);
-    let current = format!("current_setting('{setting}')");
+    let current = format!("pg_catalog.current_setting('{setting}')");
     format!(
-        "set_config('{setting}', CASE WHEN {current} = '0' OR {current}::interval > '{limit_ms} ms'::interval \
+        "pg_catalog.set_config('{setting}', CASE WHEN {current} OPERATOR(pg_catalog.=) '0' \
+         OR {current}::interval OPERATOR(pg_catalog.>) '{limit_ms} ms'::interval \
          THEN '{limit_ms}' ELSE {current} END, {is_local})"
     )
 }
@@ -331,6 +335,6 @@ mod tests {
             begin.starts_with("BEGIN READ ONLY; SET LOCAL TimeZone = 'UTC'"),
             "{begin}"
         );
-        assert!(begin.ends_with(", true)"), "{begin}");
+        assert!(begin.ends_with(", true))"), "{begin}");
     }
 }

@@ -169,7 +169,7 @@ async fn is_replayed(connection: &Connection, marker: &Marker) -> Result<bool, P
         rows.collect::<Vec<_>>().join(", ")
     );
     let rows = connection
-        .rows(&text, &[])
+        .catalog_rows(&text, &[])
         .await
         .map_err(|error| statement_error(&error))?;
     Ok(rows

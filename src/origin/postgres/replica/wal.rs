@@ -85,7 +85,7 @@ pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, PgErr
 }
 
 async fn query(connection: &Connection, text: &str) -> Result<Columns, PgError> {
-    let rows = connection.rows(text, &[]).await;
+    let rows = connection.catalog_rows(text, &[]).await;
     let rows = rows.map_err(|error| statement_error(&error))?;
     rows.first().and_then(columns).ok_or_else(|| {
         let message = "PostgreSQL did not report a WAL position (LSN): check that origin.url points to the \

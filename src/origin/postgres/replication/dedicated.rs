@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 use super::error::{ChangeError, ChangeErrorKind, with_timeout};
+use crate::origin::postgres::pool::catalog_path::use_catalog_path;
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
 use crate::origin::timelines::Timelines;
 use crate::topology::model::databases::History;
@@ -60,8 +61,8 @@ impl Dedicated {
         }
     }
 
-    /// Applies the common settings and `extra_settings`, skipping any that the server's version lacks. Then returns the
-    /// only row of `query`.
+    /// Applies the common settings and `extra_settings`, skipping any that the server's version lacks. The session keeps
+    /// the catalog's search path. Returns the only row of `query`.
     pub(super) async fn configure(
         &self,
         extra_settings: &[(&str, &str)],
@@ -73,9 +74,10 @@ impl Dedicated {
             .collect();
         let statement_timeout_ms = STATEMENT_TIMEOUT.as_millis();
         let text = format!(
-            "SELECT pg_catalog.set_config(name, value, false) \
+            "{}; SELECT pg_catalog.set_config(name, value, false) \
              FROM (VALUES ('statement_timeout', '{statement_timeout_ms}'){values}) AS s (name, value) \
-             WHERE pg_catalog.current_setting(name, true) IS NOT NULL; {query}"
+             WHERE pg_catalog.current_setting(name, true) IS NOT NULL; {query}",
+            use_catalog_path(false)
         );
         let name = "the session setup";
         let result = with_timeout(REQUEST_TIMEOUT, name, self.client.simple_query(&text)).await?;

@@ -8,7 +8,7 @@ use tokio_postgres::error::SqlState;
 
 use super::login::{connect, describe};
 use super::{
-    ApplyError, CATALOG_SEARCH_PATH, Reader, STATEMENTS_TIMEOUT, WARNINGS, begin, check_name,
+    ApplyError, CATALOG_PATH, Reader, STATEMENTS_TIMEOUT, WARNINGS, begin, check_name,
     create_or_update, login_config, select,
 };
 use crate::config::{self, Pooler};
@@ -29,9 +29,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
 const POOLER_PROBES: usize = 3;
 
 /// The database, the time, and whether the server process is older than the time `$1`.
-const PROCESS: &str = "SELECT pg_catalog.current_database()::text, extract(epoch FROM pg_catalog.clock_timestamp())::float8, \
-    EXISTS (SELECT FROM pg_catalog.pg_stat_activity \
-    WHERE pid = pg_catalog.pg_backend_pid() AND extract(epoch FROM backend_start)::float8 < $1)";
+const PROCESS: &str = "SELECT pg_catalog.current_database(), extract(epoch FROM pg_catalog.clock_timestamp())::double precision, \
+    EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) \
+    WHERE extract(epoch FROM backend_start)::double precision OPERATOR(pg_catalog.<) $1)";
 
 const POOLER: &str = "nothing was changed: the URL leads to a connection pooler, but the setup and replication need \
     sessions of their own; pass the database's direct URL, without pgbouncer=true or origin.pooler";
@@ -160,7 +160,7 @@ impl Administrator {
 
     pub(crate) async fn has_role(&self, name: &str) -> Result<bool, String> {
         check_name("role", name)?;
-        let query = "SELECT FROM pg_catalog.pg_roles WHERE rolname::text = $1";
+        let query = "SELECT FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1";
         self.returns_rows(query, name).await
     }
 
@@ -179,7 +179,7 @@ impl Administrator {
 
     /// Fails if the role may connect to the database, but its login is refused.
     pub(crate) async fn check_login(&self, role: &str, text: &str) -> Result<(), String> {
-        let query = "SELECT WHERE pg_catalog.has_database_privilege($1::name, pg_catalog.current_database(), 'CONNECT')";
+        let query = "SELECT WHERE pg_catalog.has_database_privilege($1::pg_catalog.name, pg_catalog.current_database(), 'CONNECT')";
         if self.returns_rows(query, role).await? {
             let address = url::resolve(text)?;
             let tls = Connector::new(&address).map_err(|error| error.to_string())?;
@@ -240,7 +240,7 @@ impl Administrator {
                 .await
                 .map_err(|cause| format!("{cause}; {remedy}"))?;
         }
-        limited(transaction.batch_execute(CATALOG_SEARCH_PATH)).await?;
+        limited(transaction.batch_execute(CATALOG_PATH)).await?;
         // PostgreSQL only warns of a grant that the session may not make.
         let missing = limited(transaction.query_typed(
             MISSING_GRANTS,
@@ -268,7 +268,7 @@ impl Administrator {
     /// because that SQL would also drop what it owns.
     pub(crate) async fn removal_of(&mut self, role: &str) -> Result<String, String> {
         drop(limited(begin(&mut self.session.client, role)).await?);
-        let query = "SELECT WHERE pg_catalog.pg_has_role($1::name, 'USAGE')";
+        let query = "SELECT WHERE pg_catalog.pg_has_role($1::pg_catalog.name, 'USAGE')";
         let is_member = self.returns_rows(query, role).await?;
         let role = quote_identifier(role);
         let grant = (!is_member).then(|| format!("GRANT {role} TO CURRENT_USER;\n"));

@@ -36,7 +36,7 @@ pub(crate) async fn verify_reader(
         session
             .client
             .query_typed(
-                "SELECT pg_catalog.unnest(pg_catalog.current_schemas(false))::text",
+                "SELECT pg_catalog.unnest(pg_catalog.current_schemas(false))",
                 &[],
             )
             .await

@@ -264,7 +264,7 @@ fn without_input(query: &str, array: &Type) -> String {
 /// Parsing locks all of them, and the join never runs the query.
 async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>, PgError> {
     let text = format!("SELECT {LOCKED_RELATIONS} FROM {}", without_rows(query));
-    let rows = session.rows(&text, &[]).await?;
+    let rows = session.application_rows(&text, &[]).await?;
     let row = rows.first();
     row.map(|row| row.get(0))
         .ok_or_else(|| unavailable("the server reported no locks"))
@@ -274,10 +274,10 @@ async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>,
 async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u32>, PgError> {
     let query = without_input(&mapping.query, &Type::TEXT_ARRAY);
     let text = format!(
-        "SELECT (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
+        "SELECT (SELECT pg_catalog.count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
          FROM (SELECT) AS one LEFT JOIN (\n{query}\n) AS q ON false"
     );
-    let rows = session.rows(&text, &[]).await?;
+    let rows = session.application_rows(&text, &[]).await?;
     let column_count: i64 = rows.first().map_or(0, |row| row.get(0));
     if usize::try_from(column_count) != Ok(mapping.parts) {
         let parts = mapping.parts;

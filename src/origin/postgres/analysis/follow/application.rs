@@ -20,6 +20,10 @@ use crate::statements::learning::Learning;
 
 const NAME_THE_ROLE: &str = "repeat `gcache setup` or `gcache changes sql` with --app-role";
 
+/// A catalog query would see the source of its own path.
+const SESSION_PATH: &str = "SELECT source, reset_val, boot_val FROM pg_catalog.pg_settings \
+    WHERE name OPERATOR(pg_catalog.=) 'search_path'";
+
 /// A role that an application may use.
 #[derive(Debug, Deserialize)]
 pub(crate) struct ApplicationRole {
@@ -86,7 +90,18 @@ impl Roles {
         let (record, reader) = (Record::from_server(server), server.role().name.clone());
         let recorded = record.applications.iter().flat_map(|it| &it.roles);
         let names: Vec<&str> = recorded.chain(named).map(String::as_str).collect();
-        let parameters: [Parameter<'_>; 2] = [(&names, Type::TEXT_ARRAY), (&reader, Type::TEXT)];
+        let path = session.application_rows(SESSION_PATH, &[]).await?.pop();
+        let path = path.ok_or_else(|| unavailable("the server reported no search_path"))?;
+        let source: &str = path.get(0);
+        let is_configured = matches!(source, "configuration file" | "command line");
+        let server_path: &str = path.get(if is_configured { 1 } else { 2 });
+        let is_path_in_url = matches!(source, "client" | "session");
+        let parameters: [Parameter<'_>; 4] = [
+            (&names, Type::TEXT_ARRAY),
+            (&reader, Type::TEXT),
+            (&server_path, Type::TEXT),
+            (&is_path_in_url, Type::BOOL),
+        ];
         let read: Option<Self> = session
             .documents(include_str!("application.sql"), &parameters)
             .await?

@@ -1,5 +1,5 @@
 -- Describes, as one JSON document, the roles that may be an application's, and those named in $1. $2 is gcache's role,
--- or NULL for the session's.
+-- or NULL for the session's. $3 is the server's search_path, and $4 whether the URL sets another.
 WITH tables AS MATERIALIZED (
   SELECT c.oid, c.relnamespace, c.relowner, c.relkind IN ('r', 'p') AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
     WHERE classid = 'pg_catalog.pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS is_ordinary
@@ -10,8 +10,7 @@ WITH tables AS MATERIALIZED (
   FROM pg_catalog.pg_db_role_setting, pg_catalog.pg_options_to_table(setconfig)
   WHERE setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()))
   UNION ALL
-  SELECT 0, -1, name, CASE WHEN source IN ('configuration file', 'command line') THEN reset_val ELSE boot_val END
-  FROM pg_catalog.pg_settings WHERE name = 'search_path'
+  SELECT 0, -1, 'search_path', $3
 ), roles AS MATERIALIZED (
   -- A session of the login `l` has the privileges of `r`.
   SELECT l.oid AS login_oid, l.rolname AS login, r.*,
@@ -44,5 +43,5 @@ SELECT pg_catalog.json_build_object(
     FROM roles r WHERE r.is_candidate OR r.login = ANY ($1::name[]) OR r.login = coalesce($2::name, session_user)
     ORDER BY r.login),
   'default_path', (SELECT value FROM settings WHERE name = 'search_path' AND role = 0 ORDER BY rank DESC LIMIT 1),
-  'is_path_in_url', (SELECT source IN ('client', 'session') FROM pg_catalog.pg_settings WHERE name = 'search_path')
+  'is_path_in_url', $4
 )::text

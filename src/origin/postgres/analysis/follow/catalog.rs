@@ -20,7 +20,8 @@ const FIRST_USER_OID: u32 = 16_384;
 
 /// An SQL expression for the OIDs of the user relations that the current transaction has locked.
 pub(super) const LOCKED_RELATIONS: &str = "ARRAY(SELECT DISTINCT l.relation FROM pg_catalog.pg_locks l \
-    WHERE l.pid = pg_catalog.pg_backend_pid() AND l.locktype = 'relation' AND l.relation >= 16384)";
+    WHERE l.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() AND l.locktype OPERATOR(pg_catalog.=) 'relation' \
+    AND l.relation OPERATOR(pg_catalog.>=) 16384)";
 
 /// The name of a table or an index, with its schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]

@@ -9,6 +9,7 @@ use tokio_postgres::Client;
 
 use super::catalog::QualifiedName;
 use crate::origin::postgres::error::{PgError, statement_error, unavailable};
+use crate::origin::postgres::pool::catalog_path::catalog_query;
 use crate::origin::postgres::pool::one_shot::Parameter;
 
 /// An object in a group's fingerprint.
@@ -95,7 +96,8 @@ pub(super) async fn read_changed(
         (&hashes, Type::INT8_ARRAY),
         (&publication, Type::TEXT),
     ];
-    let rows = client.query_typed(include_str!("fingerprint.sql"), &parameters);
+    let text = catalog_query(include_str!("fingerprint.sql"));
+    let rows = client.query_typed(&text, &parameters);
     let rows = rows.await.map_err(|error| statement_error(&error))?;
     let states = rows.iter().map(|row| {
         let (object, _) = known.get(usize::try_from(row.get::<_, i64>(0) - 1).ok()?)?;

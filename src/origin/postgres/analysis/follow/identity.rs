@@ -192,7 +192,8 @@ impl IdentityChange {
             name: self.new_index.as_ref()?.name.clone(),
         };
         Some(format!(
-            "IF NOT indisvalid FROM pg_index WHERE indexrelid = {}::regclass THEN \
+            "IF NOT indisvalid FROM pg_catalog.pg_index \
+             WHERE indexrelid OPERATOR(pg_catalog.=) {}::pg_catalog.regclass THEN \
              RAISE 'invalid index: run gcache changes sql again'; END IF;",
             literal(&index.sql())
         ))

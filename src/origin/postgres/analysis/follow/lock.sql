@@ -1,13 +1,15 @@
 DO $$ DECLARE
-  target pg_catalog.regclass := %s; wanted text := %L; progress text := %L;
-  path text := pg_catalog.current_setting('search_path');
+  target pg_catalog.regclass := %s; wanted pg_catalog.text := %L; progress pg_catalog.text := %L;
+  path pg_catalog.text := pg_catalog.current_setting('search_path');
   -- The transactions that this script has delayed. None is delayed twice.
-  delayed text[] := nullif(pg_catalog.current_setting('gcache.delayed', true), '');
-  started timestamptz := pg_catalog.clock_timestamp();
-  command text; shared text; suffix text := ' NOWAIT'; holders record; hidden text[];
-  is_locked bool := false; has_queued bool := false; has_cancelled bool := false;
+  delayed pg_catalog.text[];
+  started pg_catalog.timestamptz := pg_catalog.clock_timestamp();
+  command pg_catalog.text; shared pg_catalog.text; suffix pg_catalog.text := ' NOWAIT';
+  holders pg_catalog.record; hidden pg_catalog.text[];
+  is_locked boolean := false; has_queued boolean := false; has_cancelled boolean := false;
 BEGIN
   SET LOCAL search_path = pg_catalog, pg_temp;
+  delayed := nullif(current_setting('gcache.delayed', true), '');
   command := concat('LOCK ONLY ', target, ' IN ', wanted, ' MODE');
   shared := concat('LOCK ONLY ', target, ' IN SHARE UPDATE EXCLUSIVE MODE');
   IF NOT has_table_privilege(target, 'UPDATE, DELETE, TRUNCATE') THEN

@@ -111,10 +111,12 @@ impl Mapping {
         let texts: Vec<_> = texts.collect();
         // A key with a NULL part or too many bytes cannot be cached. NULL in the result marks the byte limit.
         let statement = format!(
-            "SELECT CASE WHEN sum(bytes) OVER (ROWS UNBOUNDED PRECEDING) <= {MAX_MAPPED_BYTES} THEN parts END \
+            "SELECT CASE WHEN pg_catalog.sum(bytes) OVER (ROWS UNBOUNDED PRECEDING) OPERATOR(pg_catalog.<=) \
+               {MAX_MAPPED_BYTES} THEN parts END \
              FROM (SELECT parts, pg_catalog.octet_length(pg_catalog.array_to_string(parts, '')) AS bytes \
                FROM (SELECT DISTINCT ARRAY[{}] AS parts FROM (\n{query}\n) AS q ({})) AS k) AS k \
-             WHERE bytes <= {MAX_KEY_BYTES} AND pg_catalog.array_position(parts, NULL) IS NULL LIMIT {}",
+             WHERE bytes OPERATOR(pg_catalog.<=) {MAX_KEY_BYTES} \
+               AND pg_catalog.array_position(parts, NULL) IS NULL LIMIT {}",
             texts.join(", "),
             names.join(", "),
             MAX_MAPPED_KEYS + 1
@@ -142,7 +144,8 @@ impl Mapping {
             )
         })?;
         let parameters: [Parameter<'_>; 1] = [(&inputs, Type::TEXT_ARRAY)];
-        let rows = session.rows_within(TIMEOUT, LOCK_TIMEOUT, &self.statement, &parameters);
+        let rows =
+            session.application_rows_within(TIMEOUT, LOCK_TIMEOUT, &self.statement, &parameters);
         let rows = rows.await?;
         let keys = rows.iter().map(|row| {
             let parts: Vec<&str> = row.try_get(0).ok()?;

@@ -4,7 +4,7 @@
 //! each object.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use postgres_types::{ToSql, Type};
 
@@ -13,7 +13,10 @@ use super::fingerprint::{self, ObjectState, Watched};
 use super::resolve::{ResolvedGroup, SchemaVerdict};
 use crate::changes::Snapshot;
 use crate::origin::postgres::error::{PgError, statement_error, unavailable};
+use crate::origin::postgres::pool::catalog_path::catalog_query;
 use crate::origin::postgres::replication::probe::ProbeConnection;
+
+static DIGEST: LazyLock<String> = LazyLock::new(|| catalog_query(include_str!("digest.sql")));
 
 /// The parameters of `digest.sql`.
 const DIGEST_TYPES: [Type; 9] = [
@@ -174,7 +177,7 @@ impl Scope {
         ];
         let client = connection.client();
         let query = async {
-            let prepare = || client.prepare_typed(include_str!("digest.sql"), &DIGEST_TYPES);
+            let prepare = || client.prepare_typed(&DIGEST, &DIGEST_TYPES);
             let statement = connection.schema_digest.get_or_try_init(prepare).await?;
             client.query_one(statement, &parameters).await
         };

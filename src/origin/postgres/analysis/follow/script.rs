@@ -78,7 +78,8 @@ pub(super) fn merge(transactions: &mut Vec<Transaction>, added: Vec<Transaction>
     }
 }
 
-/// An SQL script under construction.
+/// An SQL script under construction. It qualifies every name, but keeps the session's search path, on which the
+/// database's own event triggers may rely.
 #[derive(Default)]
 pub(super) struct Script(String);
 
@@ -148,7 +149,7 @@ impl Script {
                 transactions.len(),
             );
             let lock = format!(
-                "{LOCK_CALL},\n    {table}::regclass::oid, '{mode}', '{number} of {count}');"
+                "{LOCK_CALL},\n    {table}::pg_catalog.regclass::pg_catalog.oid, '{mode}', '{number} of {count}');"
             );
             // The original error's context would quote the whole routine.
             let handler = "EXCEPTION WHEN lock_not_available THEN RAISE lock_not_available USING MESSAGE = SQLERRM;";
@@ -227,8 +228,9 @@ fn publishing(step: &Step) -> Vec<String> {
         .filter(|it| it.oid != step.oid && it.previous == Identity::Nothing);
     let checks = partitions.map(|it| {
         format!(
-            "IF relreplident NOT IN ('d', 'f') AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND \
-             indisreplident) FROM pg_class c WHERE oid = {}::regclass THEN \
+            "IF relreplident OPERATOR(pg_catalog.<>) ALL ('{{d,f}}') AND NOT EXISTS (SELECT FROM pg_catalog.pg_index \
+             WHERE indrelid OPERATOR(pg_catalog.=) c.oid AND indisreplident) FROM pg_catalog.pg_class c \
+             WHERE oid OPERATOR(pg_catalog.=) {}::pg_catalog.regclass THEN \
              RAISE 'a partition has no replica identity: run the script again'; END IF;",
             literal(&TableName::from(&it.table).sql())
         )

@@ -11,6 +11,7 @@ use tokio_postgres::{Client, Row};
 use super::error::is_invalid;
 use crate::origin::postgres::analysis::describe::Untyped;
 use crate::origin::postgres::error::{PgError, is_lock_timeout, statement_error, unavailable};
+use crate::origin::postgres::pool::catalog_path::{catalog_query, use_application_path};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::statements::parameter_count;
@@ -20,7 +21,7 @@ use crate::task::{boxed, join_all};
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) enum Session<'a> {
     /// The reader's connection. No other task may send statements meanwhile. Its session is read-only, and has the
-    /// timeouts of a catalog query and no JIT.
+    /// timeouts of a catalog query, the catalog's search path and no JIT.
     Dedicated(&'a Client),
     /// A connection shared with loads, whose lock timeout must therefore not grow.
     Load(&'a Connection),
@@ -59,11 +60,33 @@ impl Session<'_> {
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, PgError> {
-        if let Self::Dedicated(client) = self {
-            return within(CHECK_TIMEOUT, client.query_typed(text, parameters)).await;
+        self.catalog_rows(LOCK_TIMEOUT, text, parameters).await
+    }
+
+    /// On a dedicated connection, the session's lock timeout applies instead.
+    async fn catalog_rows(
+        self,
+        lock_timeout: Duration,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, PgError> {
+        match self {
+            Self::Load(connection) | Self::Command(connection) => {
+                let begin = self.begin(CHECK_TIMEOUT, lock_timeout);
+                within(
+                    CHECK_TIMEOUT,
+                    connection.catalog_rows_after(&begin, text, parameters),
+                )
+                .await
+            }
+            Self::Dedicated(client) => {
+                within(
+                    CHECK_TIMEOUT,
+                    client.query_typed(&catalog_query(text), parameters),
+                )
+                .await
+            }
         }
-        self.rows_within(CHECK_TIMEOUT, LOCK_TIMEOUT, text, parameters)
-            .await
     }
 
     /// Like [`rows`](Self::rows). `None` if the statement is skipped because of a lock. It must be a query that locks
@@ -86,7 +109,7 @@ impl Session<'_> {
             );
             self.rows(&text, parameters).await
         } else {
-            self.rows_within(CHECK_TIMEOUT, PIPELINED_LOCK_TIMEOUT, text, parameters)
+            self.catalog_rows(PIPELINED_LOCK_TIMEOUT, text, parameters)
                 .await
         };
         match rows {
@@ -107,8 +130,18 @@ impl Session<'_> {
         documents.map_err(|error| unavailable(format!("unexpected catalog contents: {error}")))
     }
 
-    /// Runs a statement in one round trip. Cancel-safe: the end of the transaction is sent with its start.
-    pub(super) async fn rows_within(
+    /// Runs a statement that contains the application's SQL, under its search path. Cancel-safe.
+    pub(super) async fn application_rows(
+        self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, PgError> {
+        self.application_rows_within(CHECK_TIMEOUT, LOCK_TIMEOUT, text, parameters)
+            .await
+    }
+
+    /// The same with other timeouts. The end of the transaction is sent with its start.
+    pub(super) async fn application_rows_within(
         self,
         limit: Duration,
         lock_timeout: Duration,
@@ -119,7 +152,8 @@ impl Session<'_> {
         within(limit, self.transaction(&begin, text, parameters)).await
     }
 
-    /// Pipelines statements whose parameters are all NULL, and returns the result of each. Cancel-safe.
+    /// Pipelines statements under the application's search path, with NULL for all parameters, and returns the result of
+    /// each. Cancel-safe.
     ///
     /// # Errors
     /// The database is unavailable or, with [`OnLock::Wait`], a statement has failed transiently.
@@ -134,7 +168,7 @@ impl Session<'_> {
             for (text, mut result) in window.iter().zip(replies) {
                 if on_lock == OnLock::Wait && result.as_ref().is_err_and(is_lock_timeout) {
                     result = self
-                        .rows(text, &Untyped::nulls(parameter_count(text)))
+                        .application_rows(text, &Untyped::nulls(parameter_count(text)))
                         .await;
                 }
                 match result {
@@ -162,7 +196,13 @@ impl Session<'_> {
             }
             Self::Dedicated(client) => {
                 let set = |it: Duration| format!("SET lock_timeout = {}", it.as_millis());
-                (client, [PIPELINED_LOCK_TIMEOUT, LOCK_TIMEOUT].map(set))
+                let begin = format!(
+                    "{}; {}",
+                    set(PIPELINED_LOCK_TIMEOUT),
+                    use_application_path(false)
+                );
+                let end = set(LOCK_TIMEOUT) + "; SET search_path = pg_catalog, pg_temp";
+                (client, [begin, end])
             }
         };
         let nulls: Vec<_> = texts
@@ -228,8 +268,9 @@ impl Session<'_> {
                 connection.rows_after(begin, text, parameters).await
             }
             Self::Dedicated(client) => {
+                let begin = format!("{begin}; {}", use_application_path(true));
                 let (begin_result, rows, commit_result) = join3(
-                    client.batch_execute(begin),
+                    client.batch_execute(&begin),
                     client.query_typed(text, parameters),
                     client.batch_execute("COMMIT"),
                 )

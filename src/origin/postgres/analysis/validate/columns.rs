@@ -47,11 +47,11 @@ pub(in crate::origin::postgres) async fn columns(
         .collect();
     let types = names
         .iter()
-        .map(|name| format!("pg_catalog.pg_typeof(q.{name})::oid"));
+        .map(|name| format!("pg_catalog.pg_typeof(q.{name})::pg_catalog.oid"));
     // `LEFT JOIN … ON false` yields a row of typed NULLs without executing the statement.
     let text = format!(
         "SELECT ARRAY[{}], \
-         (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
+         (SELECT pg_catalog.count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
          FROM (SELECT 1) AS one LEFT JOIN (\n{statement}\n) AS q ({}) ON false",
         types.collect::<Vec<_>>().join(", "),
         names.join(", ")
@@ -73,7 +73,7 @@ pub(in crate::origin::postgres) async fn columns(
         return Ok(builtin.into_iter().map(Column::builtin).collect());
     }
     let user_defined = connection
-        .rows(USER_TYPES, &[(&oids, Type::OID_ARRAY)])
+        .catalog_rows(USER_TYPES, &[(&oids, Type::OID_ARRAY)])
         .await;
     let user_defined = user_defined.map_err(|error| statement_error(&error))?;
     if user_defined.len() != oids.len() {

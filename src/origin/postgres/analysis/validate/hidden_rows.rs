@@ -52,7 +52,8 @@ impl Names {
         ];
         // Without JIT, which the inflated estimates of a recursive query would trigger.
         let begin = begin(connection, &[]);
-        let rows = connection.rows_after(&begin, include_str!("hidden_rows.sql"), &parameters);
+        let rows =
+            connection.catalog_rows_after(&begin, include_str!("hidden_rows.sql"), &parameters);
         rows.await.map_err(|error| statement_error(&error))
     }
 }

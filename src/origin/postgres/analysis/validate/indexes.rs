@@ -149,7 +149,7 @@ async fn column(connection: &Connection, table: &Table, name: &str) -> Result<Co
            LATERAL (SELECT coalesce(nullif(t.typbasetype, 0), t.oid)) AS b (oid) \
          WHERE a.attrelid = $1 AND a.attname = $2";
     let parameters: [Parameter<'_>; 2] = [(&table.oid, Type::OID), (&name, Type::TEXT)];
-    let rows = connection.rows(TEXT, &parameters).await;
+    let rows = connection.catalog_rows(TEXT, &parameters).await;
     let rows = rows.map_err(|error| catalog_error(&error))?;
     Ok(rows.first().map_or_else(Column::default, |row| Column {
         type_name: row.get(0),

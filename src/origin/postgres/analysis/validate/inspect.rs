@@ -103,7 +103,7 @@ async fn may_write(connection: &Connection, tables: &[Table]) -> Result<Option<S
     const TEXT: &str = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user";
     const REMEDY: &str = "gcache only reads, but a read-only role limits the damage from misuse: grant only \
         SELECT, or set origin.read_only = true to suppress this warning";
-    let rows = connection.rows(TEXT, &[]).await;
+    let rows = connection.catalog_rows(TEXT, &[]).await;
     let rows = rows.map_err(|error| catalog_error(&error))?;
     if rows.first().is_some_and(|row| row.get(0)) {
         let text = format!("the database role is a superuser and can write to any table; {REMEDY}");

@@ -22,7 +22,8 @@ pub(in crate::origin::postgres) async fn warning(
         .collect();
     let parameters: [Parameter<'_>; 1] = [(&names, Type::TEXT_ARRAY)];
     let begin = begin(connection, &[]);
-    let rows = connection.rows_after(&begin, include_str!("lock_handlers.sql"), &parameters);
+    let rows =
+        connection.catalog_rows_after(&begin, include_str!("lock_handlers.sql"), &parameters);
     let reason = match rows.await.map_err(|error| statement_error(&error)) {
         Ok(rows) => rows.first().map(|row| {
             let function: &str = row.get(0);

@@ -87,7 +87,7 @@ async fn reads_partitions(connection: &Connection, plan: &PlanTree<'_>) -> Resul
     }
     let parameters: [Parameter<'_>; 2] =
         [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
-    let rows = connection.rows(TEXT, &parameters).await;
+    let rows = connection.catalog_rows(TEXT, &parameters).await;
     let rows = rows.map_err(|error| statement_error(&error))?;
     Ok(rows.first().is_some_and(|row| row.get(0)))
 }

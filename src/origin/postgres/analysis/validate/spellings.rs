@@ -162,7 +162,9 @@ async fn lossy_cast(
     if names.is_empty() {
         return Ok(None);
     }
-    let rows = connection.rows(TEXT, &[(&names, Type::TEXT_ARRAY)]).await;
+    let rows = connection
+        .catalog_rows(TEXT, &[(&names, Type::TEXT_ARRAY)])
+        .await;
     let rows = rows.map_err(|error| catalog_error(&error))?;
     Ok(rows.first().map(|row| row.get(0)))
 }
@@ -206,6 +208,6 @@ async fn has_inexact_collation(
         (&names, Type::TEXT_ARRAY),
         (&collations, Type::TEXT_ARRAY),
     ];
-    let rows = connection.rows(TEXT, &parameters).await;
+    let rows = connection.catalog_rows(TEXT, &parameters).await;
     Ok(!rows.map_err(|error| catalog_error(&error))?.is_empty())
 }

@@ -59,7 +59,7 @@ pub(super) async fn tables(
         (&names, Type::TEXT_ARRAY),
         (&source_table, Type::TEXT),
     ];
-    let rows = connection.rows(TEXT, &parameters).await;
+    let rows = connection.catalog_rows(TEXT, &parameters).await;
     let rows = rows.map_err(|error| catalog_error(&error))?;
     let table = |row: &tokio_postgres::Row| Table {
         oid: row.get(0),

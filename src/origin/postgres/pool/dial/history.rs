@@ -4,6 +4,7 @@
 
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
+use crate::origin::postgres::pool::catalog_path::CATALOG_PATH;
 use crate::topology::model::databases::History;
 
 const PRIMARY: &str = "SELECT (pg_catalog.pg_control_system()).system_identifier, \
@@ -58,7 +59,7 @@ pub(super) async fn read_standby(client: &Client) -> Option<History> {
 
 async fn query(client: &Client, text: &str) -> Result<Option<History>, Error> {
     // A brief lock on the catalog must not leave the server unchecked.
-    let text = format!("SET LOCAL lock_timeout = 0; {text}");
+    let text = format!("SET LOCAL lock_timeout = 0; {CATALOG_PATH}; {text}");
     let messages = client.simple_query(&text).await?;
     Ok(messages.iter().find_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(History {

@@ -13,6 +13,7 @@ use super::opened::Opened;
 use super::outcome::update_outcome;
 use crate::hash::content_hash;
 use crate::origin::postgres::error::{ConnectError, unavailable};
+use crate::origin::postgres::pool::catalog_path::{catalog_query, use_catalog_path};
 use crate::origin::postgres::pool::session::Session;
 use crate::origin::postgres::url::Endpoint;
 use crate::origin::timelines::ObservedIdentity;
@@ -54,18 +55,22 @@ pub(in crate::origin::postgres) async fn read(
     };
     // A brief lock on the catalog must not fail the login.
     let query = format!(
-        "SET LOCAL lock_timeout = 0{}; {QUERY}",
-        session.local_search_path()
+        "SET LOCAL lock_timeout = 0{}; {}; {}",
+        session.local_search_path(),
+        use_catalog_path(true),
+        catalog_query(QUERY)
     );
     let sent_at = Instant::now();
     let messages = match client.simple_query(&query).await {
         Err(error) if error.code().is_some_and(is_refused) => return Ok(None),
         result => result?,
     };
-    Ok(messages.into_iter().find_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(SessionIdentity { row, sent_at }),
+    let rows = messages.into_iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some(row),
         _ => None,
-    }))
+    });
+    // The first row is that of the search path.
+    Ok(rows.map(|row| SessionIdentity { row, sent_at }).nth(1))
 }
 
 impl SessionIdentity {

@@ -179,16 +179,19 @@ async fn view_definitions(
     let (oids, queries): (Vec<_>, Vec<_>) = relations
         .all()
         .filter(|it| it.kind == Kind::View)
-        .map(|view| {
-            (
-                view.oid,
-                format!("SELECT pg_catalog.pg_get_viewdef({}::oid)", view.oid),
-            )
-        })
+        .map(|view| (view.oid, view_query(view.oid)))
         .unzip();
     let results = session.rows_of_each(&queries, on_lock).await?.into_iter();
     let texts = results.map(|rows| rows.ok()?.first()?.get::<_, Option<String>>(0));
     Ok(oids.into_iter().zip(texts).collect())
+}
+
+/// `pg_get_viewdef` runs a query of its own, whose operators must be the catalog's. An empty path leaves a comma.
+fn view_query(oid: u32) -> String {
+    format!(
+        "SELECT pg_catalog.pg_get_viewdef({oid}::pg_catalog.oid) WHERE pg_catalog.set_config('search_path', pg_catalog.rtrim(\
+         pg_catalog.concat('pg_catalog, ', pg_catalog.current_setting('search_path')), ', '), true) IS NOT NULL"
+    )
 }
 
 /// The stream may omit a generated column.

@@ -133,7 +133,7 @@ fn query(sql: &str) -> String {
         .map(|number| format!("pg_catalog.pg_typeof(${number})"))
         .collect();
     format!(
-        "SELECT ARRAY[{}]::oid[], {LOCKED_RELATIONS} FROM {}",
+        "SELECT ARRAY[{}]::pg_catalog.oid[], {LOCKED_RELATIONS} FROM {}",
         types.join(", "),
         without_rows(sql)
     )
