@@ -4,7 +4,7 @@
 //! skips the columns that were not requested.
 
 use super::error::DecodeError;
-use super::message::{self, Fields, MIGRATION_HEADER_BYTES, Message, TRUNCATED};
+use super::message::{self, Fields, MIGRATION_BYTES, Message, TRUNCATED};
 use super::row::{Operation, Row, Tuple, Value};
 
 /// Maximum size of a captured column. Keys are much shorter, but padded values and mapping inputs can be longer.
@@ -35,7 +35,7 @@ enum State {
     WalHeader,
     /// The whole body of a `pgoutput` message of this type.
     Control(u8),
-    /// The start of a logical decoding message, whose content is skipped.
+    /// The start of a logical decoding message, whose rest is skipped.
     LogicalHeader,
     RowHeader(Operation),
     /// The caller has seen [`Message::RowStart`], and may have requested columns.
@@ -125,7 +125,7 @@ impl Decoder {
             }
             State::SkipFrame | State::Control(_) => self.frame_bytes,
             State::Error => self.frame_bytes.min(MAX_ERROR_BYTES),
-            State::LogicalHeader => self.frame_bytes.min(xid + MIGRATION_HEADER_BYTES),
+            State::LogicalHeader => self.frame_bytes.min(xid + MIGRATION_BYTES),
             State::RowBody | State::TruncateRelations(0) => 0,
             State::CopyType | State::ColumnType => 1,
             State::TupleHeader => 3,

@@ -2,6 +2,8 @@
 //!
 //! The formats are in "Logical Replication Message Formats" in the PostgreSQL manual.
 
+use std::collections::BTreeSet;
+
 use super::error::DecodeError;
 use crate::changes::Lsn;
 
@@ -10,8 +12,22 @@ pub(super) const TRUNCATED: DecodeError = DecodeError::Malformed("a message is t
 /// The prefix of the logical decoding message with which the guard announces a migration.
 pub(crate) const MIGRATION_PREFIX: &str = "gcache.guard";
 
-/// The size of that message's flags, LSN and terminated prefix.
-pub(super) const MIGRATION_HEADER_BYTES: usize = 9 + MIGRATION_PREFIX.len() + 1;
+/// In that message, the OID that stands for every object, and the most OIDs in each list.
+pub(crate) const ALL_OBJECTS: u32 = u32::MAX;
+pub(crate) const MAX_ANNOUNCED_OBJECTS: usize = 256;
+
+/// The largest size of that message: its flags, LSN, terminated prefix and length, and two lists of decimal OIDs.
+pub(super) const MIGRATION_BYTES: usize =
+    9 + MIGRATION_PREFIX.len() + 5 + 2 * 11 * MAX_ANNOUNCED_OBJECTS;
+
+/// The objects that the guard names for a statement with DDL. An older guard names none.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Migration {
+    /// The objects that it has changed, or whose name it has given to another.
+    pub(crate) altered: BTreeSet<u32>,
+    /// The objects in whose place a query may now use another.
+    pub(crate) overloaded: BTreeSet<u32>,
+}
 
 /// A message, or a part of one.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,7 +68,7 @@ pub(super) enum Message {
         relation: u32,
     },
     /// The guard's announcement that the current transaction has DDL.
-    Migration,
+    Migration(Migration),
 }
 
 /// A table description, which applies to all subsequent rows of the table.
@@ -150,12 +166,19 @@ pub(super) fn control(
     })
 }
 
-/// Recognizes the guard's announcement by the first [`MIGRATION_HEADER_BYTES`] of a logical decoding message.
-pub(super) fn migration(header: &[u8]) -> Option<Message> {
+/// Recognizes the guard's announcement by the first [`MIGRATION_BYTES`] of a logical decoding message.
+pub(super) fn migration(start: &[u8]) -> Option<Message> {
     const TRANSACTIONAL: u8 = 1;
-    let prefix = header.get(9..)?.strip_suffix(&[0])?;
-    (header[0] & TRANSACTIONAL != 0 && prefix == MIGRATION_PREFIX.as_bytes())
-        .then_some(Message::Migration)
+    let rest = start.get(9..)?.strip_prefix(MIGRATION_PREFIX.as_bytes())?;
+    let content = String::from_utf8_lossy(rest.strip_prefix(&[0])?.get(4..)?);
+    let (altered, overloaded) = content.split_once(';').unwrap_or_default();
+    let oids = |list: &str| list.split(' ').filter_map(|it| it.parse().ok()).collect();
+    (start[0] & TRANSACTIONAL != 0).then(|| {
+        Message::Migration(Migration {
+            altered: oids(altered),
+            overloaded: oids(overloaded),
+        })
+    })
 }
 
 fn relation(fields: &mut Fields<'_>) -> Result<Relation, DecodeError> {

@@ -28,8 +28,8 @@ use self::decoder::Decoder;
 pub(crate) use self::encoding::Encoding;
 pub(crate) use self::error::DecodeError;
 use self::logged::Change;
-pub(crate) use self::message::MIGRATION_PREFIX;
 use self::message::Message;
+pub(crate) use self::message::{ALL_OBJECTS, MAX_ANNOUNCED_OBJECTS, MIGRATION_PREFIX, Migration};
 use self::relations::{Plan, Relations, ResetScope, Target};
 use super::row_log::{KeyLogs, RowLogs};
 use super::rules::TableRule;
@@ -63,7 +63,7 @@ pub(crate) struct Extractor {
     /// The highest position of a commit or keepalive.
     position: Lsn,
     ignored_updates: u64,
-    migrations: Vec<u32>,
+    migrations: Vec<(u32, Migration)>,
     is_started: bool,
     is_reply_requested: bool,
 }
@@ -128,7 +128,7 @@ impl Extractor {
 
     /// The transactions in which the guard has announced a migration since the last call. They may be among the events
     /// since then, or still open.
-    pub(crate) fn take_migrations(&mut self) -> Vec<u32> {
+    pub(crate) fn take_migrations(&mut self) -> Vec<(u32, Migration)> {
         std::mem::take(&mut self.migrations)
     }
 
@@ -152,7 +152,7 @@ impl Extractor {
             DecodeError::Malformed("a change or commit outside a transaction");
         self.is_empty &= !matches!(
             message,
-            Message::RowEnd | Message::Truncate { .. } | Message::Migration
+            Message::RowEnd | Message::Truncate { .. } | Message::Migration(_)
         );
         match message {
             Message::Started => self.is_started = true,
@@ -216,7 +216,7 @@ impl Extractor {
                     events.extend(self.reset_once(xid, scope, ResetReason::Truncate));
                 }
             }
-            Message::Migration => self.migrations.push(self.xid.ok_or(NO_TRANSACTION)?),
+            Message::Migration(it) => self.migrations.push((self.xid.ok_or(NO_TRANSACTION)?, it)),
         }
         Ok(())
     }

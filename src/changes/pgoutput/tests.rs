@@ -346,7 +346,7 @@ fn an_unknown_table_with_the_columns_of_a_partitioned_one_yields_keys() {
 #[test]
 fn only_a_transactional_message_of_the_guard_announces_a_migration() {
     let logical = |writer: &mut Writer, xid: &[u8], flags: u8, prefix: &str| {
-        let content = vec![b'x'; 1 << 20];
+        let content = [&b"5 6;7 "[..], &vec![b'x'; 1 << 20]].concat();
         let length = (content.len() as u32).to_be_bytes();
         let header = [&[flags][..], &[1; 8], prefix.as_bytes(), &[0]].concat();
         writer.message(b'M', &[xid, &header, &length, &content]);
@@ -366,7 +366,14 @@ fn only_a_transactional_message_of_the_guard_announces_a_migration() {
         for bytes in writer.bytes.chunks(read_bytes) {
             extractor.feed(bytes, &mut events).unwrap();
         }
-        assert_eq!(extractor.take_migrations(), [7, 8]);
+        let migration = || Migration {
+            altered: [5, 6].into(),
+            overloaded: [7].into(),
+        };
+        assert_eq!(
+            extractor.take_migrations(),
+            [(7, migration()), (8, migration())]
+        );
         let commits = events.iter().map(|it| matches!(it, Event::Commit { .. }));
         assert!(commits.eq([false, false, false, true]), "{events:?}");
     }

@@ -23,6 +23,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod undone;
 mod wal;
 
 use bytes::Bytes;
@@ -167,19 +168,6 @@ impl Reader {
         self.groups.covered_start(group).is_some()
     }
 
-    /// Marks a transaction as a migration, before its commit event. Later barriers wait for a fingerprint check.
-    pub(crate) fn announce_migration(&mut self, xid: u32) {
-        self.migrations.announce(xid);
-    }
-
-    /// Declares that a group has new rules. They need a check too, because their analysis may precede a migration.
-    pub(crate) fn rules_added(&mut self, group: GroupId) {
-        if self.migrations.last() > 0 {
-            self.migrations.forget(group);
-            self.requests.require_early_check();
-        }
-    }
-
     /// Processes the next event of the stream.
     pub fn event(&mut self, event: Event) {
         match event {
@@ -194,7 +182,7 @@ impl Reader {
             Event::Commit { xid, end } => {
                 let resume_lsn = self.wal.received;
                 self.wal.received = resume_lsn.max(end);
-                let migration = self.migrations.commit(xid, resume_lsn);
+                let migration = self.migrations.commit(xid, resume_lsn, end);
                 if let Some(visible) =
                     self.transactions
                         .commit(xid, resume_lsn, migration, &mut self.pending_work)
@@ -316,6 +304,7 @@ impl Reader {
     /// Completes [`Action::Probe`].
     pub fn probed(&mut self, now: Millis, result: ProbeResult) {
         self.is_probing = false;
+        self.migrations.latest.probed(result.insert);
         let is_unchanged = self.transactions.is_unchanged(&result.snapshot);
         let position = self.wal.probed(&result, is_unchanged);
         for visible in self.transactions.take_visible(result.snapshot, now) {
@@ -430,11 +419,13 @@ impl Reader {
             if std::mem::take(&mut self.wal.needs_probe)
                 || required.probe
                 || self.requests.needs_probe()
+                || self.migrations.latest.needs_probe()
                 || visibility_at.is_some_and(|time| output.is_due(time, now))
             {
                 self.is_probing = true;
                 self.probes_started += 1;
                 self.requests.probe_started();
+                self.migrations.latest.probe_started();
                 self.transactions.probe_started(now);
                 output.actions.push(Action::Probe);
             }

@@ -1,10 +1,12 @@
 //! Barriers after a migration that the guard has announced.
 
 use super::*;
+use crate::changes::pgoutput::Migration;
 
 impl Fixture {
     fn migrate(&mut self) {
-        self.reader.announce_migration(self.xid + 1);
+        self.reader
+            .announce_migration(self.xid + 1, Migration::default());
         self.commit([]);
     }
 
@@ -73,7 +75,7 @@ fn an_invisible_migration_delays_neither_an_earlier_barrier_nor_its_confirmation
 #[test]
 fn new_rules_need_a_check_only_after_a_committed_migration() {
     let mut f = Fixture::new(1 << 20);
-    f.reader.announce_migration(9);
+    f.reader.announce_migration(9, Migration::default());
     f.reader.event(Event::Abort { xid: 9 });
     f.reader.rules_added(GROUP);
     f.reader.request_barrier(OWNER, 1, false);

@@ -201,6 +201,21 @@ impl Driver {
         self.groups.get(&group)?.rules.as_ref()?.statements.as_ref()
     }
 
+    /// Treats the objects that the state machine doubts as changed. The check that follows waits for the withdrawals.
+    pub(super) fn reset_doubted(&mut self) {
+        let objects = self.machine.take_doubted();
+        if objects.is_empty() {
+            return;
+        }
+        for checked in self.checked_groups() {
+            if let Some(statements) = checked.statements {
+                statements.withdraw_users(&objects);
+            } else if checked.resolved.uses_any(&objects) {
+                self.remove_rules(checked.group);
+            }
+        }
+    }
+
     pub(super) fn checked_groups(&self) -> Vec<CheckedGroup> {
         let checked = self.groups.keys().filter_map(|&group| {
             Some(CheckedGroup {

@@ -274,7 +274,10 @@ impl Driver {
             }
             Action::Flush => self.start_job(Job::Flush),
             Action::Reset { group, reason } => self.start_job(Job::Reset(group, reason)),
-            Action::CheckFingerprints => self.start_job(Job::Fingerprints(self.checked_groups())),
+            Action::CheckFingerprints => {
+                self.reset_doubted();
+                self.start_job(Job::Fingerprints(self.checked_groups()));
+            }
             Action::Map { group, inputs, .. }
                 if let Some(statements) = self.statements(group).cloned() =>
             {
@@ -306,8 +309,8 @@ impl Driver {
     fn handle_stream_events(&mut self, events: &mut Vec<Event>) {
         let before = self.machine.received();
         self.pacing.record_events(events.len());
-        for xid in self.stream.extractor().take_migrations() {
-            self.machine.announce_migration(xid);
+        for (xid, migration) in self.stream.extractor().take_migrations() {
+            self.machine.announce_migration(xid, migration);
         }
         let mut tags = self.context.tracker.tags();
         events.iter().for_each(|event| tags.record(event));

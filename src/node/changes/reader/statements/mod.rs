@@ -7,6 +7,7 @@ mod learn;
 mod state;
 pub(super) mod task;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,6 +113,20 @@ impl StatementGroup {
         verdicts: Vec<SchemaVerdict>,
     ) -> bool {
         let earlier = self.0.borrow().roster.last_withdrawal();
+        self.apply(checked, verdicts);
+        // Without a quorum, waiting at every check would put other groups behind.
+        let is_committed = self.0.borrow().roster.is_committed(earlier);
+        is_committed && self.until_withdrawn().await
+    }
+
+    /// Withdraws the statements that use one of these objects.
+    pub(super) fn withdraw_users(&self, objects: &BTreeSet<u32>) {
+        let mut users = self.analyses();
+        users.retain(|(_, it)| it.uses_any(objects));
+        self.apply(&users, vec![SchemaVerdict::Changed; users.len()]);
+    }
+
+    fn apply(&self, checked: &[(String, Resolved)], verdicts: Vec<SchemaVerdict>) {
         self.0.send_if_modified(|state| {
             let (revision, mut names) = (state.roster.revision(), Vec::new());
             for ((name, resolved), verdict) in checked.iter().zip(verdicts) {
@@ -122,9 +137,6 @@ impl StatementGroup {
             log_reset(state, &names, "a schema change");
             state.roster.revision() != revision
         });
-        // Without a quorum, waiting at every check would put other groups behind.
-        let is_committed = self.0.borrow().roster.is_committed(earlier);
-        is_committed && self.until_withdrawn().await
     }
 
     /// Delays the next admission of the statements that have the dependencies with these key prefixes.

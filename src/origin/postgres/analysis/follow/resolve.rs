@@ -24,6 +24,7 @@ use super::statements::Batch;
 use super::usage::Usage;
 use super::widening::{self, LoggedColumns};
 use super::writers::Writers;
+use crate::changes::pgoutput::ALL_OBJECTS;
 use crate::changes::reader::MappingFailure;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::origin::postgres::pool::one_shot::Parameter;
@@ -176,6 +177,12 @@ impl ResolvedGroup {
             self.problem.is_none()
                 && hash(self.derivation.as_deref()) == hash(earlier.derivation.as_deref())
         })
+    }
+
+    /// Whether it depends on one of the objects that the guard has announced.
+    pub(crate) fn uses_any(&self, objects: &BTreeSet<u32>) -> bool {
+        let is_listed = |it: &Watched| matches!(it, Watched::Relation(oid) | Watched::Enum(oid) | Watched::Function(oid) if objects.contains(oid));
+        objects.contains(&ALL_OBJECTS) || self.catalog.keys().any(is_listed)
     }
 
     /// The number of mappings. The rules refer to them by zero-based index.
