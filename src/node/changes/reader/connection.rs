@@ -214,12 +214,14 @@ impl Database {
     /// See [`follow::resolve_statements`].
     pub(super) async fn resolve_statements(
         &self,
+        group: &str,
         statements: &Statements,
         publication: &str,
     ) -> Result<ResolvedStatements, FollowError> {
         let mut idle = self.queries.lock().await;
         let connection = self.take_or_reconnect(&mut idle).await?;
-        let resolved = follow::resolve_statements(connection.client(), statements, publication);
+        let resolved =
+            follow::resolve_statements(connection.client(), group, statements, publication);
         let result = timeout(CHECK_TIMEOUT, boxed(resolved)).await;
         *idle = result.is_ok().then_some(connection);
         result.unwrap_or_else(|_| Err(timed_out(CHECK_TIMEOUT)))

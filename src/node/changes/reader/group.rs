@@ -282,7 +282,7 @@ impl GroupStarter {
             return Ok((Arc::new(whole().await?.with_comparison(comparison)), None));
         };
         let resolved = database
-            .resolve_statements(listed, &context.publication)
+            .resolve_statements(&group.name, listed, &context.publication)
             .await?;
         // A group without any table that is set up fails as a whole, with the remedy.
         let refusals = resolved.statements.values().filter(|it| it.is_err());

@@ -247,7 +247,7 @@ async fn check_group(
         let end = listed.texts().keys().nth(SAMPLED_STATEMENTS);
         let sample = listed.only(|name| end.is_none_or(|end| name < end.as_str()));
         let resolved = retry(connection, now, || {
-            follow::resolve_statements(client, &sample, publication)
+            follow::resolve_statements(client, &group.name, &sample, publication)
         })
         .await;
         // It needs only the publication.
@@ -287,7 +287,7 @@ async fn resolve_started(
         return Ok((resolved.with_comparison(comparison), None));
     };
     let resolved = retry(connection, deadline, || {
-        follow::resolve_statements(client, listed, publication)
+        follow::resolve_statements(client, &group.name, listed, publication)
     })
     .await?;
     let base = resolved.base.with_comparison(comparison);

@@ -179,10 +179,11 @@ impl<'a> AdmissionTask<'a> {
     /// Analyzes statements. After a transient failure, none has an outcome.
     pub(super) async fn resolve(&self, statements: &Statements) -> Result<Outcomes, FollowError> {
         let (state, publication) = (&self.group.0, &self.shared.committer.context.publication);
+        let group = Arc::clone(&state.borrow().group);
         match self
             .shared
             .database
-            .resolve_statements(statements, publication)
+            .resolve_statements(&group, statements, publication)
             .await
         {
             Ok(resolved) => {
@@ -194,8 +195,11 @@ impl<'a> AdmissionTask<'a> {
                 Ok(resolved.statements)
             }
             Err(FollowError::Transient(reason)) => {
-                let group = &*state.borrow().group;
-                tracing::warn!(group, reason, "failed to analyze statements; retrying");
+                tracing::warn!(
+                    group = &*group,
+                    reason,
+                    "failed to analyze statements; retrying"
+                );
                 Ok(Outcomes::new())
             }
             Err(error) => Err(error),

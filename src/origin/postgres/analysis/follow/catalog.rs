@@ -101,6 +101,7 @@ pub(super) enum Generated {
 }
 
 #[derive(Clone, Debug, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent catalog flags")]
 pub(super) struct Relation {
     pub(super) oid: u32,
     pub(super) table: QualifiedName,
@@ -108,6 +109,10 @@ pub(super) struct Relation {
     is_logged: bool,
     pub(super) identity: IdentityKind,
     pub(super) has_row_security: bool,
+    /// Whether it or one of its columns has a security label, such as a masking rule.
+    pub(super) has_label: bool,
+    /// Whether it is a view that reads its tables with the caller's privileges.
+    pub(super) is_security_invoker: bool,
     /// The positions of the requested names that resolve to this relation.
     named_at: Vec<usize>,
     /// Its direct partitions or inheritance children.

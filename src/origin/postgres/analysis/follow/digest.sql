@@ -22,6 +22,9 @@ SELECT pg_catalog.pg_current_snapshot()::text, pg_catalog.hash_array_extended(
     UNION ALL SELECT xmin FROM pg_catalog.pg_ts_dict WHERE 0 = ANY ((SELECT $7)::oid[]))
   || ARRAY(SELECT xmin FROM pg_catalog.pg_publication_rel WHERE prpubid = p.oid)
   || ARRAY(SELECT xmin FROM pg_catalog.pg_publication_namespace WHERE pnpubid = p.oid)
+  || ARRAY(SELECT xmin FROM pg_catalog.pg_description WHERE objoid = p.oid)
+  || ARRAY(SELECT xmin FROM pg_catalog.pg_seclabel WHERE objoid = ANY ((SELECT $1)::oid[])
+    UNION ALL SELECT xmin FROM pg_catalog.pg_shseclabel UNION ALL SELECT xmin FROM pg_catalog.pg_event_trigger)
   || n.versions || p.xmin,
   pg_catalog.hashtextextended(ROW(pg_catalog.current_schemas(false), ARRAY(
     SELECT ROW(r.rolsuper, r.rolbypassrls, ARRAY(

@@ -15,7 +15,12 @@ use crate::origin::postgres::pool::one_shot::Parameter;
 /// An object in a group's fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Watched {
+    /// The publication and its guard.
     Publication,
+    /// The applications' roles in the setup's record.
+    Applications,
+    /// Whether a role may use a schema, and has a security label.
+    Access(u32, String),
     /// A table, view or composite type.
     Relation(u32),
     /// The set of relations with this name, in this schema or in the search path.
@@ -75,9 +80,11 @@ pub(super) async fn read_changed(
     let (mut schemas, mut names) = (Vec::new(), Vec::new());
     for (object, hash) in known {
         let (kind, oid, name) = match object {
+            Watched::Applications => ("applications", 0, None),
+            Watched::Access(role, schema) => ("access", *role, Some((schema, schema))),
             Watched::Publication => ("publication", 0, None),
             Watched::Relation(oid) => ("relation", *oid, None),
-            Watched::Name(name) => ("name", 0, Some(name)),
+            Watched::Name(name) => ("name", 0, Some((&name.schema, &name.name))),
             Watched::Enum(oid) => ("enum", *oid, None),
             Watched::Function(oid) => ("function", *oid, None),
             Watched::Role(oid) => ("role", *oid, None),
@@ -85,8 +92,8 @@ pub(super) async fn read_changed(
         kinds.push(kind);
         oids.push(oid);
         hashes.push(*hash);
-        schemas.push(name.map(|name| name.schema.as_str()));
-        names.push(name.map(|name| name.name.as_str()));
+        schemas.push(name.map(|(schema, _)| schema));
+        names.push(name.map(|(_, name)| name));
     }
     let parameters: [Parameter<'_>; 6] = [
         (&kinds, Type::TEXT_ARRAY),

@@ -15,7 +15,7 @@ SELECT o.place, h.hash, CASE
       c.rules, c.policies, c.identity, c.published, c.schema_published,
       -- A table that has left a published schema and returned can have lost changes.
       (SELECT xmin FROM pg_catalog.pg_depend WHERE classid = 'pg_catalog.pg_class'::regclass AND objid = c.oid
-        AND refclassid = 'pg_catalog.pg_namespace'::regclass LIMIT 1))::text,
+        AND refclassid = 'pg_catalog.pg_namespace'::regclass LIMIT 1), c.labels)::text,
     'children', (SELECT pg_catalog.json_object_agg(inhrelid, xmin::text) FROM pg_catalog.pg_inherits
       WHERE c.relhassubclass AND inhparent = c.oid),
     'grants', ARRAY(
@@ -51,6 +51,8 @@ LEFT JOIN LATERAL (
       WHERE c.relhassubclass AND inhparent = c.oid ORDER BY inhrelid) AS children,
     ARRAY(SELECT xmin FROM pg_catalog.pg_rewrite WHERE ev_class = c.oid ORDER BY rulename) AS rules,
     ARRAY(SELECT xmin FROM pg_catalog.pg_policy WHERE polrelid = c.oid ORDER BY polname) AS policies,
+    (SELECT pg_catalog.string_agg(xmin::text, ',' ORDER BY objsubid, provider) FROM pg_catalog.pg_seclabel
+      WHERE objoid = c.oid AND classoid = 'pg_catalog.pg_class'::regclass) AS labels,
     -- The columns of the replica identity, which REINDEX leaves as they are.
     ARRAY(SELECT indkey::text FROM pg_catalog.pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate
       AND CASE c.relreplident WHEN 'd' THEN indisprimary ELSE indisreplident END) AS identity,
@@ -61,7 +63,8 @@ LEFT JOIN LATERAL (
 ) AS c ON true
 CROSS JOIN LATERAL (SELECT pg_catalog.hashtextextended(ROW(o.kind, o.oid, o.name, CASE o.kind
   WHEN 'relation' THEN CASE WHEN c.oid IS NOT NULL THEN
-    ROW(c.version, c.columns, c.children, c.rules, c.policies, c.identity, c.published, c.schema_published)::text END
+    ROW(c.version, c.columns, c.children, c.rules, c.policies, c.identity, c.published, c.schema_published)::text
+      || coalesce(c.labels, '') END
   -- The relations that the name can denote, so that one that replaces or shadows it shows.
   WHEN 'name' THEN ARRAY(
     SELECT ROW(n.nspname, c.oid)
@@ -86,6 +89,11 @@ CROSS JOIN LATERAL (SELECT pg_catalog.hashtextextended(ROW(o.kind, o.oid, o.name
         SELECT r.oid UNION SELECT m.roleid FROM held JOIN pg_catalog.pg_auth_members m ON m.member = held.oid)
       SELECT ROW(oid, pg_catalog.pg_has_role(r.oid, oid, 'USAGE')) FROM held ORDER BY oid))::text
     FROM pg_catalog.pg_roles r WHERE r.oid = o.oid OR (o.oid = 0 AND r.rolname = current_user))
-  ELSE ROW(p.oid, p.xmin)::text
+  WHEN 'access' THEN ROW(
+    (SELECT pg_catalog.has_schema_privilege(o.oid, n.oid, 'USAGE') FROM pg_catalog.pg_namespace n WHERE nspname = o.schema::name),
+    EXISTS (SELECT FROM pg_catalog.pg_shseclabel WHERE objoid = o.oid))::text
+  WHEN 'applications' THEN substring(pg_catalog.obj_description(p.oid, 'pg_publication') FROM '"applications":(.*),"assigned_owner"')
+  ELSE ROW(p.oid, p.xmin)::text || coalesce((SELECT pg_catalog.string_agg(xmin::text, ',' ORDER BY evtname)
+    FROM pg_catalog.pg_event_trigger WHERE evtname IN (($6 || '_guard')::name, ('drop_' || $6 || '_guard')::name)), '')
 END)::text COLLATE "C", 0) OFFSET 0) AS h (hash)
 WHERE h.hash IS DISTINCT FROM o.known

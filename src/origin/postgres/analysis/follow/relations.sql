@@ -26,6 +26,9 @@ SELECT pg_catalog.json_build_object(
   'is_logged', c.relpersistence = 'p',
   'identity', c.relreplident,
   'has_row_security', c.relrowsecurity,
+  'has_label', EXISTS (SELECT FROM pg_catalog.pg_seclabel WHERE objoid = c.oid AND classoid = 'pg_catalog.pg_class'::regclass),
+  'is_security_invoker', EXISTS (SELECT FROM pg_catalog.pg_options_to_table(c.reloptions)
+    WHERE CASE option_name WHEN 'security_invoker' THEN option_value::bool END),
   'named_at', ARRAY(SELECT place - 1 FROM named WHERE named.oid = c.oid),
   'children', ARRAY(SELECT inhrelid::int8 FROM pg_catalog.pg_inherits WHERE c.relhassubclass AND inhparent = c.oid ORDER BY 1),
   'ancestors', ARRAY(SELECT a::int8 FROM unnest(up.oids) AS a WHERE a <> c.oid),

@@ -1,5 +1,6 @@
 //! The reader's view of a followed group. All functions are cancel-safe.
 
+mod access;
 mod sharing;
 pub(super) mod statements;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use postgres_types::Type;
 use tokio_postgres::Client;
 
-use super::{ResolvedGroup, read_states, states_of};
+use super::{ResolvedGroup, access, read_states, states_of};
 use crate::origin::postgres::analysis::follow::analyze::{Analysis, analyze_each};
 use crate::origin::postgres::analysis::follow::catalog::{QualifiedName, Relations};
 use crate::origin::postgres::analysis::follow::error::{FollowError, Rejection};
@@ -33,17 +33,27 @@ pub(crate) struct ResolvedStatements {
 }
 
 /// Like [`resolve`](super::resolve) for each statement alone, except that a dependency is widened to the columns of its
-/// table's replica identity.
+/// table's replica identity, and that the application of `group` must be allowed to run it.
 ///
 /// # Errors
 /// No statement of any group can be followed, or the database is unavailable.
 pub(crate) async fn resolve_statements(
     client: &Client,
+    group: &str,
     source: &Statements,
     publication: &str,
 ) -> Result<ResolvedStatements, FollowError> {
     let session = Session::Dedicated(client);
-    let (analyses, catalog) = boxed(analyze_after_states(client, source, publication)).await?;
+    let (mut analyses, mut catalog) =
+        boxed(analyze_after_states(client, source, publication)).await?;
+    boxed(access::restrict(
+        client,
+        (group, source),
+        publication,
+        &mut analyses,
+        &mut catalog,
+    ))
+    .await?;
     let known = analyses
         .values()
         .flatten()
@@ -147,7 +157,7 @@ async fn read_expected_states(
 ) -> Result<CatalogState, FollowError> {
     let tokens = source.texts().values().flat_map(|sql| tokenize(sql));
     let names: BTreeSet<String> = tokens.filter_map(|it| it.identifier()).collect();
-    let mut objects = BTreeSet::from([Watched::Publication]);
+    let mut objects = BTreeSet::from([Watched::Publication, Watched::Applications]);
     if names.iter().any(|it| it.contains("to_ts")) {
         objects.insert(Watched::Function(0));
     }

@@ -421,6 +421,7 @@ pub(super) fn check_followable(relation: &Relation) -> Result<(), Refusal> {
         None if relation.has_row_security => {
             Err(format!("it reads {table}, which has row-level security"))
         }
+        None if relation.has_label => Err(format!("it reads {table}, which has a security label")),
         None => Ok(()),
     }
 }
