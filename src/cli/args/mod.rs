@@ -1,6 +1,7 @@
 //! Flags that commands share. A flag that corresponds to a setting only overrides the configuration.
 
 pub(super) mod common;
+pub(super) mod guard;
 pub(super) mod help;
 mod operator;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args as ClapArgs;
 
 use crate::cli::args::common::{Common, flag};
+use crate::cli::args::guard::GuardFlags;
 use crate::cli::failure::Failure;
 use crate::cli::print::{warn, write};
 use crate::cli::setup::{Configured, configure, load_groups};
@@ -16,7 +17,6 @@ use crate::task::boxed_local;
 use crate::topology::model::group::GroupDefinition;
 
 #[derive(Debug, ClapArgs)]
-#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(in crate::cli) struct Sql {
     /// Groups file: a path, - for stdin, or env:NAME for an environment variable; optional with --undo
     #[arg(required_unless_present = "undo")]
@@ -27,12 +27,11 @@ pub(in crate::cli) struct Sql {
     /// Role that the nodes use, if it is not the one in the URL
     #[arg(long, value_name = "NAME")]
     role: Option<String>,
-    /// Database role of the application, which must be able to read the tables of learn; can be repeated
+    /// Database role of the application, whose privileges limit what statement groups serve; can be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "undo")]
     app_role: Vec<String>,
-    /// Add an event trigger that unpublishes a table if a migration makes it unwritable; restores then need a superuser
-    #[arg(long)]
-    guard: bool,
+    #[command(flatten)]
+    guard: GuardFlags,
     /// Publication name, as in changes.publication [default: gcache]
     #[arg(long, value_name = "NAME")]
     publication: Option<String>,
@@ -55,9 +54,7 @@ impl Sql {
         config: &RuntimeConfig,
         groups: &[(String, GroupDefinition)],
     ) -> SetupOptions {
-        let learning = groups
-            .iter()
-            .filter(|(_, it)| it.learning().is_some() && !self.app_role.is_empty());
+        let with_statements = groups.iter().filter(|(_, it)| it.statements().is_some());
         SetupOptions {
             role: self.role.clone().or_else(|| reader_role(config)),
             identity: if self.index_identity {
@@ -67,10 +64,10 @@ impl Sql {
             } else {
                 IdentityPreference::Safe
             },
-            applications: learning
+            applications: with_statements
                 .map(|(name, _)| (name.clone(), self.app_role.clone()))
                 .collect(),
-            wants_guard: self.guard,
+            guard: self.guard.choice(),
             ..SetupOptions::new(&config.changes.publication)
         }
     }
@@ -88,9 +85,9 @@ impl Sql {
             .iter()
             .filter_map(|(name, it)| Some((&**name, &**it.learning()?)))
             .collect();
-        if learning.is_empty() {
+        if options.applications.is_empty() {
             if !self.app_role.is_empty() {
-                warn("--app-role has no effect, because no group has learn");
+                warn("--app-role has no effect, because there is no statement group");
             }
             return Ok(());
         }
@@ -98,8 +95,9 @@ impl Sql {
             .roles(options, &self.app_role)
             .await
             .map_err(failed)?;
+        let named = roles.named(&self.app_role).map_err(Failure::Usage)?;
         for (name, learning) in learning {
-            let mut known = roles.named(&self.app_role).map_err(Failure::Usage)?;
+            let mut known = named.clone();
             if known.is_empty() {
                 known = roles.recorded(name, true);
             }

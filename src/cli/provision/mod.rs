@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use self::files::{Files, Login};
 use self::summary::Summary;
 use super::args::common::{Common, flag};
+use super::args::guard::GuardFlags;
 use super::failure::Failure;
 use super::group::init::{open_catalog, table_names};
 use super::print::{warn, write};
@@ -57,9 +58,8 @@ pub(super) struct Setup {
     /// Database role of the application, if several can read tables; can be repeated
     #[arg(long, value_name = "NAME")]
     app_role: Vec<String>,
-    /// Add an event trigger that unpublishes a table if a migration makes it unwritable; restores then need a superuser
-    #[arg(long)]
-    guard: bool,
+    #[command(flatten)]
+    guard: GuardFlags,
     /// Also cache statements on tables and columns whose names suggest secrets
     #[arg(long, conflicts_with = "undo")]
     include_secrets: bool,

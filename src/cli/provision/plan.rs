@@ -10,7 +10,7 @@ use super::{Context, instructions, report_progress, without_header};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::origin::catalog::{Kind, Table};
-use crate::origin::follow::{Effects, Readiness, RoleAccess, Setup, SetupOptions};
+use crate::origin::follow::{Effects, GuardChoice, Readiness, RoleAccess, Setup, SetupOptions};
 use crate::origin::{Administrator, PgError, verify_reader};
 use crate::sql_names::quote_identifier;
 use crate::task::boxed_local;
@@ -144,7 +144,7 @@ impl Plan<'_> {
             }),
             applications: [(context.args.group.clone(), self.application.logins.clone())].into(),
             has_all_groups,
-            wants_guard: context.args.guard,
+            guard: context.args.guard.choice(),
             ..context.options(&self.login, self.is_new_role)
         };
         let setup = context
@@ -304,7 +304,12 @@ impl Plan<'_> {
                 .map(|(names, text)| format!("{}: {text}", summary.names(names)))
                 .collect(),
         );
-        describe_migrations(&mut summary, effects, &self.login.reader.name);
+        describe_migrations(
+            &mut summary,
+            effects,
+            &self.login.reader.name,
+            context.args.guard.choice(),
+        );
         summary.warn(warnings);
         summary
     }
@@ -375,23 +380,34 @@ fn describe_wal(summary: &mut Summary, effects: &Effects) {
     summary.row("WAL", [added].into_iter().chain(widened).collect());
 }
 
-fn describe_migrations(summary: &mut Summary, effects: &Effects, role: &str) {
+fn describe_migrations(summary: &mut Summary, effects: &Effects, role: &str, choice: GuardChoice) {
     let mut backups = vec![format!(
         "A restore on a server without the role {role} needs --no-acl."
     )];
-    backups.extend(effects.guard.iter().map(|guard| {
-        format!("A restore needs a superuser, or pg_restore -L without the entries of {guard}.")
-    }));
+    if let Some(guard) = &effects.guard {
+        backups.push(if choice == GuardChoice::Required {
+            format!("On a managed service, a restore needs the administrator, or pg_restore -L without {guard}.")
+        } else {
+            "Dumps omit the guard, so repeat the setup after a restore.".to_owned()
+        });
+    }
     summary.row("Backups", backups);
     if let Some(guard) = &effects.guard {
         let text = format!(
             "The event trigger {guard} runs after any role's DDL, with the privileges of its creator. It unpublishes \
-             a table that a migration would leave unwritable. Then repeat the setup."
+             a table that a migration would leave unwritable."
         );
         summary.row("Guard", vec![text]);
     } else {
-        let text = "Dropping a primary key, or adding a virtual generated column, can make a published table's UPDATE \
-            and DELETE fail until you repeat the setup. --guard prevents that.";
-        summary.row("Warning", vec![text.to_owned()]);
+        let start = if effects.removes_guard {
+            "The guard is removed. "
+        } else {
+            ""
+        };
+        let text = format!(
+            "{start}Without the guard, dropping a primary key can make UPDATE and DELETE fail until you repeat the \
+             setup, and a migration can leave wrong rows cached. --guard prevents that."
+        );
+        summary.row("Warning", vec![text]);
     }
 }

@@ -42,8 +42,28 @@ impl Application {
         sql: &str,
         arguments: &[&str],
     ) -> Result<(String, bool), Reply> {
+        self.query(sql, &["AFTER", "now"], arguments).await
+    }
+
+    /// A read that does not wait for the change stream.
+    pub(crate) async fn read_without_sync(
+        &mut self,
+        sql: &str,
+        arguments: &[&str],
+    ) -> Result<(String, bool), Reply> {
+        self.query(sql, &[], arguments).await
+    }
+
+    async fn query(
+        &mut self,
+        sql: &str,
+        options: &[&str],
+        arguments: &[&str],
+    ) -> Result<(String, bool), Reply> {
         let command = [
-            &["GCACHE.QUERY", "app", sql, "AFTER", "now", "STATUS", "ARGS"],
+            &["GCACHE.QUERY", "app", sql],
+            options,
+            &["STATUS", "ARGS"],
             arguments,
         ]
         .concat();

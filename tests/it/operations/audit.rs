@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use nix::sys::signal::Signal::SIGHUP;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio_postgres::NoTls;
+use tokio_postgres::{Client, NoTls};
 
 use super::{diagnosed, healthy};
 use crate::harness::control::logs;
@@ -31,14 +31,14 @@ const UNWRITABLE: &str = "a published table is unwritable";
 /// The default.
 const MAX_STALENESS: Duration = Duration::from_secs(10);
 
-struct Deployment {
-    cluster: Grown,
-    postgres: Postgres,
+pub(super) struct Deployment {
+    pub(super) cluster: Grown,
+    pub(super) postgres: Postgres,
     _folder: TempDir,
 }
 
 impl Deployment {
-    async fn new(flags: &[&str]) -> Self {
+    pub(super) async fn new(flags: &[&str]) -> Self {
         let settings = [
             "wal_level=logical",
             "synchronous_commit=on",
@@ -54,14 +54,14 @@ impl Deployment {
         deployment
     }
 
-    async fn set_up(&self, flags: &[&str]) {
+    pub(super) async fn set_up(&self, flags: &[&str]) {
         let common = ["setup", "--yes", "--origin", self.postgres.url()];
         let setup = Start::new("setup", self.cluster.folder()).gcache(&[&common, flags].concat());
         let ended = setup.ended().await;
         assert_eq!(ended.code, Some(0), "{ended:?}");
     }
 
-    fn serve(&mut self) {
+    pub(super) fn serve(&mut self) {
         let host = self.cluster.hosts[0];
         let args = format!("serve --config gcache.toml --groups groups.toml --id n1 --host {host}");
         let args: Vec<&str> = args.split(' ').collect();
@@ -69,14 +69,22 @@ impl Deployment {
         self.cluster.nodes[0] = Some(process);
     }
 
-    async fn connect(&self) -> Application {
+    pub(super) async fn connect(&self) -> Application {
         let token = std::fs::read_to_string(self.cluster.folder().join("app.token"));
         let token = token.expect("the setup has written it");
         Application::connect((self.cluster.hosts[0], RESP).into(), token.trim()).await
     }
 
+    /// A session of the superuser. Unlike psql, it leaves no time for a periodic check before the next read.
+    pub(super) async fn session(&self) -> Client {
+        let connected = tokio_postgres::connect(self.postgres.url(), NoTls).await;
+        let (client, connection) = connected.expect("the superuser can log in");
+        tokio::spawn(connection);
+        client
+    }
+
     /// Waits until `doctor` passes with a warning of the audit that has all `words`.
-    async fn until_warned(&self, words: &[&str]) {
+    pub(super) async fn until_warned(&self, words: &[&str]) {
         until(&format!("doctor warns of {words:?}"), async || {
             let ended = self.cluster.operate(&["doctor"]).await;
             let mut warnings = ended.stdout.split("[audit]").skip(1);
@@ -112,7 +120,7 @@ impl Deployment {
 
 #[tokio::test]
 async fn a_migration_that_breaks_an_unused_table_is_reported_until_its_repair() {
-    let mut d = Deployment::new(&[]).await;
+    let mut d = Deployment::new(&["--no-guard"]).await;
     d.serve();
     healthy(&d.cluster).await;
     let mut migrations = vec![("tags", DROP_KEY)];
@@ -147,7 +155,7 @@ async fn a_migration_that_breaks_an_unused_table_is_reported_until_its_repair() 
 
 #[tokio::test]
 async fn unwritable_tables_are_reported_at_startup_even_without_a_stream() {
-    let mut d = Deployment::new(&[]).await;
+    let mut d = Deployment::new(&["--no-guard"]).await;
     d.serve();
     healthy(&d.cluster).await;
     d.cluster.stop(0).await;
@@ -164,7 +172,7 @@ async fn unwritable_tables_are_reported_at_startup_even_without_a_stream() {
 
 #[tokio::test]
 async fn checks_pause_on_an_idle_database_and_log_a_table_once() {
-    let mut d = Deployment::new(&[]).await;
+    let mut d = Deployment::new(&["--no-guard"]).await;
     d.serve();
     healthy(&d.cluster).await;
     let checks = || d.postgres.statements("%AS is_followed%");
@@ -196,7 +204,7 @@ async fn checks_pause_on_an_idle_database_and_log_a_table_once() {
 async fn with_the_guard_no_read_misses_a_write_after_a_migration() {
     const NAME: &str = "SELECT name FROM tags WHERE id = $1";
     const TOTAL: &str = "SELECT total FROM orders WHERE id = $1";
-    let mut d = Deployment::new(&["--guard"]).await;
+    let mut d = Deployment::new(&[]).await;
     d.serve();
     healthy(&d.cluster).await;
     let mut app = d.connect().await;
@@ -213,9 +221,7 @@ async fn with_the_guard_no_read_misses_a_write_after_a_migration() {
     .enumerate()
     {
         app.until_hit(NAME, &["1"], &rows).await;
-        // Unlike psql, an open connection leaves no time for a periodic check before the read.
-        let (client, connection) = tokio_postgres::connect(d.postgres.url(), NoTls).await.unwrap();
-        tokio::spawn(connection);
+        let client = d.session().await;
         client.batch_execute(migration).await.unwrap();
         for round in 0..10 {
             let update = format!("update tags set name = '{index}.{round}'");
@@ -236,7 +242,7 @@ async fn with_the_guard_no_read_misses_a_write_after_a_migration() {
 
 #[tokio::test]
 async fn doctor_warns_of_writes_that_would_fail_after_an_upgrade_to_version_18() {
-    let mut d = Deployment::new(&[]).await;
+    let mut d = Deployment::new(&["--no-guard"]).await;
     d.serve();
     healthy(&d.cluster).await;
     d.postgres

@@ -3,6 +3,8 @@
 mod audit;
 mod diagnosis;
 mod healing;
+mod migrations;
+mod privileges;
 mod reload;
 mod repair;
 mod rollout;

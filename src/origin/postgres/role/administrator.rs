@@ -223,10 +223,12 @@ impl Administrator {
             .into_iter()
             .filter(|it| !it.contains(LOCK_CALL) && !builds_index(it))
         {
-            let remedy = if text.contains("CREATE EVENT TRIGGER") {
-                "--guard needs a superuser, or a provider's role that may create event triggers"
-                    .to_owned()
-            } else if text.contains(" PUBLICATION ") {
+            // The guard's errors have their own remedies.
+            if text.contains(" EVENT TRIGGER ") {
+                limited(transaction.batch_execute(text)).await?;
+                continue;
+            }
+            let remedy = if text.contains(" PUBLICATION ") {
                 let database = quote_identifier(&self.database);
                 format!(
                     "the administrator must be a member of the tables' owner, and needs GRANT CREATE ON DATABASE {database}"

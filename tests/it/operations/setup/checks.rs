@@ -32,15 +32,18 @@ async fn ownership_is_checked_first_and_replication_last() {
     assert_ended(&ended, 1, &[REMEDY]);
 
     site.sql(REMEDY);
-    assert_ended(
-        &site.spawn(&url, &["--guard"]).ended().await,
-        1,
-        &["superuser"],
-    );
-    assert_eq!(site.state(), initial);
+    for flags in [&[][..], &["--guard"]] {
+        let ended = site.spawn(&url, flags).ended().await;
+        assert_ended(
+            &ended,
+            1,
+            &["nothing was changed", "superuser", "--no-guard"],
+        );
+        assert_eq!(site.state(), initial);
+    }
 
     // Outside RDS, membership in rds_replication permits nothing.
-    let ended = site.spawn(&url, &[]).ended().await;
+    let ended = site.spawn(&url, &["--no-guard"]).ended().await;
     assert_ended(&ended, 1, &["replication"]);
     assert!(!ended.stdout.contains(READY), "{ended:?}");
     site.sql("alter role gcache replication");

@@ -45,11 +45,11 @@ async fn no_transaction_fails_and_no_trace_remains() {
         .unwrap();
     site.add_role("admin", "createrole replication in role owner");
     let (admin, role) = (site.url("admin", MAIN), site.url("gcache", MAIN));
-    let mut args = Vec::new();
+    let mut args = vec!["--no-guard"];
     // Before version 16, only a superuser can grant REPLICATION, so the provider creates the role.
     if site.version() < 16 {
         site.add_role("gcache", "replication");
-        args = vec!["--role-url", role.as_str()];
+        args.extend(["--role-url", role.as_str()]);
     }
     let roles = site.sql("select * from pg_roles order by oid");
     let (stop, mut clients) = (CancellationToken::new(), Vec::new());

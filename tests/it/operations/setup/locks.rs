@@ -71,7 +71,8 @@ async fn it_queues_within_the_applications_timeout_and_ignores_unrelated_waiters
         "alter role owner set lock_timeout = '600ms'; {CONTENTION}"
     ));
     let (admin, role) = (site.url("admin", MAIN), site.url("gcache", MAIN));
-    site.setup_at(&admin, &["--role-url", &role]).await;
+    site.setup_at(&admin, &["--role-url", &role, "--no-guard"])
+        .await;
     assert_eq!(
         [site.full(), site.published()],
         ["orders users", "orders tags users"]

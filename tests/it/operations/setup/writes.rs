@@ -21,7 +21,7 @@ const WRITE_ALL: &str = "update orders set v = 1; update tags set v = 1; update 
 
 async fn broken_site() -> Site {
     let site = Site::start("");
-    site.setup(&[]).await;
+    site.setup(&["--no-guard"]).await;
     // No group has this table.
     site.sql(
         "create table extra (v int); alter table extra owner to owner; alter publication gcache add table extra",
@@ -55,7 +55,7 @@ async fn the_script_repairs_unwritable_tables() {
 #[tokio::test]
 async fn the_guard_unpublishes_a_table_within_the_migration() {
     let site = Site::start("");
-    let ended = site.setup(&["--guard"]).await;
+    let ended = site.setup(&[]).await;
     assert_ended(&ended, 0, &["event trigger gcache_guard"]);
     site.as_owner("alter table tags add note text").unwrap();
     assert_eq!(site.published(), "orders tags users");
@@ -75,31 +75,62 @@ async fn the_guard_unpublishes_a_table_within_the_migration() {
 
     site.dump();
     site.add_database("restored", "template0");
-    let refusal = site.restore("restored", &[]).unwrap_err();
-    assert!(refusal.contains("gcache_guard"), "{refusal}");
-    let list = site.client("pg_restore", &["-l", "backup"]).unwrap();
-    let list = Vec::from_iter(list.lines().filter(|it| !it.contains("gcache_guard")));
-    site.write("list", &list.join("\n"));
-    site.restore("restored", &["-L", "list"]).unwrap();
+    site.restore("restored", &[]).unwrap();
+    assert_eq!(site.schema("restored"), site.schema(MAIN));
+    site.sql("drop database restored");
 
     site.setup(&["--undo"]).await;
     let schema = site.schema(MAIN);
     assert!(!schema.contains("gcache"), "{schema}");
+    let guard = "select evtname from pg_event_trigger union select nspname from pg_namespace where nspname ~ 'gcache'";
+    assert_eq!(site.sql(guard), "");
+}
+
+#[tokio::test]
+async fn the_script_publishes_nothing_if_psql_continues_without_the_guard() {
+    let site = Site::start("");
+    site.setup(&["--no-guard"]).await;
+    site.sql("drop publication gcache");
+    site.write("setup.sql", &site.changes_sql(&[]).await.stdout);
+    site.client("psql", &["-X", "-fsetup.sql", &site.url("owner", MAIN)])
+        .unwrap();
+    assert_eq!(site.sql("select count(*) from pg_publication"), "0");
+    assert!(site.postgres.log().contains("--no-guard"));
+}
+
+#[tokio::test]
+async fn the_guard_reverts_a_full_identity_that_would_fail_writes() {
+    let site = Site::start(EVENTS);
+    site.setup(&[]).await;
+    site.sql("create publication warehouse for table orders, events (id, v) with (publish_via_partition_root)");
+    site.as_owner("delete from events").unwrap();
+    assert_eq!(site.full(), "orders users");
+    if site.version() >= 18 {
+        site.as_owner("alter table orders add twice int generated always as (v * 2) virtual; delete from orders").unwrap();
+        assert!(
+            site.published().contains("orders"),
+            "unpublishing would not help"
+        );
+    }
+    // Before version 18, writes would fail only after an upgrade.
+    site.as_owner("alter table users add twice int generated always as (v * 2) stored")
+        .unwrap();
+    assert_eq!(site.published().contains("users"), site.version() >= 18);
+    site.setup(&[]).await;
+    site.as_owner("alter table users add note text; delete from users")
+        .unwrap();
+    assert!(site.published().contains("users"));
 }
 
 #[tokio::test]
 async fn a_full_identity_that_conflicts_with_a_later_publication_is_reverted() {
     let site = Site::start(EVENTS);
-    site.setup(&["--guard"]).await;
+    site.setup(&["--no-guard"]).await;
     site.sql("create publication warehouse for table orders, events (id, v) with (publish_via_partition_root)");
     site.as_owner("delete from events").unwrap_err();
     if site.version() >= 18 {
         site.sql("alter table orders add twice int generated always as (v * 2) virtual");
         site.as_owner("delete from orders").unwrap_err();
-        assert!(
-            site.published().contains("orders"),
-            "unpublishing would only hide the failure"
-        );
     }
     site.setup(&[]).await;
     site.sql("delete from events; delete from orders");

@@ -218,7 +218,8 @@ async fn an_existing_publication_is_extended_and_restored_by_the_owner_of_the_ta
     let (by_email, by_team) = ([("'users'", "'email'")], [("'users'", "'team'")]);
     let others = [("'heap'", "'id'"), ("'custom'", "'k'"), ("'plain'", "'id'")];
 
-    database.run(&owner, &database.script(&by_email, INDEXED).await);
+    let unguarded = [INDEXED, &["--no-guard"]].concat();
+    database.run(&owner, &database.script(&by_email, &unguarded).await);
     assert_eq!(database.identity("users"), "i(email, id)");
     database.run(&owner, &database.script(&by_team, INDEXED).await);
     assert_eq!(database.identity("users"), "i(team, email, id)");
@@ -364,6 +365,9 @@ async fn a_script_that_the_owner_cannot_run_comes_with_the_reason() {
     postgres.sql(grant.unwrap_or_else(|| panic!("{ended:?}")).1);
     let ended = database.try_script(&file, &["groups.toml"]).await;
     assert!(ended.stderr.contains("run the setup as owner"), "{ended:?}");
+    // Only the first block, which creates the guard, needs a superuser.
+    let first_block = ended.stdout.split_inclusive("\nEND $$;").next();
+    database.run(postgres.url(), first_block.unwrap());
     database.run(&database.url("owner"), &ended.stdout);
     assert_eq!(database.published(), "plain users");
 }

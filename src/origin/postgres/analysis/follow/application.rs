@@ -147,21 +147,20 @@ impl Roles {
         group: &str,
         accepts_other_reader: bool,
     ) -> Vec<&ApplicationRole> {
-        let entries: Vec<_> = self
+        let logins = self
             .record
-            .applications
-            .iter()
-            .filter(|it| it.group == group)
-            .collect();
-        let only = entries
-            .first()
-            .filter(|_| accepts_other_reader && entries.len() == 1);
-        let entry = entries.iter().find(|it| it.reader == self.reader).or(only);
-        entry
-            .into_iter()
-            .flat_map(|it| &it.roles)
-            .filter_map(|it| self.get(it))
-            .collect()
+            .application(group, &self.reader, accepts_other_reader);
+        logins.iter().filter_map(|it| self.get(it)).collect()
+    }
+
+    /// The logins that are evidently those of an application: they read all of `tables`, and write some.
+    pub(super) fn evident(&self, tables: &BTreeSet<u32>) -> Vec<String> {
+        let evident = self.candidates().into_iter().filter(|it| {
+            !it.is_administrator
+                && tables.is_subset(&it.readable)
+                && !tables.is_disjoint(&it.writable)
+        });
+        evident.map(|it| it.login.clone()).collect()
     }
 
     /// The schemas that gcache's role searches without a path in its URL, once it may use those of `application`.

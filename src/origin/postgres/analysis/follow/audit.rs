@@ -4,6 +4,7 @@ use super::application::{self, Roles};
 use super::catalog::Relations;
 use super::identity::Identity;
 use super::learning::LearnedTables;
+use super::record::Record;
 use super::safety::upgrade_warning;
 use super::server::Server;
 use super::session::Session;
@@ -30,7 +31,10 @@ pub(in crate::origin::postgres) async fn audit(
             findings.extend(warning.map(|it| Finding::warning(format!("group {group}: {it}"))));
         }
     }
-    let warnings = upgrade_warnings(session, &server).await?;
+    let mut warnings = upgrade_warnings(session, &server).await?;
+    if server.publication.is_some() {
+        warnings.extend(server.guard.warning(Record::from_server(&server).guard));
+    }
     findings.extend(warnings.into_iter().map(Finding::warning));
     Ok(findings)
 }

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postgres_types::Type;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,12 +11,10 @@ use super::catalog::{IdentityKind, Kind, QualifiedName, Relation, Relations};
 use super::record::Record;
 use super::server::Server;
 use super::session::Session;
-use super::unwritable::guard_name;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::sql_names::TableName;
 
 const DATABASE: &str = "SELECT pg_catalog.current_database()::text, \
-    EXISTS (SELECT FROM pg_catalog.pg_event_trigger WHERE evtname = $1::name), \
     ARRAY(SELECT oid FROM pg_catalog.pg_class WHERE relreplident IN ('f', 'i') AND relkind = 'r'), \
     pg_catalog.has_function_privilege('pg_catalog.pg_control_system()', 'EXECUTE')";
 
@@ -94,7 +91,6 @@ impl Evidence {
 /// What earlier setups have left in a database.
 pub(super) struct Inventory {
     pub(super) database: String,
-    pub(super) has_guard: bool,
     /// The published and recorded tables, and all with a changed replica identity.
     pub(super) relations: Relations,
     /// The recorded name and the OID of each table that has another name now.
@@ -106,24 +102,22 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Also updates the record in `server` to the current names of its tables.
     pub(super) async fn read(session: Session<'_>, server: &mut Server) -> Result<Self, PgError> {
-        let guard = guard_name(&server.publication_name);
-        let row = session.rows(DATABASE, &[(&guard, Type::TEXT)]).await?.pop();
+        let row = session.rows(DATABASE, &[]).await?.pop();
         let row = row.ok_or_else(|| unavailable("the server described no database"))?;
         let mut inventory = Self {
             database: row.get(0),
-            has_guard: row.get(1),
             relations: Relations::default(),
             system: None,
             renamed: Vec::new(),
         };
-        if row.get(3) {
+        if row.get(2) {
             // Some managed services refuse the function, which the setup reports with its remedy.
             let rows = session.rows(SYSTEM, &[]).await.unwrap_or_default();
             inventory.system = rows.first().map(|it| it.get(0));
         }
         let mut record = Record::from_server(server);
         let locators = locators(&record);
-        let mut oids: Vec<u32> = row.get(2);
+        let mut oids: Vec<u32> = row.get(1);
         oids.extend(locators.iter().map(|it| it.oid).filter(|oid| *oid != 0));
         oids.extend(server.publication.iter().flat_map(|it| &it.tables));
         let names: Vec<_> = locators

@@ -80,5 +80,6 @@ BEGIN
   END IF;
   RAISE NOTICE USING MESSAGE = concat(progress, ': ', target);
   SET LOCAL lock_timeout = '100ms';
-  PERFORM set_config('gcache.delayed', delayed::text, false), set_config('search_path', path, true);
+  PERFORM set_config('gcache.delayed', delayed::text, false), set_config('gcache.own_statement', statement_timestamp()::text, true),
+    set_config('search_path', path, true);
 END $$

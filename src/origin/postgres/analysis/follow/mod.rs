@@ -12,6 +12,7 @@ mod dependencies;
 mod error;
 mod fingerprint;
 mod functions;
+mod guard;
 mod identity;
 mod impact;
 pub(in crate::origin::postgres) mod inspect;
@@ -45,6 +46,7 @@ mod writers;
 
 pub(crate) use self::application::{ApplicationRole, Roles};
 pub(crate) use self::error::FollowError;
+pub(crate) use self::guard::GuardChoice;
 pub(crate) use self::identity::IdentityPreference;
 pub(crate) use self::mapping::MappingError;
 pub(crate) use self::monitor::SchemaMonitor;

@@ -134,7 +134,8 @@ impl Scope {
         for (object, state) in distinct {
             let description = state.description.as_deref();
             match object {
-                Watched::Publication => {}
+                Watched::Publication | Watched::Applications => {}
+                Watched::Access(_, schema) => _ = schemas.insert(schema),
                 Watched::Relation(oid) => {
                     scope.relations.push(*oid);
                     scope.detailed.extend(

@@ -15,7 +15,7 @@ use super::quote::{identifier, literal};
 use super::server::Server;
 
 /// The prefix of the record's line in the comment.
-const MARKER: &str = "gcache changes sql: ";
+pub(super) const MARKER: &str = "gcache changes sql: ";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -34,11 +34,14 @@ pub(super) struct Record {
     /// The database for which each role was prepared. A copy of that database has the same record.
     pub(super) role_databases: BTreeMap<String, String>,
     pub(super) grants: BTreeMap<String, Granted>,
+    /// `fingerprint.sql` finds this field by the name of the next one.
     pub(super) applications: Vec<RecordedApplication>,
     /// Whether a script gave the publication to the tables' owner. A later owner is the user's choice.
     pub(super) assigned_owner: bool,
     /// Whether the record of an earlier setup was lost, as in a restore without comments.
     pub(super) is_incomplete: bool,
+    /// Whether the database must have the guard, or the user has waived it. `None` in the records of earlier releases.
+    pub(super) guard: Option<bool>,
     /// The user's part of the comment.
     #[serde(skip)]
     user_comment: Option<String>,
@@ -175,6 +178,21 @@ impl Record {
         }
     }
 
+    /// The logins of a group's application. An entry for another reader can count if it is the only one.
+    pub(super) fn application(
+        &self,
+        group: &str,
+        reader: &str,
+        accepts_other_reader: bool,
+    ) -> &[String] {
+        let entries = Vec::from_iter(self.applications.iter().filter(|it| it.group == group));
+        let only = entries
+            .first()
+            .filter(|_| accepts_other_reader && entries.len() == 1);
+        let entry = entries.iter().find(|it| it.reader == reader).or(only);
+        entry.map_or(&[], |it| &it.roles)
+    }
+
     pub(super) fn set_application(&mut self, group: &str, reader: &str, roles: &[String]) {
         let entry = RecordedApplication {
             group: group.to_owned(),
@@ -257,6 +275,7 @@ impl Record {
         !self.created_publication
             && self.readers().is_empty()
             && self.applications.is_empty()
+            && self.guard.is_none()
             && !self.has_tables()
     }
 

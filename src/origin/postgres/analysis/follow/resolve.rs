@@ -268,6 +268,7 @@ pub(crate) async fn resolve(
         .watched;
     let catalog = read_states(client, &watched, publication).await?;
     let server = Server::read(session, publication, None).await?;
+    server.check_guard()?;
     let mut analysis = boxed(analyze(session, definition, Some(&server))).await?;
     if analysis.objects.watched != watched {
         let reason = "the schema changed while the group was being checked";

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::catalog::QualifiedName;
+use super::guard::{Guard, GuardChoice, GuardState};
 use super::identity::{Identity, IdentityChange};
 use super::privileges::Grants;
 use super::publish::{Missing, Step};
@@ -13,7 +14,7 @@ use super::quote::{identifier, literal};
 use super::record::Record;
 use super::repair::Repairs;
 use super::server::Server;
-use super::unwritable::{create_guard, publish_generated, unpublish};
+use super::unwritable::{publish_generated, unpublish};
 use crate::escape;
 use crate::sql_names::TableName;
 
@@ -174,6 +175,7 @@ pub(super) fn ignoring(condition: &str, statement: &str) -> String {
 /// The transactions of a setup, in their order.
 pub(super) fn transactions(
     server: &Server,
+    record: &Record,
     repairs: &Repairs,
     missing: &Missing,
     grants: &mut Grants,
@@ -204,9 +206,11 @@ pub(super) fn transactions(
             .iter()
             .map(|it| Transaction::for_identity(it, missing))
             .collect();
+        let check = guard_check(server, record).filter(|_| step.publish.is_some());
+        let publishing = check.into_iter().chain(publishing(step)).collect();
         merge(
             &mut own,
-            vec![Transaction::shared(step.oid, &step.table, publishing(step))],
+            vec![Transaction::shared(step.oid, &step.table, publishing)],
         );
         all.extend(own);
     }
@@ -218,6 +222,12 @@ pub(super) fn transactions(
     );
     merge(&mut all, std::mem::take(&mut grants.tables));
     all
+}
+
+/// If the script installs the guard, the statement that keeps a block from running without it.
+fn guard_check(server: &Server, record: &Record) -> Option<String> {
+    let is_due = record.guard == Some(true) && server.guard != GuardState::Current;
+    is_due.then(|| Guard(&server.publication_name).check())
 }
 
 /// Publishes the step's table, unless a partition without an identity has failed to get one.
@@ -256,7 +266,7 @@ pub(super) struct Contents<'a> {
     /// The statement that changes the publication's owner.
     pub(super) transfer: Option<String>,
     pub(super) transactions: &'a [Transaction],
-    pub(super) creates_guard: bool,
+    pub(super) guard: GuardChoice,
 }
 
 impl Contents<'_> {
@@ -277,24 +287,31 @@ impl Contents<'_> {
                 .publishes_generated
                 .then(|| publish_generated(name)),
         );
+        let (stored, check) = (
+            Record::from_server(server),
+            guard_check(server, self.record),
+        );
+        let removes_guard = self.record.guard == Some(false) && server.guard != GuardState::Absent;
         let is_recorded = missing.kept_indexes.is_empty()
-            && self.record.applications == Record::from_server(server).applications;
+            && (&self.record.applications, self.record.guard)
+                == (&stored.applications, stored.guard);
         let is_granted = server.grant().is_none() && self.grants.is_empty();
         if is_recorded
             && is_granted
             && publication.is_empty()
             && self.transactions.is_empty()
-            && !self.creates_guard
+            && check.is_none()
+            && !removes_guard
         {
             return String::new();
         }
         let mut script = Script::default();
         script.section(
             "Publishes the changes that gcache follows. It is valid only for this database and its current schema. \
-             Run it with psql as the owner of the tables, without a pooler and outside a transaction. \
+             Run it with psql as a superuser, or else each part as its comment says, without a pooler and outside a transaction. \
              `gcache changes sql --undo` prints the reverse.",
         );
-        for note in migration_notes(server, missing) {
+        for note in migration_notes(server, missing, self.record.guard == Some(true)) {
             let period = if note.ends_with(';') { "" } else { "." };
             script.section(&format!("Warning: {note}{period}"));
         }
@@ -303,6 +320,13 @@ impl Contents<'_> {
         } else {
             "a superuser, or a managed service's administrator"
         };
+        if check.is_some() {
+            script.section(&format!(
+                "The guard announces migrations to gcache, and unpublishes a table that one would leave unwritable. \
+                 Creating it needs {admin}. Once that is done, any role can repeat this block."
+            ));
+            script.atomic(&Guard(name).create(self.guard));
+        }
         if let Some(grant) = server.grant().filter(|it| !self.grants.contains(it)) {
             script.section(&format!(
                 "This statement needs {admin}. If someone else runs it, delete it from the script. The role can then \
@@ -310,11 +334,16 @@ impl Contents<'_> {
             ));
             script.line(&grant);
         }
-        script.section("The publication's comment records the earlier state for --undo.");
-        if !publication.is_empty() {
-            script.atomic(&publication);
+        script.section("The rest needs the owner of the tables. The publication's comment records the earlier state for --undo.");
+        let record = self.record.statement(name);
+        if let Some(check) = check {
+            script.atomic(&[&[check][..], &publication, &[record]].concat());
+        } else {
+            if !publication.is_empty() {
+                script.atomic(&publication);
+            }
+            script.line(&record);
         }
-        script.line(&self.record.statement(name));
         self.grants.iter().for_each(|it| script.line(it));
         let indexes: Vec<_> = missing
             .identity_changes()
@@ -325,12 +354,9 @@ impl Contents<'_> {
             indexes.iter().for_each(|index| script.line(index));
         }
         script.transactions(self.transactions);
-        if self.creates_guard {
-            script.section(&format!(
-                "The guard unpublishes a table that a migration would leave unwritable. Creating it needs {admin}, \
-                 and so does restoring a dump that has it."
-            ));
-            script.atomic(&create_guard(name));
+        if removes_guard {
+            script.section(&format!("Removing the guard needs {admin}."));
+            script.atomic(&Guard(name).remove());
         }
         script.finish()
     }
@@ -348,14 +374,18 @@ fn statements(change: &IdentityChange) -> Vec<String> {
 }
 
 /// How the changes affect later migrations and the application.
-fn migration_notes(server: &Server, missing: &Missing) -> Vec<String> {
+fn migration_notes(server: &Server, missing: &Missing, has_guard: bool) -> Vec<String> {
     let changes = || missing.identity_changes();
     let mut notes = Vec::new();
     if !missing.steps.is_empty() {
-        notes.push(format!(
+        let identity = if has_guard {
+            "the guard unpublishes a table if a later migration drops its primary key or makes it deferrable"
+        } else {
             "UPDATE and DELETE fail on a published table that has no replica identity. A later migration must not \
-             drop its primary key or make it deferrable, unless it sets another identity in the same transaction. \
-             A published table cannot become UNLOGGED, and a table that replaces it must be added to the \
+             drop its primary key or make it deferrable, unless it sets another identity in the same transaction"
+        };
+        notes.push(format!(
+            "{identity}. A published table cannot become UNLOGGED, and a table that replaces it must be added to the \
              publication {} again",
             identifier(&server.publication_name)
         ));
@@ -377,7 +407,7 @@ fn migration_notes(server: &Server, missing: &Missing) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if changes().any(IdentityChange::is_full) {
+    if !has_guard && changes().any(IdentityChange::is_full) {
         notes.push(
             "REPLICA IDENTITY FULL logs the whole old row, even its unchanged out-of-line values. UPDATE and DELETE \
              fail on such a table if a publication later lists its columns or, from PostgreSQL 18, if it gets a \

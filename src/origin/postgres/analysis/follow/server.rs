@@ -3,7 +3,9 @@
 use postgres_types::Type;
 use serde::Deserialize;
 
+use super::guard::{self, GuardState};
 use super::quote::identifier;
+use super::record::Record;
 use super::session::Session;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
@@ -39,6 +41,7 @@ pub(super) struct Server {
     /// A consumer that needs no publication, and so may read any table.
     pub(super) unlisted_consumer: Option<String>,
     role: Option<Role>,
+    pub(super) guard: GuardState,
     pub(super) publication: Option<Publication>,
     #[serde(skip)]
     pub(super) publication_name: String,
@@ -87,7 +90,11 @@ impl Server {
         publication: &str,
         role: Option<&str>,
     ) -> Result<Self, PgError> {
-        let parameters: [Parameter<'_>; 2] = [(&publication, Type::TEXT), (&role, Type::TEXT)];
+        let parameters: [Parameter<'_>; 3] = [
+            (&publication, Type::TEXT),
+            (&role, Type::TEXT),
+            (&guard::VERSION, Type::TEXT),
+        ];
         let documents = session.documents(include_str!("server.sql"), &parameters);
         let server: Option<Self> = documents.await?.pop();
         let mut server = server.ok_or_else(|| unavailable("the server reported no settings"))?;
@@ -120,6 +127,15 @@ impl Server {
 
     pub(super) fn role(&self) -> &Role {
         self.role.as_ref().expect("`read` checks that it exists")
+    }
+
+    /// Fails if the database has lost its guard.
+    pub(super) fn check_guard(&self) -> Result<(), PgError> {
+        if self.guard == GuardState::Current {
+            return Ok(());
+        }
+        let problem = self.guard.problem(Record::from_server(self).guard);
+        problem.map_or(Ok(()), |it| Err(bad_statement(it)))
     }
 
     pub(super) fn is_logical(&self) -> bool {

@@ -1,4 +1,5 @@
 -- The server's replication settings, the publication named $1, and the role named $2 (NULL for the session's), as JSON.
+-- $3 is the current version of the guard.
 --
 -- It runs on any server version, so that an old one gets a clear error. Temporary slots whose names start with
 -- "gcache_" count as free, and so do their WAL senders: they belong to a cluster that already follows.
@@ -40,6 +41,15 @@ SELECT pg_catalog.json_build_object(
         SELECT FROM pg_catalog.pg_roles g
         WHERE g.rolname = 'rds_replication' AND pg_catalog.pg_has_role(r.oid, g.oid, 'MEMBER')))
     FROM pg_catalog.pg_roles r WHERE r.rolname = coalesce($2::name, session_user)),
+  'guard', (
+    SELECT CASE
+      WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc ~ $3) = 2 THEN 'current'
+      WHEN count(*) FILTER (WHERE evtenabled = 'A') = 2 THEN 'outdated'
+      WHEN count(*) > 0 OR EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'unpublish'
+        AND pronamespace = (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = ($1 || '_guard')::name)) THEN 'broken'
+      ELSE 'absent' END
+    FROM pg_catalog.pg_event_trigger JOIN pg_catalog.pg_proc p ON p.oid = evtfoid
+    WHERE evtname IN (($1 || '_guard')::name, ('drop_' || $1 || '_guard')::name)),
   'publication', (
     SELECT pg_catalog.json_build_object(
       'has_all_tables', p.puballtables,

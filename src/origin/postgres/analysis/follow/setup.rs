@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::application::Roles;
 use super::catalog::Relations;
 use super::error::is_invalid;
+use super::guard::{Guard, GuardChoice, GuardState};
 use super::identity::IdentityPreference;
 use super::locate::Inventory;
 use super::privileges::{Grants, Privileges, RoleAccess, views_over};
@@ -37,11 +38,11 @@ pub(crate) struct SetupOptions {
     pub(crate) identity: IdentityPreference,
     /// `None` if the user grants the role its tables, and runs the script.
     pub(crate) access: Option<RoleAccess>,
-    /// The applications' roles to record, by group.
+    /// The applications' roles to record, by group. An empty list keeps the recorded ones, or else takes the evident ones.
     pub(crate) applications: BTreeMap<String, Vec<String>>,
     /// Whether the role has no other followed groups, so that what these do not need can be taken back.
     pub(crate) has_all_groups: bool,
-    pub(crate) wants_guard: bool,
+    pub(crate) guard: GuardChoice,
 }
 
 impl SetupOptions {
@@ -75,6 +76,7 @@ pub(crate) struct Effects {
     pub(crate) restored: Vec<String>,
     /// The name of the guard, if the database will have it.
     pub(crate) guard: Option<String>,
+    pub(crate) removes_guard: bool,
     /// The warnings that the other fields do not cover, the most important first.
     pub(crate) warnings: Vec<String>,
 }
@@ -200,7 +202,8 @@ impl Draft {
             &mut missing.warnings,
         ))
         .await?;
-        let transactions = script::transactions(server, &self.repairs, missing, &mut grants);
+        let transactions =
+            script::transactions(server, &record, &self.repairs, missing, &mut grants);
         let mut server_errors = server.errors();
         server_errors.extend(boxed(functions::errors(session, server)).await?);
         let mut owner_warning = None;
@@ -239,7 +242,7 @@ impl Draft {
             grants: &grants.statements,
             transfer,
             transactions: &transactions,
-            creates_guard: options.wants_guard && !self.inventory.has_guard,
+            guard: options.guard,
         };
         Ok(Setup {
             server_errors,
@@ -264,8 +267,17 @@ impl Draft {
         );
         let mut record = Record::from_server(&self.server).after(&self.server, &survey.missing);
         for (group, roles) in &options.applications {
-            record.set_application(group, role, roles);
+            if !roles.is_empty() {
+                record.set_application(group, role, roles);
+            } else if record.application(group, role, true).is_empty() {
+                let known = boxed(Roles::read(session, &self.server, &[])).await?;
+                let evident = known.evident(&survey.tables);
+                if !evident.is_empty() {
+                    record.set_application(group, role, &evident);
+                }
+            }
         }
+        record.guard = Some(options.guard.is_wanted(record.guard));
         if !self.server.role().can_replicate || options.access.is_some() {
             record.role_databases.insert(role.clone(), database.clone());
         }
@@ -308,6 +320,9 @@ impl Draft {
     fn effects(&self, transactions: &[Transaction], options: &SetupOptions) -> Effects {
         let (survey, missing) = (&self.survey, &self.survey.missing);
         let full = missing.identity_changes().filter(|it| it.is_full());
+        let wants_guard = options
+            .guard
+            .is_wanted(Record::from_server(&self.server).guard);
         let published = missing.steps.iter().filter(|it| it.publish.is_some());
         Effects {
             published: published.map(|it| it.table.to_string()).collect(),
@@ -332,8 +347,8 @@ impl Draft {
                 .values()
                 .map(|(table, _)| table.to_string())
                 .collect(),
-            guard: (options.wants_guard || self.inventory.has_guard)
-                .then(|| unwritable::guard_name(&options.publication)),
+            guard: wants_guard.then(|| Guard(&options.publication).name()),
+            removes_guard: !wants_guard && self.server.guard != GuardState::Absent,
             warnings: [
                 &survey.wal_warnings[..],
                 &missing.warnings,
@@ -383,9 +398,10 @@ pub(in crate::origin::postgres) async fn follow_undo(
     options: &SetupOptions,
 ) -> Result<UndoScript, PgError> {
     let mut server = read_server(session, options).await?;
-    let mut inventory = boxed(Inventory::read(session, &mut server)).await?;
-    inventory.has_guard |= options.wants_guard;
+    let inventory = boxed(Inventory::read(session, &mut server)).await?;
     let mut record = Record::from_server(&server);
+    let has_guard = server.guard != GuardState::Absent
+        || specs.is_some() && options.guard.is_wanted(record.guard);
     let mut selected_tables = None;
     if let Some(specs) = specs {
         let survey = boxed(survey(
@@ -408,6 +424,7 @@ pub(in crate::origin::postgres) async fn follow_undo(
         server: &server,
         inventory: &inventory,
         record: &record,
+        has_guard,
         roles: &roles,
         access: options.access.as_ref(),
         selected_tables: selected_tables.as_ref(),

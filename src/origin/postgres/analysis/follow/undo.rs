@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{IdentityKind, QualifiedName, Relation, Relations};
+use super::guard::Guard;
 use super::identity::Identity;
 use super::locate::Inventory;
 use super::privileges::{Grants, Privileges, RoleAccess};
@@ -11,13 +12,15 @@ use super::record::{Record, RecordedIdentity};
 use super::script::{Script, Transaction, ignoring, merge};
 use super::server::Server;
 use super::statements::advice::name_list;
-use super::unwritable::{drop_guard, unpublish};
+use super::unwritable::unpublish;
 
 /// The inputs of the undo script.
 pub(super) struct Undo<'a> {
     pub(super) server: &'a Server,
     pub(super) inventory: &'a Inventory,
     pub(super) record: &'a Record,
+    /// Whether the database has a guard, or will have one once the setup script has run.
+    pub(super) has_guard: bool,
     /// The recorded roles and the server's.
     pub(super) roles: &'a [Privileges],
     /// Set if the script also revokes the grants of `gcache setup`.
@@ -81,7 +84,7 @@ impl Undo<'_> {
         removal
             .warnings
             .extend(self.unrecorded_publication_warning());
-        let drops_guard = removal.is_last && self.inventory.has_guard;
+        let drops_guard = removal.is_last && self.has_guard;
         let mut script = Script::default();
         if removal.ending.is_some()
             || drops_guard
@@ -98,7 +101,7 @@ impl Undo<'_> {
             if drops_guard {
                 script
                     .section("Only the role that created the guard, or a superuser, can drop it.");
-                script.atomic(&drop_guard(&self.server.publication_name));
+                script.atomic(&Guard(&self.server.publication_name).remove());
             }
             script.transactions(&removal.transactions);
             script.line("");

@@ -1,16 +1,15 @@
-//! Finds the published tables on which UPDATE and DELETE fail, and defines the guard that unpublishes them.
+//! Finds the published tables on which UPDATE and DELETE fail.
 
 use postgres_types::Type;
 use serde::Deserialize;
 
 use super::catalog::QualifiedName;
 use super::identity::Identity;
-use super::quote::{identifier, literal};
+use super::quote::identifier;
 use super::session::Session;
-use crate::changes::pgoutput::MIGRATION_PREFIX;
 use crate::origin::postgres::error::PgError;
 
-const TABLES: &str = include_str!("unwritable.sql");
+pub(super) const TABLES: &str = include_str!("unwritable.sql");
 
 /// Describes a row `u` of [`TABLES`].
 const DOCUMENT: &str = "pg_catalog.json_build_object('oid', u.oid::int8, 'cause', u.cause, 'publication', u.pubname, \
@@ -110,51 +109,4 @@ impl Unwritable {
             "UPDATE and DELETE fail on {table}, because it is in the publication {name} and {cause}; to repair it, run: {repair}"
         )
     }
-}
-
-/// The name of the guard's event trigger, and of its function's schema.
-pub(super) fn guard_name(publication: &str) -> String {
-    format!("{publication}_guard")
-}
-
-/// The quoted names of that trigger and of the one for `DROP TABLE`. A prefix survives the truncation of a long name.
-fn trigger_names(publication: &str) -> [String; 2] {
-    ["", "drop_"].map(|prefix| identifier(&format!("{prefix}{}", guard_name(publication))))
-}
-
-/// The statements that create the guard. They fail if the schema exists, because another role could own it.
-pub(super) fn create_guard(publication: &str) -> Vec<String> {
-    let ([name, on_drop], publication) = (trigger_names(publication), literal(publication));
-    let body = include_str!("guard.sql")
-        .replace("$TABLES", TABLES)
-        .replace("$PREFIX", &literal(MIGRATION_PREFIX))
-        .replace("$1", &publication);
-    vec![
-        format!(
-            "IF EXISTS (SELECT FROM pg_catalog.pg_event_trigger WHERE evtname = ({publication} || '_guard')::name) THEN RETURN; END IF;"
-        ),
-        format!("CREATE SCHEMA {name};"),
-        format!(
-            "CREATE FUNCTION {name}.unpublish() RETURNS event_trigger LANGUAGE plpgsql SECURITY DEFINER \
-             SET search_path = pg_catalog, pg_temp SET jit = off AS $guard$\n{body}$guard$;"
-        ),
-        format!(
-            "CREATE EVENT TRIGGER {name} ON ddl_command_end EXECUTE FUNCTION {name}.unpublish();"
-        ),
-        format!("ALTER EVENT TRIGGER {name} ENABLE ALWAYS;"),
-        format!(
-            "CREATE EVENT TRIGGER {on_drop} ON sql_drop WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION {name}.unpublish();"
-        ),
-        format!("ALTER EVENT TRIGGER {on_drop} ENABLE ALWAYS;"),
-    ]
-}
-
-pub(super) fn drop_guard(publication: &str) -> Vec<String> {
-    let [name, on_drop] = trigger_names(publication);
-    vec![
-        format!("DROP EVENT TRIGGER IF EXISTS {on_drop};"),
-        format!("DROP EVENT TRIGGER IF EXISTS {name};"),
-        format!("DROP FUNCTION IF EXISTS {name}.unpublish();"),
-        format!("DROP SCHEMA IF EXISTS {name};"),
-    ]
 }

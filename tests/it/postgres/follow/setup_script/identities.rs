@@ -110,6 +110,16 @@ async fn an_index_that_the_user_chose_stays_until_full_identity_is_passed() {
     assert_eq!(database.identity("custom"), "i(code)", "not gcache's index");
 }
 
+/// Checks that the script for a released setup only adds the guard.
+async fn assert_kept(database: &Database) {
+    let before = (database.identity("users"), database.published());
+    let script = database.script(&BY_TEAM, &["groups.toml"]).await;
+    database.run(database.postgres.url(), &script);
+    assert_eq!((database.identity("users"), database.published()), before);
+    let again = database.script(&BY_TEAM, &["groups.toml"]).await;
+    assert!(again.starts_with("-- Nothing to do"), "{again}");
+}
+
 #[tokio::test]
 async fn a_table_whose_writes_would_fail_with_full_identity_does_not_get_it() {
     let database = Database::start();
@@ -117,8 +127,7 @@ async fn a_table_whose_writes_would_fail_with_full_identity_does_not_get_it() {
     postgres.sql(RELEASED_SETUP);
     postgres.sql("alter publication gcache owner to owner");
     postgres.sql("create publication other for table users (id, team, v), nullable (id, v)");
-    let kept = database.script(&BY_TEAM, &["groups.toml"]).await;
-    assert!(kept.starts_with("-- Nothing to do"), "{kept}");
+    assert_kept(&database).await;
     let mut refused = vec![("'nullable'", "column list")];
     if postgres.sql("select current_setting('server_version_num')::int >= 180000") == "t" {
         postgres.sql(
@@ -160,8 +169,7 @@ async fn before_version_18_a_generated_column_prevents_the_conversion_and_gets_a
     postgres.sql(RELEASED_SETUP);
     postgres.sql("alter publication gcache owner to owner");
     postgres.sql("alter table users add twice int generated always as (id * 2) stored");
-    let kept = database.script(&BY_TEAM, &["groups.toml"]).await;
-    assert!(kept.starts_with("-- Nothing to do"), "{kept}");
+    assert_kept(&database).await;
     postgres.sql("drop publication gcache");
     let script = database
         .script(&[("'computed'", "'id'")], &["groups.toml"])

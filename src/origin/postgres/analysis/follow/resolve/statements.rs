@@ -193,6 +193,7 @@ async fn analyze_statements(
     publication: &str,
 ) -> Result<ByName<Analysis>, FollowError> {
     let server = Server::read(session, publication, None).await?;
+    server.check_guard()?;
     let missing = Missing::find(
         &server,
         &Relations::default(),
