@@ -1,4 +1,4 @@
-//! Upgrades from the first release with `gcache setup` and learning groups. `.ci/record_setup.py` wrote the fixtures.
+//! Upgrades from the releases with `gcache setup` and learning groups. `.ci/record_setup.py` wrote the fixtures.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,9 +34,9 @@ const SETUP_STATE: &str = "select (select count(*) from pg_publication), \
     (select count(*) from pg_roles where rolname = 'gcache'), (select count(*) from pg_default_acl), count(*) \
     from pg_class where relkind = 'r' and relnamespace = 'public'::regnamespace and relreplident <> 'd'";
 
-fn fixture(name: &str) -> PathBuf {
+fn fixture(release: &str, name: &str) -> PathBuf {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/releases");
-    releases.join(LEARNING_RELEASE).join(name)
+    releases.join(release).join(name)
 }
 
 fn is_refused(sql: &str) -> bool {
@@ -59,8 +59,8 @@ struct Workload {
 }
 
 impl Workload {
-    fn read() -> Self {
-        serde_json::from_slice(&std::fs::read(fixture("workload.json")).unwrap()).unwrap()
+    fn read(release: &str) -> Self {
+        serde_json::from_slice(&std::fs::read(fixture(release, "workload.json")).unwrap()).unwrap()
     }
 
     /// Reads the selected statements until they are hits. Every result must be the database's.
@@ -123,35 +123,79 @@ impl Workload {
 }
 
 /// Unpacks the release's files into `folder`, and restores its database on a new server.
-fn restore(folder: &Path) -> (TempDir, Postgres) {
+fn restore(release: &str, folder: &Path) -> (TempDir, Postgres) {
     let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(fixture("setup.tar.gz"));
+    tar.arg("-xzf").arg(fixture(release, "setup.tar.gz"));
     assert!(tar.current_dir(folder).status().unwrap().success());
     let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
     let settings = ["wal_level=logical", "synchronous_commit=on"];
     let (files, postgres) = server(&read("database.sql"), &settings, None);
-    let (old, new) = (Workload::read().port, postgres.port());
+    let (old, new) = (Workload::read(release).port, postgres.port());
     let config = read("gcache.toml").replace(&format!(":{old}/"), &format!(":{new}/"));
     std::fs::write(folder.join("gcache.toml"), config).unwrap();
     (files, postgres)
 }
 
-#[tokio::test]
-async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
-    let (workload, mut cluster) = (Workload::read(), Grown::new(1));
-    let (_files, postgres) = restore(cluster.folder());
-    let host = cluster.hosts[0];
-    let args = format!("serve --config gcache.toml --groups groups.toml --host {host}");
+fn serve(cluster: &mut Grown) {
+    let args = format!(
+        "serve --config gcache.toml --groups groups.toml --host {}",
+        cluster.hosts[0]
+    );
     let args: Vec<&str> = args.split(' ').collect();
     let process = Start::new("n1", cluster.folder()).gcache(&args);
     cluster.nodes[0] = Some(process);
+}
+
+async fn connect(cluster: &Grown) -> Application {
+    let token = std::fs::read_to_string(cluster.folder().join("app.token")).unwrap();
+    Application::connect((cluster.hosts[0], RESP).into(), token.trim()).await
+}
+
+#[tokio::test]
+async fn the_setup_of_d935b66a_keeps_serving_and_gets_the_guard_by_the_step_that_doctor_names() {
+    const RELEASE: &str = "d935b66a";
+    let (workload, mut cluster) = (Workload::read(RELEASE), Grown::new(1));
+    let (_files, postgres) = restore(RELEASE, cluster.folder());
+    serve(&mut cluster);
+    let report = cluster.must(&["doctor", "--wait", "60s"]).await;
+    assert!(
+        report.contains("no guard") && report.contains("repeat `gcache setup`"),
+        "{report}"
+    );
+    let report = cluster.json(&["group", "report", "app"]).await;
+    assert_eq!(
+        report["learning"]["learned"].as_array().unwrap().len(),
+        workload.learned.len()
+    );
+    let mut app = connect(&cluster).await;
+    workload.run(&postgres, &mut app, |_| true).await;
+
+    let guards = || postgres.sql("select count(*) from pg_event_trigger");
+    set_up(cluster.folder(), &postgres, &[]).await;
+    assert_eq!(guards(), "2");
+    workload.run(&postgres, &mut app, |_| true).await;
+    let report = cluster.must(&["doctor", "--wait", "60s"]).await;
+    assert!(!report.contains("guard"), "{report}");
+
+    cluster.stop(0).await;
+    let undone = set_up(cluster.folder(), &postgres, &["--undo"]).await;
+    assert_eq!(
+        (undone, guards()),
+        ((Vec::new(), "0|0|0|0".to_owned()), "0".to_owned())
+    );
+}
+
+#[tokio::test]
+async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
+    let (workload, mut cluster) = (Workload::read(LEARNING_RELEASE), Grown::new(1));
+    let (_files, postgres) = restore(LEARNING_RELEASE, cluster.folder());
+    serve(&mut cluster);
     // Before any read, so that no statement can have been learned again.
     workload.until_refused_are_removed(&cluster).await;
     cluster
         .must(&["doctor", "--wait", "60s", "--ignore", "versions"])
         .await;
-    let token = std::fs::read_to_string(cluster.folder().join("app.token")).unwrap();
-    let mut app = Application::connect((host, RESP).into(), token.trim()).await;
+    let mut app = connect(&cluster).await;
     workload.assert_upgraded(&postgres, &mut app).await;
     cluster.must(&["cluster", "finalize"]).await;
     cluster.must(&["doctor", "--wait", "60s"]).await;
@@ -181,7 +225,7 @@ fn setup_files(folder: &Path) -> Vec<String> {
 #[tokio::test]
 async fn a_stored_setup_can_be_repeated_and_undone() {
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
+    let (folder, (_files, postgres)) = (folder.path(), restore(LEARNING_RELEASE, folder.path()));
     // Only the default privileges are removed.
     let repeated = (setup_files(folder), "1|1|0|1".to_owned());
     assert_eq!(set_up(folder, &postgres, &[]).await, repeated);
@@ -192,7 +236,7 @@ async fn a_stored_setup_can_be_repeated_and_undone() {
 #[tokio::test]
 async fn a_stored_setup_is_narrowed_to_the_application_and_given_to_the_owner() {
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
+    let (folder, (_files, postgres)) = (folder.path(), restore(LEARNING_RELEASE, folder.path()));
     postgres.sql(
         "create role owner login; alter database postgres owner to owner; alter table orders owner to owner; \
          create role hr; alter table customers owner to hr; alter table items owner to hr; \
@@ -209,7 +253,7 @@ async fn a_stored_setup_is_narrowed_to_the_application_and_given_to_the_owner() 
 #[tokio::test]
 async fn a_stored_setup_is_undone_after_a_rename() {
     let folder = tempfile::tempdir().unwrap();
-    let (folder, (_files, postgres)) = (folder.path(), restore(folder.path()));
+    let (folder, (_files, postgres)) = (folder.path(), restore(LEARNING_RELEASE, folder.path()));
     // The fixture is a dump, so its record needs the tables' new OIDs.
     postgres.sql(
         "update pg_description set description = replace(description, '16384,16391,16399', \
@@ -223,7 +267,7 @@ async fn a_stored_setup_is_undone_after_a_rename() {
 #[tokio::test]
 async fn the_undo_of_a_stored_setup_names_a_table_that_was_restored_and_renamed() {
     let folder = tempfile::tempdir().unwrap();
-    let (_files, postgres) = restore(folder.path());
+    let (_files, postgres) = restore(LEARNING_RELEASE, folder.path());
     postgres.sql("alter table orders rename to purchases");
     let args = ["setup", "--undo", "--yes", "--origin", postgres.url()];
     let ended = Start::new("setup", folder.path())
@@ -255,7 +299,10 @@ async fn roll(f: &mut Followed, executable: &Path, workload: &Workload) {
 
 #[tokio::test]
 async fn the_learning_release_and_this_one_roll_forward_and_back_without_a_reset() {
-    let (workload, release) = (Workload::read(), release_executable(LEARNING_RELEASE));
+    let (workload, release) = (
+        Workload::read(LEARNING_RELEASE),
+        release_executable(LEARNING_RELEASE),
+    );
     let mut f = Followed::start(Options {
         nodes: NODES,
         sql: &format!(

@@ -34,7 +34,7 @@ fn fixtures() -> Vec<Fixture> {
         Fixture { folder, expected }
     });
     let fixtures: Vec<_> = fixtures.collect();
-    assert!(fixtures.len() >= 5, "a release is missing");
+    assert!(fixtures.len() >= 6, "a release is missing");
     fixtures
 }
 
