@@ -91,7 +91,7 @@ class Gcache {
   constructor(options) {
     this.options = options;
     this.isServing = options.mode === "serve";
-    this.store = new Store(options.shareTokens && options.mode !== "record" ? options.storeBytes : 0);
+    this.store = new Store(options.shareTokens !== false && options.mode !== "record" ? options.storeBytes : 0);
     this.#sessionCommand = ["GCACHE.SESSION", options.group];
     this.#pool = new RespPool(options);
     this.usage = new Usage(options, this.#pool);
@@ -135,7 +135,7 @@ class Gcache {
 
   get maySync() {
     const isSupported = this.#session?.features.includes("sync") ?? true;
-    return this.options.shareTokens && isSupported && performance.now() >= this.#syncAgainAt;
+    return this.options.shareTokens !== false && isSupported && performance.now() >= this.#syncAgainAt;
   }
 
   /**

@@ -22,7 +22,7 @@ const { middleware, scope, stats } = first;
  */
 function install(pg, options) {
   const { mode, group = "", roles = [], file = "", recordLiterals = false, ...rest } = options;
-  const { url = "redis://127.0.0.1:9379", timeoutMs = 500, shareTokens = true, ...others } = rest;
+  const { url = "redis://127.0.0.1:9379", timeoutMs = 500, shareTokens = null, ...others } = rest;
   const { storeBytes = 32 << 20, ...unknown } = others;
   check(!isInstalled, "the hook is already installed");
   check(typeof pg?.Client === "function", "the first argument must be the pg module");
@@ -32,7 +32,7 @@ function install(pg, options) {
   else check(group && Array.isArray(roles) && roles.length, "a group and an array of roles are required");
   check(/^rediss?:/.test(url) && URL.canParse(url), "url must be a redis:// or rediss:// URL");
   check(timeoutMs > 0, "timeoutMs must be positive");
-  check(typeof shareTokens === "boolean", "shareTokens must be true or false");
+  check(shareTokens === null || typeof shareTokens === "boolean", "shareTokens must be true or false");
   check(Number.isSafeInteger(storeBytes) && storeBytes >= 0, "storeBytes must be a number of bytes, or 0 for no store");
   isInstalled = true;
   first.start(pg, { mode, group, roles, file, recordLiterals, url, timeoutMs, shareTokens, storeBytes });
@@ -53,7 +53,8 @@ function start(pg, options) {
   if (options.mode === "verify") report.logSummaries();
   try {
     hookAllCopies(gcache);
-    if (options.shareTokens && options.mode !== "record") scopes.watchUnscopedCode();
+    if (options.shareTokens !== false && options.mode !== "record") scopes.watchUnscopedCode();
+    if (options.shareTokens) scopes.scopeSafeMethods();
   } catch (error) {
     options.shareTokens = false;
     report.warnOnce(`gcache has no scopes, because it cannot observe this runtime: ${error}`);

@@ -19,6 +19,10 @@ let storage = new asyncHooks.AsyncLocalStorage();
 const writers = new Set();
 /** @type {WeakSet<object>} The sockets whose messages the hook interprets itself. */
 const ownSockets = new WeakSet();
+/** @type {string[]} None by default: a GET can save a row that it has read, and overwrite a commit that it has missed. */
+let scopedMethods = [];
+
+const scopeSafeMethods = () => void (scopedMethods = SAFE_METHODS);
 
 function isInScope() {
   const context = storage.getStore();
@@ -94,7 +98,7 @@ async function scope(job) {
 
 /** @type {typeof import("./types.cjs").middleware} */
 function middleware(request, response, next) {
-  const inner = { isScope: SAFE_METHODS.includes(Object(request).method), isOpen: !Object(response).closed };
+  const inner = { isScope: scopedMethods.includes(Object(request).method), isOpen: !Object(response).closed };
   if (!inner.isScope && inner.isOpen) writers.add(inner);
   freshness.invalidate();
   response.once("close", () => {
@@ -104,4 +108,4 @@ function middleware(request, response, next) {
   storage.run(inner, next);
 }
 
-module.exports = { bind, currentBudget, isInScope, middleware, ownSockets, scope, watchUnscopedCode };
+module.exports = { bind, currentBudget, isInScope, middleware, ownSockets, scope, scopeSafeMethods, watchUnscopedCode };

@@ -7,7 +7,7 @@ export interface Options {
   timeoutMs?: number;
   file?: string;
   recordLiterals?: boolean;
-  shareTokens?: boolean;
+  shareTokens?: boolean | null;
   storeBytes?: number;
 }
 
@@ -22,7 +22,10 @@ export function install(pg: { Client: unknown; Pool: unknown }, options: Options
  */
 export function scope<T>(job: () => T | PromiseLike<T>): Promise<T>;
 
-/** Makes each GET, HEAD or OPTIONS request a scope, in Express, Connect or a `node:http` handler. */
+/**
+ * Limits each request's waits for gcache, in Express, Connect or a `node:http` handler. With `shareTokens`, a GET, HEAD
+ * or OPTIONS request is also a scope.
+ */
 export function middleware(
   request: unknown,
   response: { once(event: "close", listener: () => void): unknown },

@@ -101,8 +101,8 @@ class Client:
     def __init__(self, options: Options) -> None:
         self._pool = RespPool(options.url, options.timeout)
         self.options, self.usage = options, Usage(options, self._pool)
-        self.is_serving, self._may_share = options.mode == "serve", options.share_tokens
-        self.store = Store(options.store_bytes if options.share_tokens and options.mode != "record" else 0)
+        self.is_serving, self._may_share = options.mode == "serve", options.share_tokens is not False
+        self.store = Store(options.store_bytes if self._may_share and options.mode != "record" else 0)
         # By the digest of a text: its recipe, and when that was requested.
         self._recipes: dict[bytes, tuple[dict[str, Any], float]] = {}
         self._recipe_bytes, self._synced_at, self._sync_again_at = 0, -math.inf, 0.0

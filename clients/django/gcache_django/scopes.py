@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from asgiref.sync import iscoroutinefunction
+from django.conf import settings
 from django.utils.decorators import sync_and_async_middleware
 
 from . import freshness
@@ -63,10 +64,12 @@ def scope() -> Iterator[None]:
 
 @sync_and_async_middleware
 def middleware(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Makes each GET, HEAD or OPTIONS request a scope. Other requests run outside any scope."""
+    """Limits each request's waits for gcache. With `share_tokens`, a GET, HEAD or OPTIONS request is also a scope."""
+    # Not by default: a GET can save a row that it has read, and would then overwrite a commit that it has missed.
+    scoped_methods = SAFE_METHODS if getattr(settings, "GCACHE", {}).get("share_tokens") is True else ()
 
     def enter(request: Any) -> AbstractContextManager[None]:
-        return _enter(Scope(is_open=getattr(request, "method", None) in SAFE_METHODS))
+        return _enter(Scope(is_open=getattr(request, "method", None) in scoped_methods))
 
     def handle(request: Any) -> Any:
         with enter(request):

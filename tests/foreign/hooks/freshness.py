@@ -22,7 +22,7 @@ from .scenarios import (
 )
 
 
-@scenario(basic=True, store_bytes=0)
+@scenario(basic=True, store_bytes=0, share_tokens=True)
 def a_request_costs_at_most_one_database_statement(app):
     def request(kind):
         app.relay.afters.clear()
@@ -56,7 +56,7 @@ def unlisted_statements_add_no_statement(app):
     assert cost_of_hits(app, job, hits=1) == 3
 
 
-@scenario(basic=True)
+@scenario(basic=True, share_tokens=True)
 def a_read_reflects_commits_before_its_scope(app):
     for kind in ["scope", "GET", "job"] * 2:
         value = rename_elsewhere(app)
@@ -111,7 +111,7 @@ def shares_a_sync(app):
     until("two reads share a sync", has_one_sync)
 
 
-@scenario()
+@scenario(share_tokens=True)
 def code_that_may_write_reflects_every_earlier_commit(app):
     for kind in "POST", "PUT", "PATCH", "DELETE", "PROPPATCH", "job":
         with app.context(kind):
@@ -120,7 +120,7 @@ def code_that_may_write_reflects_every_earlier_commit(app):
         reflects_each_commit(app)
 
 
-@scenario()
+@scenario(share_tokens=True)
 def safe_methods_and_explicit_scopes_share_a_sync(app):
     for kind in "GET", "HEAD", "OPTIONS", "scope":
         with app.context(kind):
@@ -129,6 +129,58 @@ def safe_methods_and_explicit_scopes_share_a_sync(app):
         with app.scope():
             shares_a_sync(app)
         reflects_each_commit(app)
+
+
+@scenario()
+def by_default_every_request_reflects_every_earlier_commit(app):
+    """The scopes fill the store, and leave a sync that is still valid."""
+    for kind in "GET", "HEAD", "OPTIONS", "POST":
+        with app.scope():
+            shares_a_sync(app)
+            with app.context(kind):
+                reflects_each_commit(app)
+        with app.context(kind):
+            reflects_each_commit(app)
+            app.sql("BEGIN")
+            reflects_each_commit(app)
+            app.sql("COMMIT")
+
+
+@scenario()
+def by_default_a_get_saves_no_outdated_row(app):
+    for _ in range(20):
+        with app.context("GET"):
+            name(app, 2)
+            value = rename_elsewhere(app)
+            app.sql(RENAME, f"{name(app, 2)}, viewed")
+        assert app.site.database.execute(NAME, [2]).fetchone() == (f"{value}, viewed",)
+
+
+@scenario()
+def by_default_a_request_uses_neither_a_sync_nor_the_store(app):
+    for kind in app.call("request_kinds"):
+        app.relay.afters.clear()
+        before = len(app.relay.syncs), app.count("store_hits"), app.count("hits")
+        until("a read is a hit", lambda it=kind, hits=before[2]: app.call("request", it) or app.count("hits") > hits)
+        assert (len(app.relay.syncs), app.count("store_hits")) == before[:2] and set(app.relay.afters) == {"now"}, kind
+
+
+@scenario()
+def by_default_an_explicit_scope_shares_a_sync_only_until_it_ends(app):
+    with app.context("GET"):
+        with app.scope():
+            shares_a_sync(app)
+        reflects_each_commit(app)
+
+
+@scenario(only="node")
+def by_default_a_batch_reflects_every_commit_before_a_get_joined_it(app):
+    app.call("begin_other_request", "GET")
+    with app.scope():
+        name(app, 2)
+        value = rename_elsewhere(app)
+        app.call("resume_other_request")
+        reflects(app, value)
 
 
 @scenario(share_tokens=False)
@@ -162,7 +214,7 @@ def a_sync_expires_after_250_ms(app):
         reflects(app, value)
 
 
-@scenario(only="django")
+@scenario(only="django", share_tokens=True)
 def refresh_from_db_ends_the_sync(app):
     with app.context("GET"):
         for method in "refresh_from_db", "arefresh_from_db":
@@ -171,7 +223,7 @@ def refresh_from_db_ends_the_sync(app):
             assert app.call("refresh", method) == value
 
 
-@scenario()
+@scenario(share_tokens=True)
 def a_notification_ends_the_sync(app):
     for kind in app.call("other_connections"):
         app.call("listen", kind)
@@ -183,7 +235,7 @@ def a_notification_ends_the_sync(app):
             reflects(app, value)
 
 
-@scenario()
+@scenario(share_tokens=True)
 def a_commit_on_any_connection_or_copy_of_the_driver_ends_the_sync(app):
     for kind in app.call("other_connections"):
         with app.context("GET"):
@@ -197,7 +249,7 @@ def a_commit_on_any_connection_or_copy_of_the_driver_ends_the_sync(app):
             shares_a_sync(app)
 
 
-@scenario()
+@scenario(share_tokens=True)
 def a_batch_gets_the_guarantee_of_its_newest_request(app):
     """A batch runs in the scope of its oldest request."""
     for method in "GET", "POST":
@@ -208,7 +260,7 @@ def a_batch_gets_the_guarantee_of_its_newest_request(app):
             reflects(app, value)
 
 
-@scenario(only="node")
+@scenario(only="node", share_tokens=True)
 def a_batch_reflects_every_commit_before_a_post_joined_it(app):
     app.call("begin_other_request", "POST")
     with app.context("GET"):
@@ -218,7 +270,7 @@ def a_batch_reflects_every_commit_before_a_post_joined_it(app):
         reflects(app, value)
 
 
-@scenario(only="node")
+@scenario(only="node", share_tokens=True)
 def a_callback_that_runs_in_the_scope_of_a_get_reflects_what_its_socket_has_told_it(app):
     """As when a POST waits for a job through a shared client with callbacks, which a GET may have connected."""
     for opener in "GET", "POST":
@@ -235,7 +287,7 @@ def a_callback_that_runs_in_the_scope_of_a_get_reflects_what_its_socket_has_told
                     assert peer.recv(64).decode() == value
 
 
-@scenario(only="django")
+@scenario(only="django", share_tokens=True)
 def a_read_outside_the_scope_ends_the_sync(app):
     """In Node.js, the read's promise already does."""
     with app.context("GET"):

@@ -87,7 +87,7 @@ def verify_decodes_as_serve_would(app):
         assert app.count("mismatches") > before, fault
 
 
-@scenario(mode="verify", store_bytes=0)
+@scenario(mode="verify", store_bytes=0, share_tokens=True)
 def verify_counts_reads_that_a_shared_sync_would_make_stale(app):
     """The relay repeats its first reply for each position, as a slow stream would."""
     replies = {}

@@ -167,7 +167,7 @@ def a_missing_or_wrong_token_is_logged_once_with_its_remedy(first):
         f'[groups.vault.statements]\ncast = "{NAME % "$1::int8"}"\nplain = "{NAME % "$1"}"\n'
     )
     site.gcache.control("group", "apply", "vault.toml", "--unchecked")
-    url = f"redis://{{}}{first.relay.url.removeprefix('redis://')}"
+    url = f"redis://{{}}{HOST}:{site.resp_port}"
     with first.restart(group="vault", url=url.format(f":{token}@")) as app:
         served(app)
     for login in "", ":private-but-wrong-0123456789@":

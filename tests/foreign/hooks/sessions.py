@@ -17,7 +17,6 @@ from .scenarios import (
     scenario,
     served,
 )
-from .site import RELEASED
 
 
 @scenario()
@@ -282,5 +281,5 @@ def a_copy_of_the_database_is_not_served(app):
         served(app)
         app.connect(url=app.site.copy_url)
         bypassed(app)
-        cause = "because of: server_started_us\n" if app.stack in RELEASED else "connected to another server"
-        assert cause in app.exit()
+        is_terse = app.stack in ("e528cefc", "c14010a0")
+        assert ("because of: server_started_us\n" if is_terse else "connected to another server") in app.exit()

@@ -12,9 +12,15 @@ from resp.servers import TOKEN, issue_certificate, start_redis, start_secure_fro
 from testkit import HOST, ROOT, Gcache, Postgres, Supervisor, free_ports
 
 HERE = Path(__file__).parent
-RELEASE = "e528cefc"
+RELEASE = "d935b66a"
 # The commit and the directory of each stack's hooks.
-RELEASED = {"released": (RELEASE, "clients"), "c14010a0": ("c14010a0", "examples")}
+RELEASED = {
+    "released": (RELEASE, "clients"),
+    "e528cefc": ("e528cefc", "clients"),
+    "c14010a0": ("c14010a0", "examples"),
+}
+# The options that a release's hooks do not have.
+MISSING_OPTIONS = {"e528cefc": ["store_bytes"], "c14010a0": ["store_bytes", "share_tokens"]}
 # What install-drivers has made, by stack.
 DRIVERS = {"oldest": "oldest", "newest": "newest", "pure-python": "newest"} | dict.fromkeys(RELEASED, "newest")
 # Long enough that a busy machine causes no failure or fallback.

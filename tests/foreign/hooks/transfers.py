@@ -63,7 +63,7 @@ def check(site, language, stack, count, seed):
         threads = cleanup.enter_context(ThreadPoolExecutor(3))
         threads.submit(run_jobs, site.database, queue)
         cleanup.callback(queue.rpush, "jobs", "null")
-        options = {"url": f"redis://{HOST}:{site.resp_port}", "timeout": 0.5}
+        options = {"url": f"redis://{HOST}:{site.resp_port}", "timeout": 0.5, "share_tokens": True}
         apps = [cleanup.enter_context(Application(site, language, stack, **options)) for _ in range(2)]
 
         def run(app, own):
