@@ -1,7 +1,7 @@
 // Sends commands to gcache, behind a circuit breaker.
 const freshness = require("./freshness.cjs");
 const { counts, warnOnce } = require("./report.cjs");
-const { ReplyError, RespPool } = require("./resp.cjs");
+const { ProofError, ReplyError, RespPool } = require("./resp.cjs");
 const { Expected } = require("./settings.cjs");
 const { MAX_AGE_MS, Store, digest } = require("./store.cjs");
 const { Usage } = require("./usage.cjs");
@@ -17,6 +17,8 @@ const FUTILE_SYNC_MS = 50;
 const MAX_RECIPE_CHARS = 512 << 10;
 const MIN_RECIPE_CHARS = 128;
 const MAX_KNOWN_COLUMNS = 2048;
+// For one outage.
+const MAX_WARNINGS = 4;
 // Errors of one statement, which say nothing about gcache's health.
 const STATEMENT_ERROR = / (bad-(key|value|statement|after)|[a-z-]*too-large)$/;
 const LOAD_ERROR = / (overloaded|origin-[a-z]*)$/;
@@ -86,6 +88,8 @@ class Gcache {
   #omitWaitUntil = 0;
   /** @type {string[] | null} While the breaker is open: a command that loads nothing, and whose success closes it. */
   #failure = null;
+  /** @type {Set<string>} The causes that were logged since it opened. */
+  #warnings = new Set();
 
   /** @param {Required<import("./types.cjs").Options>} options */
   constructor(options) {
@@ -321,20 +325,32 @@ class Gcache {
   #openBreaker(probe, reason) {
     if (this.#failure) return;
     [this.#failure, this.#retryAt] = [probe, performance.now() + RETRY_MS];
+    this.#warnings.clear();
+    this.#warn(reason);
+  }
+
+  /** @param {string} reason */
+  #warn(reason) {
     const refusal = TOKEN_ERROR.exec(reason);
     if (refusal) {
       const remedy = "put a valid one in the option url, as in redis://:TOKEN@HOST:9379";
       reason = `it ${refusal[1] ? "requires a" : "rejects the"} token for group ${this.options.group}; ${remedy}`;
     }
+    if (this.#warnings.has(reason) || this.#warnings.size >= MAX_WARNINGS) return;
+    this.#warnings.add(reason);
     console.warn(`gcache is unavailable, so reads use the database: ${reason}`);
   }
 
   /** @param {string[]} probe */
   async #recover(probe) {
     this.#retryAt = Infinity;
-    if (await this.#isWorking(probe)) {
+    try {
+      await this.#probe(probe);
       this.#failure = null;
       console.warn("gcache is available again");
+    } catch (error) {
+      // Another process may have taken the port during the outage.
+      if (error instanceof ProofError) this.#warn(error.message);
     }
     this.#retryAt = performance.now() + RETRY_MS;
   }

@@ -1,5 +1,6 @@
 // A minimal RESP2 client. npm does not install the dependencies of a package that it links from a path.
 const { net, tls } = require("./builtins.cjs");
+const { Challenge, isComplete } = require("./proof.cjs");
 const { ownSockets } = require("./scopes.cjs");
 
 /** @import { Socket } from "node:net" */
@@ -10,6 +11,9 @@ const TIMEOUT_TICKS = 10;
 const RESULT = /^\*3\r\n\$\d+\r\n([^\r]*)\r\n\$\d+\r\n([^\r]*)\r\n:(-?\d+)\r\n$/;
 
 class ReplyError extends Error {}
+
+/** The server has not proved that it knows the token, and has been sent nothing but the challenge. */
+class ProofError extends ReplyError {}
 
 /** Each connection carries one command at a time, so that a miss delays no other read. */
 class RespPool {
@@ -66,8 +70,12 @@ class RespPool {
 
   /** @param {Socket} socket */
   async #logIn(socket) {
-    const { username, password } = this.url;
-    if (password) await exchange(socket, ["AUTH", username || "default", password].map(decodeURIComponent));
+    const { username, password, searchParams } = this.url;
+    if (!password) return;
+    const token = decodeURIComponent(password);
+    if (!(await isVerified(socket)))
+      await prove(socket, new Challenge(token, searchParams.get("forwarded") === "true"));
+    await exchange(socket, ["AUTH", decodeURIComponent(username || "default"), token]);
   }
 
   #connect() {
@@ -87,6 +95,43 @@ function encode(command) {
   return encoded;
 }
 
+/** @type {(socket: Socket) => Error} */
+const closed = (socket) => socket.errored ?? new Error("connection closed");
+
+/**
+ * Whether a new connection's server has a trusted certificate. NODE_TLS_REJECT_UNAUTHORIZED can admit any other.
+ * @param {Socket} socket
+ * @returns {Promise<boolean>}
+ */
+function isVerified(socket) {
+  return new Promise((resolve, reject) => {
+    if (!(socket instanceof tls.TLSSocket)) return resolve(false);
+    socket.once("secureConnect", () => resolve(socket.authorized)).once("close", () => reject(closed(socket)));
+  });
+}
+
+/**
+ * The first exchange, whose reply is limited in size because any process may have sent it.
+ * @param {Socket} socket
+ * @param {Challenge} challenge
+ * @returns {Promise<void>}
+ */
+function prove(socket, challenge) {
+  return new Promise((resolve, reject) => {
+    let reply = "";
+    const onClose = () => reject(closed(socket));
+    const onData = (/** @type {Buffer} */ chunk) => {
+      if (!isComplete((reply += chunk.toString("latin1")))) return;
+      socket.off("data", onData).off("close", onClose);
+      const failure = challenge.failure(reply, socket);
+      if (failure) reject(new ProofError(failure));
+      else resolve();
+    };
+    socket.on("data", onData).on("close", onClose);
+    socket.write(encode(challenge.command));
+  });
+}
+
 /**
  * @param {Socket} socket
  * @param {string[]} command
@@ -96,7 +141,7 @@ function exchange(socket, command) {
   return new Promise((resolve, reject) => {
     /** @type {Buffer | undefined} */
     let received;
-    const onClose = () => reject(socket.errored ?? new Error("connection closed"));
+    const onClose = () => reject(closed(socket));
     const onData = (/** @type {Buffer} */ chunk) => {
       try {
         const result = !received && RESULT.exec(chunk.toString());
@@ -143,4 +188,4 @@ function parse(buffer, start) {
   return { value, end };
 }
 
-module.exports = { ReplyError, RespPool };
+module.exports = { ProofError, ReplyError, RespPool };

@@ -16,7 +16,7 @@ from .memo import digest
 from .options import Options
 from .polling import Steps, Task
 from .report import count, log, warn_once
-from .resp import Command, ReplyError, RespPool
+from .resp import Command, ProofError, ReplyError, RespPool
 from .settings import Expected
 from .sql import MAX_CHARS
 from .store import MAX_AGE_SECONDS, Entry, Store
@@ -33,6 +33,8 @@ OLD_FRONTEND_SECONDS = 10
 MAX_RECIPE_BYTES = 512 << 10
 MIN_RECIPE_BYTES = 128
 MAX_KNOWN_COLUMNS = 2048
+# For one outage.
+MAX_WARNINGS = 4
 FAILURES = (OSError, ReplyError, ValueError, LookupError, TypeError, AttributeError)
 # Errors of one statement, which say nothing about gcache's health.
 STATEMENT_ERROR = re.compile(r" (bad-(key|value|statement|after)|[a-z-]*too-large)$")
@@ -114,6 +116,8 @@ class Client:
         self._failure: Command | None = None
         # Its attempt in progress, by process ID. A thread removes it in order to poll it.
         self._recovery: dict[int, Task[None]] = {}
+        # The causes that were logged since it opened.
+        self._warnings: set[str] = set()
 
     def session(self) -> Expected | None:
         """The last reply to GCACHE.SESSION, or None while gcache is unavailable. It never waits."""
@@ -303,13 +307,22 @@ class Client:
     def _open_breaker(self, probe: Command, reason: str) -> None:
         if not self._failure:
             self._retry_at, self._failure = time.monotonic() + RETRY_SECONDS, probe
-            if problem := TOKEN_ERRORS.get(reason.partition(" ")[0]):
-                remedy = 'put a valid one in GCACHE["url"], as in redis://:TOKEN@HOST:9379'
-                reason = f"it {problem} for group {self.options.group}; {remedy}"
+            self._warnings = set()
+            self._warn(reason)
+
+    def _warn(self, reason: str) -> None:
+        if problem := TOKEN_ERRORS.get(reason.partition(" ")[0]):
+            remedy = 'put a valid one in GCACHE["url"], as in redis://:TOKEN@HOST:9379'
+            reason = f"it {problem} for group {self.options.group}; {remedy}"
+        if reason not in self._warnings and len(self._warnings) < MAX_WARNINGS:
+            self._warnings.add(reason)
             log.warning("gcache is unavailable, so reads use the database: %s", reason)
 
     def _recover(self, probe: Command) -> Steps[None]:
-        yield from self._probe(probe)
+        try:
+            yield from self._probe(probe)
+        except ProofError as error:  # Another process may have taken the port during the outage.
+            return self._warn(str(error))
         if self._failure is probe:  # A late probe says nothing about a newer failure.
             self._failure = None
             log.warning("gcache is available again")

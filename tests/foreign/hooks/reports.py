@@ -1,12 +1,12 @@
 """What the hooks report to `gcache group report`, and the token that a group can require."""
 
-import hashlib
 import json
 import time
 from collections import Counter
 
-from testkit import until
+from testkit import HOST, until
 
+from .proofs import TOKEN, create_vault
 from .scenarios import COUNTED, NAME, RENAME, bypassed, is_hit, queries_only, rename_elsewhere, scenario, served
 
 
@@ -161,14 +161,9 @@ def a_stalled_event_loop_is_no_database_time(app):
 
 @scenario(warm=False)
 def a_missing_or_wrong_token_is_logged_once_with_its_remedy(first):
-    site, token = first.site, "private-0123456789abcdef"
-    (site.directory / "vault.toml").write_text(
-        f'[groups.vault]\nttl = "1h"\nfollow = true\ntoken_sha256 = "{hashlib.sha256(token.encode()).hexdigest()}"\n'
-        f'[groups.vault.statements]\ncast = "{NAME % "$1::int8"}"\nplain = "{NAME % "$1"}"\n'
-    )
-    site.gcache.control("group", "apply", "vault.toml", "--unchecked")
+    create_vault(site := first.site)
     url = f"redis://{{}}{HOST}:{site.resp_port}"
-    with first.restart(group="vault", url=url.format(f":{token}@")) as app:
+    with first.restart(group="vault", url=url.format(f":{TOKEN}@")) as app:
         served(app)
     for login in "", ":private-but-wrong-0123456789@":
         with first.restart(group="vault", url=url.format(login)) as app:
