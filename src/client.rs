@@ -1,11 +1,12 @@
 //! A minimal HTTP client with one connection and one deadline per request. Used by the CLI and by `identity`.
 
 mod exchange;
+mod proof;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -13,8 +14,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 
 pub(crate) use self::exchange::{HttpResponse, RequestLimits};
+pub(crate) use self::proof::prove;
 use crate::net::root_cause;
-use crate::security::{ClientCredentials, Stream};
+use crate::security::{ClientCredentials, ProofError, Stream};
 use crate::task::boxed;
 
 // Released names.
@@ -86,7 +88,8 @@ pub async fn ask_within(
     ask_as(&ClientCredentials::default(), method, url, limits).await
 }
 
-/// Like [`ask_within`], with the token and TLS configuration of `credentials`.
+/// Like [`ask_within`], with the token and TLS configuration of `credentials`. Without TLS, the token is sent only if
+/// the server proves that it knows it.
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.
@@ -194,7 +197,6 @@ async fn send(
         .body(Full::new(content.body))
         .map_err(|error| bad_url(error.to_string()))?;
     request.headers_mut().extend(content.headers);
-    credentials.sign(request.headers_mut());
     let host = authority.host().trim_matches(['[', ']']);
     let port = authority
         .port_u16()
@@ -202,7 +204,13 @@ async fn send(
     let exchange = async {
         let stream = TcpStream::connect((host, port)).await?;
         let stream = credentials.connect(stream, host, is_tls).await?;
-        boxed(exchange(stream, request, limits.body_bytes)).await
+        boxed(signed_exchange(
+            credentials,
+            stream,
+            request,
+            limits.body_bytes,
+        ))
+        .await
     };
     let response = match tokio::time::timeout(limits.deadline, exchange).await {
         Ok(response) => response.map_err(|error| root_cause(&*error)),
@@ -221,8 +229,36 @@ async fn send(
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// A server that does not know the token gets the request without it, because it may need none.
+async fn signed_exchange(
+    credentials: &ClientCredentials,
+    mut stream: Stream,
+    mut request: Request<Full<Bytes>>,
+    max_bytes: usize,
+) -> Result<(HttpResponse, HeaderMap), BoxError> {
+    if let Some(proof) = credentials.proof_request(&stream)? {
+        let (host, uri) = (
+            request.headers()[header::HOST].clone(),
+            request.uri().clone(),
+        );
+        match prove(&proof, &mut stream, host.as_bytes(), uri.path()).await {
+            Err(error @ ProofError::UnknownToken) => {
+                let (mut response, headers) = exchange(&mut stream, request, max_bytes).await?;
+                if response.status == StatusCode::UNAUTHORIZED {
+                    response.body = error.to_string().into();
+                }
+                return Ok((response, headers));
+            }
+            result => result?,
+        }
+    }
+    credentials.sign(request.headers_mut());
+    exchange(&mut stream, request, max_bytes).await
+}
+
+/// Leaves the stream open.
 async fn exchange(
-    stream: Stream,
+    stream: &mut Stream,
     request: Request<Full<Bytes>>,
     max_bytes: usize,
 ) -> Result<(HttpResponse, HeaderMap), BoxError> {

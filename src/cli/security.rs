@@ -118,7 +118,7 @@ pub(super) fn for_client(args: &args::ClientArgs) -> Result<ClientCredentials, F
             list.for_client().or(first_line).map(str::to_owned)
         }),
     };
-    Ok(ClientCredentials::new(args.ca.clone(), token.as_deref())?)
+    Ok(ClientCredentials::new(args.ca.clone(), token.as_deref())?.forwarded(args.forwarded))
 }
 
 /// Returns the first token in a token file, and prints any warnings to stderr.

@@ -94,7 +94,7 @@ const MAX_ADDRESSES: usize = 64;
 /// How long the first connection may take.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of the initial RESP `PING`. The run proceeds even if it times out.
+/// The timeout of the initial proof and RESP `PING`. The run proceeds even if they time out.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The inputs of a run.
@@ -348,6 +348,9 @@ async fn routes(
             timeout: plan.timeout,
             hash_bodies,
         }));
+        if let Ok(Some(error)) = timeout(PING_TIMEOUT, routes[first].proof_error()).await {
+            bail!("{}: {error}", target.url);
+        }
         if target.is_resp() {
             let is_other = timeout(PING_TIMEOUT, resp::is_other_protocol(&routes[first])).await;
             ensure!(

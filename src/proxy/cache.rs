@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::lookup::{Lookup, Mode, Reply, command};
 use crate::net::open_within;
-use crate::security::{ClientCredentials, Stream};
+use crate::security::{ClientCredentials, ProofError, Stream};
 use crate::task::boxed;
 
 /// The limit of one worker's connections. Further reads go to the database.
@@ -99,6 +99,14 @@ impl Cache {
         let mut stream = credentials
             .connect(socket, &options.host, options.is_tls)
             .await?;
+        if let Some(proof) = credentials.proof_request(&stream)? {
+            let result = proof.exchange_resp(&mut stream).await;
+            result.map_err(|error| match error {
+                // As the reply to `AUTH` with TLS.
+                ProofError::UnknownToken => io::Error::other(format!("WRONGPASS {error}")),
+                error => io::Error::other(error),
+            })?;
+        }
         if let Some(token) = credentials.token() {
             let login = command(&["AUTH", &String::from_utf8_lossy(token)]);
             if let Some(error) = exchange(&mut stream, &login).await?.error {

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use super::roots::{ServerVerifier, TrustedCa};
 use super::source::{file, pem_error, strip_boms, variable};
-use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
+use super::{HANDSHAKE_TIMEOUT, ProofRequest, SecurityError, Stream};
 
 /// A frontend client's credentials. The default trusts the system's CAs and has no token.
 #[derive(Clone, Default)]
@@ -24,6 +24,7 @@ pub struct ClientCredentials {
     ca: Option<PathBuf>,
     config: Arc<OnceLock<Arc<ClientConfig>>>,
     authorization: Option<HeaderValue>,
+    is_forwarded: bool,
 }
 
 impl fmt::Debug for ClientCredentials {
@@ -65,6 +66,22 @@ impl ClientCredentials {
             authorization,
             ..Self::default()
         })
+    }
+
+    /// With `is_forwarded`, a server on this host may prove a connection with other addresses.
+    pub(crate) fn forwarded(self, is_forwarded: bool) -> Self {
+        Self {
+            is_forwarded,
+            ..self
+        }
+    }
+
+    /// The challenge that the server must answer before `stream` carries the token. `None` with TLS, or without a token.
+    pub(crate) fn proof_request(&self, stream: &Stream) -> io::Result<Option<ProofRequest>> {
+        match self.token() {
+            Some(token) => ProofRequest::new(token, stream, self.is_forwarded),
+            None => Ok(None),
+        }
     }
 
     /// Adds the token to a request's headers.

@@ -25,6 +25,9 @@ pub(super) struct ClientArgs {
     /// File containing the bearer token; overrides GCACHE_TOKEN
     #[arg(long, value_name = "FILE", help_heading = FRONTEND)]
     pub(super) token_file: Option<PathBuf>,
+    /// Accept a local address that forwards to gcache without TLS, such as a published port or a tunnel
+    #[arg(long, help_heading = FRONTEND)]
+    pub(super) forwarded: bool,
 }
 
 pub(in crate::cli) fn duration(text: &str) -> Result<Duration, String> {

@@ -54,6 +54,9 @@ pub(in crate::cli) struct Proxy {
     /// CA certificates (PEM) for a rediss:// cache: a file or env:NAME [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
+    /// Accept a local address that forwards to gcache without TLS, such as a published port or a tunnel
+    #[arg(long)]
+    forwarded: bool,
     /// Answer from the database, and compare each result with gcache's
     #[arg(long)]
     verify: bool,
@@ -108,6 +111,7 @@ impl Proxy {
         ClientArgs {
             ca: self.ca.clone(),
             token_file: self.token_file.clone(),
+            forwarded: self.forwarded,
         }
     }
 

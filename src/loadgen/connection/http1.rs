@@ -83,7 +83,6 @@ impl Transport {
         request
             .headers_mut()
             .insert(header::HOST, self.host.clone());
-        exchange.route.credentials.sign(request.headers_mut());
         request
     }
 
@@ -103,6 +102,12 @@ impl Transport {
                     self.link.insert(Link::open(exchange.route).await?)
                 }
             };
+            if link.withholds_token {
+                // An unsent request was signed for the previous connection.
+                request.headers_mut().remove(header::AUTHORIZATION);
+            } else {
+                exchange.route.credentials.sign(request.headers_mut());
+            }
             let sent = *exchange.sent.insert(Instant::now());
             match link.round_trip(request, exchange.route.hash_bodies).await {
                 Ok(reply) => {
@@ -129,6 +134,7 @@ struct Link {
     sender: SendRequest<Empty<Bytes>>,
     /// `None` once the connection has closed.
     connection: Option<http1::Connection<TokioIo<Stream>, Empty<Bytes>>>,
+    withholds_token: bool,
 }
 
 enum SendError {
@@ -139,15 +145,16 @@ enum SendError {
 
 impl Link {
     async fn open(route: &Route) -> Result<Self, Cause> {
-        let stream = route.connect().await?;
+        let opened = route.connect().await?;
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(MAX_HEAD_BYTES)
-            .handshake(TokioIo::new(stream))
+            .handshake(TokioIo::new(opened.stream))
             .await
             .map_err(|_| Cause::Connect)?;
         Ok(Self {
             sender,
             connection: Some(connection),
+            withholds_token: opened.withholds_token,
         })
     }
 

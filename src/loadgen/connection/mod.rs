@@ -15,7 +15,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::digests::Digest;
 use super::keys::Keys;
 use super::workload::Request;
-use crate::security::{ClientCredentials, Stream};
+use crate::client::prove;
+use crate::security::{ClientCredentials, ProofError, Stream};
+use crate::task::boxed;
 
 /// The reason that a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -97,18 +99,51 @@ pub(super) struct Route {
     pub(super) hash_bodies: bool,
 }
 
+/// A connection before its first request.
+struct Opened {
+    stream: Stream,
+    /// The server does not know the token, and must not get it. It may serve reads without one.
+    withholds_token: bool,
+}
+
 impl Route {
-    async fn connect(&self) -> Result<Stream, Cause> {
-        let stream = TcpStream::connect(self.address)
-            .await
-            .and_then(|stream| stream.set_nodelay(true).map(|()| stream))
-            .map_err(|_| Cause::Connect)?;
-        let (name, is_tls) = (self.tls_name.as_deref(), self.tls_name.is_some());
+    async fn connect(&self) -> Result<Opened, Cause> {
+        // Boxed, because the state of a handshake would be part of every request's future.
+        boxed(self.open()).await.map_err(|_| Cause::Connect)
+    }
+
+    /// Why the server's answer to a challenge would fail every connection, if it would.
+    pub(super) async fn proof_error(&self) -> Option<ProofError> {
+        self.credentials
+            .token()
+            .filter(|_| self.tls_name.is_none())?;
+        let error = boxed(self.open()).await.err();
+        error.filter(|it| !matches!(it, ProofError::Exchange(_)))
+    }
+
+    async fn open(&self) -> Result<Opened, ProofError> {
+        let socket = TcpStream::connect(self.address).await?;
+        socket.set_nodelay(true)?;
+        let name = self.tls_name.as_deref();
         let handshake = self
             .credentials
-            .connect(stream, name.unwrap_or_default(), is_tls);
-        // Boxed, because the state of a TLS handshake would be part of every request's future.
-        Box::pin(handshake).await.map_err(|_| Cause::Connect)
+            .connect(socket, name.unwrap_or_default(), name.is_some());
+        let mut stream = handshake.await?;
+        let request = self.credentials.proof_request(&stream)?;
+        let result = match (request, &self.protocol) {
+            (None, _) => Ok(()),
+            (Some(proof), Protocol::Resp { .. }) => proof.exchange_resp(&mut stream).await,
+            (Some(proof), Protocol::Http { host, path_start }) => {
+                prove(&proof, &mut stream, host.as_bytes(), path_start).await
+            }
+        };
+        match result {
+            Ok(()) | Err(ProofError::UnknownToken) => Ok(Opened {
+                stream,
+                withholds_token: result.is_err(),
+            }),
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -2,8 +2,10 @@
 
 import signal
 import time
+from types import SimpleNamespace
 
-from testkit import Proxy, fetch, until
+from impostor import REPLIES, Impostor, has_only_challenges
+from testkit import HOST, Proxy, Relay, fetch, until
 
 from .site import COUNTER, EAGER, NAME, SLOW, is_hit, scenario
 from .wire import Wire, error_code, query
@@ -77,3 +79,28 @@ def a_wrong_token_is_logged_until_it_is_reloaded(site):
         proxy.process.send_signal(signal.SIGHUP)
         until("a read is a hit", lambda: is_hit(proxy, wire, COUNTER))
     site.stop(proxy.name)
+
+
+@scenario
+def only_a_server_with_a_proof_gets_the_token(site):
+    def start(listener, *flags):
+        cache = SimpleNamespace(executable=site.executable, resp_port=listener.server_address[1])
+        name = f"proxy-{next(site.numbers)}"
+        return Proxy(site, cache, site.upstream, "--token-file=app.token", *EAGER, *flags, name=name)
+
+    def assert_refused(listener, cause):
+        proxy = start(listener)
+        site.wait_for_log(proxy.name, f"gcache is unavailable.*{cause}")
+        with Wire(proxy.port) as wire:
+            write_and_read(wire, 3)
+        site.stop(proxy.name)
+        assert has_only_challenges(listener), listener.connections
+
+    for kind, reply in REPLIES.items():
+        with Impostor(reply) as impostor:
+            assert_refused(impostor, "WRONGPASS" if kind == "unknown token" else "has not proved")
+    with Relay((HOST, site.gcache.resp_port), "redis") as relay:
+        assert_refused(relay, "--forwarded")
+        proxy = start(relay, "--forwarded").wait_ready()
+        site.warm(NAME, proxy=proxy)
+        site.stop(proxy.name)

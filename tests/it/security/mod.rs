@@ -2,6 +2,7 @@
 
 mod authorities;
 mod between;
+mod client_proof;
 mod clients;
 mod local_users;
 mod proof;

@@ -1,5 +1,7 @@
 //! Finds the nodes and frontends that an experiment runs against.
 
+use std::net::UdpSocket;
+
 use http::Uri;
 
 use crate::cli::cluster_client::{Cluster, START_HINT};
@@ -24,7 +26,10 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failur
         None => Manifest::find().await,
     };
     if args.urls.is_empty() {
-        let dev_url = dev.as_ref().map(|dev| format!("http://{}", dev.http));
+        // Any local user can publish a manifest, and a server on another host may relay the token's proof.
+        let address = dev.as_ref().map(|dev| dev.http);
+        let address = address.filter(|it| UdpSocket::bind((it.ip(), 0)).is_ok());
+        let dev_url = address.map(|it| format!("http://{it}"));
         args.urls
             .push(dev_url.unwrap_or_else(|| DEFAULT_URL.into()));
     }

@@ -34,7 +34,7 @@ pub(super) struct Transport {
 struct Socket {
     reader: Reader,
     writer: WriteHalf<Stream>,
-    /// The error that `AUTH` returned.
+    /// The error for the token.
     auth_error: Option<Box<str>>,
 }
 
@@ -111,7 +111,8 @@ impl Socket {
     /// Connects and authenticates. A rejected token is not an error: as with HTTP, the frontend may serve reads without
     /// a token.
     async fn open(route: &Route) -> Result<Self, Cause> {
-        let (stream, writer) = split(route.connect().await?);
+        let opened = route.connect().await?;
+        let (stream, writer) = split(opened.stream);
         let mut socket = Self {
             reader: Reader {
                 stream,
@@ -120,7 +121,9 @@ impl Socket {
             writer,
             auth_error: None,
         };
-        if let Some(token) = route.credentials.token() {
+        if opened.withholds_token {
+            socket.auth_error = Some("WRONGPASS bad-token".into());
+        } else if let Some(token) = route.credentials.token() {
             socket.auth_error = socket.call(&[b"AUTH", token]).await?.error;
         }
         Ok(socket)
