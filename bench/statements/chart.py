@@ -1,22 +1,25 @@
-"""Draws the README's chart from the applications' sections of a report. To redraw it, run this file."""
+"""Draws the README's chart from the applications' sections of the stored reports. To redraw it, run this file."""
 
 import re
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-RESULTS = ROOT / "bench/results/statements.md"
+RESULTS = ROOT / "bench/results"
 CHART = ROOT / "docs/images/database-load.svg"
 
-# The columns of the report's tables, each with its label and style in the chart.
+# The columns of the reports' tables, each with its label and style in the chart.
 SIDES = {
-    "No cache": ("No cache", "other"),
-    "django-cachalot": ("django-cachalot", "other"),
-    "Prepared": ("Prepared statements", "other"),
-    "`serve`, learning": ("gcache", "cached"),
+    ("statements.md", "No cache"): ("No cache", "other"),
+    ("statements.md", "django-cachalot"): ("django-cachalot", "other"),
+    ("statements.md", "Prepared"): ("Prepared statements", "other"),
+    ("statements-default.md", "`serve`, learning"): ("gcache, by default", "cached"),
+    ("statements.md", "`serve`, learning"): ("gcache, with scopes", "cached"),
 }
+# The median and any range, by report and column.
+Shares = dict[tuple[str, str], list[float]]
 
 WIDTH, MARGIN, TOP, ROW_HEIGHT = 720, 16, 44, 20
-LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT = 156, 316, 250, 16
+LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT = 156, 316, 230, 16
 
 # The chart has its own background, so it is legible whatever the theme of the page around it.
 STYLE = """\
@@ -43,9 +46,18 @@ def shares(section: str) -> dict[str, list[float]]:
     return {side: [1 - int(it) / 100 for it in re.findall(r"-?\d+", cell)] or [1] for side, cell in pairs}
 
 
-def draw_application(section: str, y: int) -> list[str]:
+def read_applications() -> dict[str, Shares]:
+    applications: dict[str, Shares] = {}
+    for report in sorted(RESULTS.glob("statements*.md")):
+        for section in report.read_text().split("\n## ")[1:]:
+            if "| Per request |" in section:
+                measured = applications.setdefault(section.split()[0], {})
+                measured |= {(report.name, side): it for side, it in shares(section).items()}
+    return applications
+
+
+def draw_application(measured: Shares, y: int) -> list[str]:
     """One line of SVG for each side. Bars start at zero."""
-    measured = shares(section)
     rows: list[str] = []
     for side in filter(measured.__contains__, SIDES):
         (label, style), (share, *ends), top = SIDES[side], measured[side], y + len(rows) * ROW_HEIGHT
@@ -55,19 +67,19 @@ def draw_application(section: str, y: int) -> list[str]:
     return rows
 
 
-def draw(report: str) -> str:
+def draw(applications: dict[str, Shares]) -> str:
     title = "PostgreSQL's CPU per request of unmodified applications, relative to no cache"
     parts, y = [text(MARGIN, 26, title, "head")], TOP
-    for section in report.split("\n## ")[1:]:
-        if "| Per request |" in section:
-            rows = draw_application(section, y)
-            parts += [text(MARGIN, y + 13, section.split()[0], "head"), *rows]
-            y += len(rows) * ROW_HEIGHT + MARGIN
+    for name, measured in applications.items():
+        rows = draw_application(measured, y)
+        parts += [text(MARGIN, y + 13, name, "head"), *rows]
+        y += len(rows) * ROW_HEIGHT + MARGIN
     notes = [
         "gcache is a driver hook and gcache serve, with a learning group and a TTL of 8 h.",
+        "With scopes, which are optional, a GET or GraphQL query can miss a concurrent commit for 250 ms.",
         "One client sends the requests, of which 5% write, beside a background writer.",
         "All processes share one machine, without TLS or fsync. Shorter is better.",
-        "An application's bars come from the same three runs, and show the median and the range.",
+        "Each bar has the median and the range of three runs, relative to no cache in the same runs.",
     ]
     parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
     height = y + 4 + MARGIN * len(notes)
@@ -85,4 +97,4 @@ def draw(report: str) -> str:
 
 
 if __name__ == "__main__":
-    CHART.write_text(draw(RESULTS.read_text()))
+    CHART.write_text(draw(read_applications()))

@@ -54,7 +54,6 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         "Saved": saved,
         "Saved, as a share of the ceiling": saved / limit if saved is not None and limit else None,
         "Saved against prepared statements": saving("prepared") if side.is_prepared else None,
-        "Saving in `group report`": result.reported_saving,
     }
     figures = {
         "Proxy CPU, ms": 1000 * result.cpu_seconds["proxy"] / count,
@@ -134,6 +133,8 @@ def describe(dataset: Path, options: Options, runs: list[dict[str, Result]]) -> 
 {clients} sent {options.requests:,} measured requests, after {first.warmup:,} to warm up.
 The seed is {options.seed}. {describe_warmup(first)}
 """
+    if any(SIDES[name].has_gcache and not SIDES[name].is_unhooked for name in results):
+        conditions += f"The hook has {'`share_tokens`' if options.share_tokens else 'its default options'}.\n"
     if len(runs) > 1:
         conditions += f"The table has the median and the range of {len(runs)} runs, and the sum of their checks.\n"
     parts = [conditions, describe_ceiling(results["ceiling"]) if "ceiling" in results else "", table(runs)]

@@ -2,7 +2,6 @@
 
 import json
 import shutil
-from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
@@ -28,27 +27,8 @@ def write_executed(database: Postgres, output: Path) -> None:
     (output / "executed.tsv").write_text(database.sql(EXECUTED) + "\n")
 
 
-def tallies(report: dict[str, Any]) -> dict[tuple[str, str], tuple[int, float]]:
-    """The count and seconds by SQL and outcome."""
-    found = {}
-    for it in report["statements"]:
-        found[it["sql"], "hit"] = it["hits"], it["saved_seconds"]
-        found |= {(it["sql"], cause["outcome"]): (cause["count"], cause["seconds"]) for cause in it["causes"]}
-    return found
-
-
-def write_report(before: dict[str, Any], after: dict[str, Any], own_seconds: float, output: Path) -> float | None:
-    """Writes the later output of `group report`, and returns the saving in between."""
-    (output / "report.json").write_text(json.dumps(after, indent=1))
-    earlier, added = tallies(before), defaultdict[str, float](float)
-    for (sql, outcome), (count, seconds) in tallies(after).items():
-        earlier_count, earlier_seconds = earlier.get((sql, outcome), (0, 0))
-        # Each report values these again, those of the warm-up included.
-        if count and outcome in ("hit", "miss", "invalidated"):
-            earlier_seconds = seconds * earlier_count / count
-        added[outcome] += seconds - earlier_seconds
-    tokens, uncached = added.pop("token", 0), sum(added.values())
-    return (added["hit"] - tokens - own_seconds) / uncached if uncached > 0 else None
+def write_report(report: dict[str, Any], output: Path) -> None:
+    (output / "report.json").write_text(json.dumps(report, indent=1))
 
 
 def write_repeatable(proxy: Proxy, database_seconds: float, output: Path) -> dict[str, float]:

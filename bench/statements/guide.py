@@ -18,8 +18,9 @@ def record_options(file: Path, with_literals: bool) -> dict[str, object]:
     return {"mode": "record", "file": str(file), "record_literals": with_literals}
 
 
-def hook_options(gcache: Gcache, mode: str) -> dict[str, object]:
-    return {"mode": mode, "group": GROUP, "roles": ["app"], "url": f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}"}
+def hook_options(gcache: Gcache, mode: str, share_tokens: bool) -> dict[str, object]:
+    url, sharing = f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}", {"share_tokens": True} if share_tokens else {}
+    return {"mode": mode, "group": GROUP, "roles": ["app"], "url": url, **sharing}
 
 
 def released_hooks(supervisor: Supervisor) -> Path:
@@ -48,24 +49,19 @@ def report(gcache: Gcache) -> dict[str, Any]:
     return dict(gcache.control("group", "report", GROUP, "--minutes=60"))
 
 
-def own_query_seconds(gcache: Gcache) -> float:
-    """Zero for a release that does not report them."""
-    return float(report(gcache).get("own_seconds", 0))
-
-
-def list_statements(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path) -> None:
+def list_statements(supervisor: Supervisor, executable: Path, database: Postgres, recording: Path, *more: str) -> None:
     origin, statements = f"--origin={database.url_of('cache')}", supervisor.directory / f"{GROUP}.sql"
     shutil.copy(recording, statements)
-    flags = [f"--statements={statements}", f"--token-file={GROUP}.token", "--include-secrets"]
+    flags = [f"--statements={statements}", f"--token-file={GROUP}.token", *more]
     done = supervisor.run(executable, "group", "init", origin, *flags)
     (supervisor.directory / "groups.toml").write_text(done.stdout)
     supervisor.log("group-init").write_text(done.stderr)
     database.sql(supervisor.run(executable, "changes", "sql", "groups.toml", origin).stdout)
 
 
-def set_up(supervisor: Supervisor, executable: Path, database: Postgres) -> None:
+def set_up(supervisor: Supervisor, executable: Path, database: Postgres, *more: str) -> None:
     """The statements are counted by role, so gcache then runs as the dataset's `cache`, and not as the new one."""
-    flags = ["--include-secrets", "--yes"]
+    flags = [*more, "--yes"]
     # `cache` can read the tables too. A release that is measured for comparison may lack the flag.
     if "--app-role" in supervisor.run(executable, "setup", "--help").stdout:
         flags.append("--app-role=app")
@@ -81,16 +77,18 @@ def start(
     network: Network,
     recording: Path | None,
     is_cluster: bool,
+    include_secrets: bool = False,
 ) -> list[Gcache]:
     """Prepares the group and the database, and starts gcache. Without a recording, the group learns its statements.
 
     Returns its processes. The first is on the application's host, and serves the hook.
     """
     (supervisor.directory / f"{GROUP}.token").write_text(TOKEN)
+    flags = ["--include-secrets"] * include_secrets
     if recording:
-        list_statements(supervisor, executable, database, recording)
+        list_statements(supervisor, executable, database, recording, *flags)
     else:
-        set_up(supervisor, executable, database)
+        set_up(supervisor, executable, database, *flags)
     groups = supervisor.directory / "groups.toml"
     # The sides take turns, so the default of an hour would expire results after a few minutes of a side's traffic.
     groups.write_text(groups.read_text().replace('ttl = "1h"', 'ttl = "8h"' + "\nnear_cache = true" * is_cluster, 1))

@@ -55,7 +55,7 @@ SIDES = {
 }
 DEFAULT_SIDES = "direct,ceiling,prepared,cachalot,serve,learn,cluster,serve-prepared,verify"
 # The defaults with --workers.
-PAIRED_DEFAULTS = {"sides": "direct,learn,released", "warmup": 500, "requests": 200, "checks": 40, "clients": 1}
+PAIRED_DEFAULTS = {"sides": "direct,learn", "warmup": 500, "requests": 200, "checks": 40, "clients": 1}
 # These run only when named, and have no hook.
 PROXY_PARTS = ["redmine", "dashboard"]
 PROXY_DEFAULTS = {"sides": "direct,pgpool,proxy,proxy-cluster", "warmup": 500, "requests": 400, "clients": 1}
@@ -74,6 +74,8 @@ class Options:
     max_warmup: int
     record: int
     record_literals: bool
+    share_tokens: bool
+    include_secrets: bool
     checks: int
     clients: int
     workers: int | None
@@ -106,6 +108,8 @@ def parse(default_parts: list[str]) -> Options:
     add("--pages", type=int, help="sets --warmup and --requests to half of this, and --record to a quarter")
     add("--record", type=int, default=500, help="requests whose statements the hook records (%(default)s)")
     add("--record-literals", action="store_true", help="also record statements with literals")
+    add("--share-tokens", action="store_true", help="make GET requests and GraphQL queries scopes of the hook")
+    add("--include-secrets", action="store_true", help="pass that flag to `gcache setup` and `group init`")
     add("--checks", type=int, default=200, help="requests compared after the measurement (%(default)s)")
     add("--clients", type=int, default=4, help="concurrent clients (%(default)s)")
     add("--workers", type=int, help="pair the sides' requests, from one client to this many Django workers in turn")
@@ -146,6 +150,8 @@ def parse(default_parts: list[str]) -> Options:
         parser.error("--workers must be positive, and needs --clients 1")
     if options.restart is not None and (options.restart < 1 or not options.workers):
         parser.error("--restart must be positive, and needs --workers")
+    if not options.share_tokens and any(SIDES[name].is_released for name in options.sides):
+        parser.error(f"the hook of {RELEASE} makes every GET a scope, so its sides need --share-tokens")
     if not 0 <= options.round_trip <= 100:
         parser.error("--round-trip must be from 0 to 100")
     if options.round_trip and "cachalot" in options.sides:

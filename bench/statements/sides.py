@@ -68,9 +68,6 @@ class Result:
     cpu_seconds: dict[str, float] = field(default_factory=dict)
     statements: dict[str, int] = field(default_factory=dict)
     hook_counters: dict[str, float] = field(default_factory=dict)
-    # According to `group report`, if its clients reported during the measurement.
-    reported_saving: float | None = None
-    own_query_seconds: float = 0
     # The backends' CPU by the outcomes of `ceiling.Execution`.
     outcome_seconds: dict[str, float] = field(default_factory=dict)
     checked: Counter[str] = field(default_factory=Counter)
@@ -147,14 +144,15 @@ def run(
         plain, cache_pids = Setup(dataset / "files", proxy.port if proxy else network.database_port), []
         setup, proxy_pid, read_counters = plain, None, None
         if side.has_gcache:
-            processes = guide.start(supervisor, options.gcache, database, network, recording, side.cache == "cluster")
+            is_cluster, secrets = side.cache == "cluster", options.include_secrets
+            processes = guide.start(supervisor, options.gcache, database, network, recording, is_cluster, secrets)
             gcache, cache_pids = processes[0], [it.process.pid for it in processes]
             if side.is_unhooked:
                 own = guide.start_proxy(supervisor, gcache, network, *side.proxy_flags)
                 setup, proxy_pid = replace(plain, database_port=own.port), own.process.pid
                 read_counters = partial(guide.proxy_counters, own)
             else:
-                setup = replace(plain, hook=guide.hook_options(gcache, side.hook_mode))
+                setup = replace(plain, hook=guide.hook_options(gcache, side.hook_mode, options.share_tokens))
                 if side.is_released:
                     setup = replace(setup, hooks=guide.released_hooks(supervisor))
         elif side.cache == "cachalot":
@@ -197,22 +195,17 @@ def run(
         yield result
 
         counters = count() if count else {}
-        report = guide.report(gcache) if count else {}
         database.sql("SELECT pg_stat_statements_reset()")
         if proxy:
             proxy.reset()
         for size in turns(options):
-            # Like the CPU, gcache's own queries count only during this side's turns.
-            result.own_query_seconds -= guide.own_query_seconds(gcache) if count else 0
             play_turn(load, list(islice(trace, size)), options.rate, database, read_cpu, result)
-            result.own_query_seconds += guide.own_query_seconds(gcache) if count else 0
             yield result
         details.write_executed(database, output)
         result.round_trip_ms = network.measured_round_trip_ms()
         if count:
             result.hook_counters = {key: value - counters[key] for key, value in count().items()}
-            latest = guide.report(gcache)
-            result.reported_saving = details.write_report(report, latest, result.own_query_seconds, output)
+            details.write_report(guide.report(gcache), output)
         if proxy:
             proxy.settle()
             result.outcome_seconds = details.write_repeatable(proxy, result.cpu_seconds["database"], output)

@@ -23,6 +23,7 @@ def parse_arguments() -> argparse.Namespace:
     add("workloads", nargs="*", help=f"any of {', '.join(WORKLOADS)} (all)")
     add("--adapt", type=float, default=15, help="seconds of requests before each measurement (%(default)s)")
     add("--seconds", type=float, default=10, help="length of a measurement, except bulk and migration (%(default)s)")
+    add("--share-tokens", action="store_true", help="make each request a scope of the hook")
     add("--out", type=Path, help=f"report file ({RESULTS.relative_to(ROOT)}, without workloads or options)")
     options = parser.parse_intermixed_args()
     if not (options.gcache.is_file() and os.access(options.gcache, os.X_OK)):
@@ -51,7 +52,7 @@ def main() -> None:
     requests: dict[str, dict[str, str]] = {}
     for name in options.workloads or WORKLOADS:
         with Supervisor() as supervisor:
-            comparison = Comparison(supervisor, gcache, name)
+            comparison = Comparison(supervisor, gcache, name, options.share_tokens)
             comparison.interleave(options.adapt)
             costs[name], requests[name] = comparison.measure(options.seconds)
             errors += sum(comparison.count_errors())
@@ -59,6 +60,7 @@ def main() -> None:
     text += f"""
 Each request makes {READS_PER_REQUEST} ORM reads. It runs through the hook and `gcache serve`, and in turn on a
 database with `wal_level = replica` and no gcache. Parentheses have the values with / without gcache.
+The hook has {"`share_tokens`" if options.share_tokens else "its default options"}.
 A workload adapts for {options.adapt:g} s, and is measured for {options.seconds:g} s or during its update or migration.
 
 {table({name: {"Description": WORKLOADS[name].description} for name in costs}, "---")}

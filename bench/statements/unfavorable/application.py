@@ -56,7 +56,11 @@ def fetch(workload: str | None, numbers: Sequence[int]) -> Response:
             checksum_seconds += time.perf_counter() - read_at
         return checksum
 
-    handle = import_module("gcache_django").middleware(view) if settings.GCACHE else view
+    handle = view
+    if settings.GCACHE:
+        hook = import_module("gcache_django")
+        # The other table's reads show what gcache has kept. They are too cheap to be looked up outside a scope.
+        handle = hook.middleware(view if workload else hook.scope()(view))
     request = HttpRequest()
     request.method = "GET"
     before, started_at = count_reads(), time.perf_counter()

@@ -16,7 +16,7 @@ from .workloads import LABELS, WORKLOADS
 
 
 class Comparison:
-    def __init__(self, supervisor: Supervisor, gcache: Path, name: str) -> None:
+    def __init__(self, supervisor: Supervisor, gcache: Path, name: str, share_tokens: bool) -> None:
         self.workload = WORKLOADS[name]
         self.direct, self.hooked = self.sides = Side(supervisor, name, "replica"), Side(supervisor, name, "logical")
         recording, groups = supervisor.directory / "app.sql", supervisor.directory / "groups.toml"
@@ -33,8 +33,8 @@ class Comparison:
         groups.write_text(done.stdout)
         self.hooked.database.sql(supervisor.run(gcache, "changes", "sql", groups, origin).stdout)
         self.server = Gcache(supervisor, gcache, "serve", origin, f"--groups={groups}").wait_ready()
-        url = f"redis://{HOST}:{self.server.resp_port}"
-        self.hooked.start_application({"mode": "serve", "group": "app", "roles": ["app"], "url": url})
+        url, sharing = f"redis://{HOST}:{self.server.resp_port}", {"share_tokens": True} if share_tokens else {}
+        self.hooked.start_application({"mode": "serve", "group": "app", "roles": ["app"], "url": url, **sharing})
         # With an empty cache, so that the checker's queries are not deducted as idle cost.
         self.idle_cores = [min(pair) for pair in zip(self._sample_idle(), self._sample_idle(), strict=True)]
         supervisor.until("the other table is cached", lambda: self._count_hits(range(1, LABELS + 1)) == LABELS)

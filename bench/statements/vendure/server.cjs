@@ -45,15 +45,15 @@ function timeStatements() {
 /** @typedef {import("node:http").ServerResponse} Response */
 
 /**
- * Runs a GraphQL query, but no mutation, in a scope. Apollo calls `execute` itself, so the scope spans the request.
- * Every side parses the query, so that they differ only in the hook.
+ * With --share-tokens, runs a GraphQL query, but no mutation, in a scope. Apollo calls `execute` itself, so the scope
+ * spans the request. Every side parses the query, so that they differ only in the hook.
  * @param {{ body: { query: string, operationName?: string } }} request
  * @param {Response} response
  * @param {() => void} next
  */
 function scopeQueries({ body }, response, next) {
   const isQuery = graphql.getOperationAST(graphql.parse(body.query), body.operationName)?.operation === "query";
-  if (!isQuery || !setup.hook) return next();
+  if (!isQuery || !setup.hook?.shareTokens) return next();
   gcache.scope(() => {
     next();
     return new Promise((resolve) => response.once("close", resolve));
