@@ -31,7 +31,7 @@ pub(crate) const OTHER: &str = "";
 /// How a statement was answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
-    /// From the cache. Its time is what the database would have needed, which a node estimates.
+    /// From the cache. It has no time.
     Hit,
     /// In `verify` mode: it would have been a hit, and has the database's time.
     VerifiedHit,

@@ -68,10 +68,10 @@ pub(super) enum GroupCommand {
         #[command(flatten)]
         operator: OperatorArgs,
     },
-    /// Show where the database's time goes for a statement group
+    /// Show a statement group's hits, and why its other reads reach the database
     ///
-    /// Lists the application's statements with the time that gcache saves, the time that remains, its cause and the
-    /// remedy, worst first. The driver hooks measure this. In their `verify` mode, the saving is a prediction.
+    /// Counts the hits against the loads, checks and probes that the database ran, and lists the application's
+    /// statements with causes and remedies, worst first. In the hooks' `verify` mode, the hits are a prediction.
     /// For a group with `learn`, it also lists the learned and the refused statements.
     #[command(after_help = examples(&["gcache group report shop", "gcache group report shop --minutes 60 --json"]))]
     Report(Report),

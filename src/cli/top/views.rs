@@ -288,10 +288,7 @@ fn totals(totals: &Totals, width: usize) -> Vec<Line> {
     let mut lines = section(&TOTAL_COLUMNS, rows, width);
     if !lines.is_empty() {
         let [reads, loads, probes] = [totals.reads, totals.loads, totals.probes].map(count);
-        let text = format!(
-            "{reads} reads, {loads} loads; saved {} net of gcache's own {probes} probes",
-            percent(totals.saved_ratio)
-        );
+        let text = format!("{reads} reads, {loads} loads, and gcache's own {probes} probes");
         lines.push(Line::new(&text, Tone::Normal, width));
     }
     lines

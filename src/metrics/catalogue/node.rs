@@ -66,9 +66,9 @@ pub(super) const PART: Part = Part {
         super::metric(
             super::Kind::Seconds,
             "gcache_node_application_seconds_total",
-            &[GROUP, one_of("kind", &["saved", "spent", "tokens"])],
-            "Database time of the application that reads a statement group, as its driver hooks report it: `saved` by \
-             hits, `spent` on statements and loads, and on the hooks' own `tokens`. One node receives a group's reports",
+            &[GROUP, one_of("kind", &["spent", "tokens"])],
+            "Time that a statement group's clients report: `spent` on statements and loads, and on their own `tokens`. \
+             It is not the database's CPU time. One node receives a group's reports",
         ),
         gauge(
             "gcache_node_unmatched_rise_ratio",

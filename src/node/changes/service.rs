@@ -216,9 +216,12 @@ impl Changes for Service {
         self.gate.admit(&request, AllowedRoles::Operators)?;
         let (group, minutes) = (GroupId(request.get_ref().group), request.get_ref().minutes);
         let meter = self.timelines.as_ref().map(Timelines::meter);
-        let costs = meter.map(|it| it.costs(group, minutes));
+        let costs = wire::NodeCosts {
+            own_queries: meter.map_or(0, |it| it.own_queries(minutes)),
+            ..wire::NodeCosts::default()
+        };
         Ok(Response::new(wire::GroupUsage {
-            costs: Some(costs.unwrap_or_default().into()),
+            costs: Some(costs),
             age_ms: self.ledgers.age_ms(group),
             ..usage::to_wire(group, self.ledgers.get(group, minutes))
         }))

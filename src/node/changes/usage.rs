@@ -26,7 +26,7 @@ struct GroupLedger {
     ledger: Ledger,
     first_report_at: Millis,
     /// In the order of [`Totals`].
-    seconds: [SecondsTotal; 3],
+    seconds: [SecondsTotal; 2],
     unmatched_rise: Gauge,
 }
 
@@ -46,12 +46,8 @@ impl Ledgers {
             };
             for group in groups.lock().values_mut() {
                 group.ledger.expire(clock.now());
-                let Totals {
-                    saved,
-                    spent,
-                    tokens,
-                } = group.ledger.totals;
-                for (counter, micros) in group.seconds.iter().zip([saved, spent, tokens]) {
+                let Totals { spent, tokens } = group.ledger.totals;
+                for (counter, micros) in group.seconds.iter().zip([spent, tokens]) {
                     counter.absolute(Duration::from_micros(micros));
                 }
                 group
@@ -78,7 +74,7 @@ impl Ledgers {
         let register = || GroupLedger {
             ledger: Ledger::default(),
             first_report_at: self.clock.now(),
-            seconds: ["saved", "spent", "tokens"].map(|kind| {
+            seconds: ["spent", "tokens"].map(|kind| {
                 registry.seconds_total(
                     "gcache_node_application_seconds_total",
                     &[label, ("kind", kind)],

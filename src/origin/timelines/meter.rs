@@ -1,4 +1,4 @@
-//! Collects the times of an origin's own queries and loads, for `gcache group report`.
+//! Counts an origin's own queries for `gcache group report`, and times its loads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 use crate::ids::GroupId;
 use crate::statements::usage::Tally;
-use crate::statements::usage::costs::{CostEstimator, Costs, Load};
+use crate::statements::usage::costs::{CostEstimator, Load};
 
 /// A [`CostEstimator`] with a clock. Clones share it.
 #[derive(Clone, Debug)]
@@ -41,10 +41,8 @@ impl Meter {
         self.estimator.lock().add_load(load, micros, now);
     }
 
-    pub(crate) fn add_check(&self, group: GroupId, name: &str) {
-        self.estimator
-            .lock()
-            .add_check(group, name, self.clock.now());
+    pub(crate) fn add_check(&self) {
+        self.estimator.lock().add_check(self.clock.now());
     }
 
     /// Zero until it has been measured.
@@ -56,9 +54,7 @@ impl Meter {
         self.estimator.lock().statement_cost(group, name)
     }
 
-    pub(crate) fn costs(&self, group: GroupId, minutes: u64) -> Costs {
-        self.estimator
-            .lock()
-            .costs(group, minutes, self.clock.now())
+    pub(crate) fn own_queries(&self, minutes: u64) -> u64 {
+        self.estimator.lock().own_queries(minutes, self.clock.now())
     }
 }

@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use super::wire::changes_client::ChangesClient;
-use super::wire::{
-    GetUsageRequest, GroupUsage, NodeCosts, StatementCostRequest, group_usage, node_costs,
-};
+use super::wire::{GetUsageRequest, GroupUsage, StatementCostRequest, group_usage};
 use crate::ids::GroupId;
 use crate::rpc::connect::Target;
 use crate::rpc::control::{RequestFailure, call_node};
 use crate::statements::usage::bypasses::Bypass;
-use crate::statements::usage::costs::Costs;
 use crate::statements::usage::{Outcome, Tally, Usage};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,36 +59,6 @@ pub(crate) fn from_wire(wire: GroupUsage) -> Usage {
         usage.add(statement.sql, outcomes);
     }
     usage
-}
-
-impl From<Costs> for NodeCosts {
-    fn from(costs: Costs) -> Self {
-        let loads = costs.loads.into_iter();
-        let loads = loads.map(|(statement, tally)| node_costs::Loads {
-            statement,
-            count: tally.count,
-            microseconds: tally.micros,
-        });
-        Self {
-            own_queries: costs.own.count,
-            own_microseconds: costs.own.micros,
-            loads: loads.collect(),
-            round_trip_microseconds: costs.round_trip_micros,
-        }
-    }
-}
-
-impl From<NodeCosts> for Costs {
-    fn from(wire: NodeCosts) -> Self {
-        let tally = |count, micros| Tally { count, micros };
-        let loads = wire.loads.into_iter();
-        let loads = loads.map(|it| (it.statement, tally(it.count, it.microseconds)));
-        Self {
-            own: tally(wire.own_queries, wire.own_microseconds),
-            loads: loads.collect(),
-            round_trip_micros: wire.round_trip_microseconds,
-        }
-    }
 }
 
 /// Calls `AddUsage`.

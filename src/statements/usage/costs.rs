@@ -1,13 +1,13 @@
-//! What one node's own queries and loads cost the database, estimated from their elapsed times. Pure.
+//! Counts a node's own queries, and estimates from elapsed times what a load costs the database. Pure.
 //!
 //! An elapsed time includes a round trip and waits for a CPU. Both are removed as the hooks remove them from the
 //! application's statements, so that the figures are comparable: the fastest query gives the round trip, and the
 //! variation of repeated queries gives the delay. Durations are in microseconds.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use super::ledger::{KEPT_MINUTES, minute_of};
-use super::{MAX_STATEMENTS, Outcome, Outcomes, Tally};
+use super::{MAX_STATEMENTS, Tally};
 use crate::ids::{GroupId, Millis};
 
 /// The database's time for the cheapest query, as in the hooks. The rest of the fastest one is the round trip.
@@ -53,29 +53,15 @@ impl LoadTimes {
         };
         Some(planned[0].max(median.saturating_sub(delay)))
     }
-
-    /// The mean time without delays, but with the round trip.
-    fn mean(&self, delay: u64) -> u64 {
-        let Some(fastest) = self.planned.iter().copied().min() else {
-            // Only a lookup by unique keys is prepared from the start, and it needs little planning.
-            return self.fastest_prepared.unwrap_or_default();
-        };
-        if self.fastest_prepared.is_some() || self.planned.len() < 2 {
-            return fastest;
-        }
-        // The first load finds the session's catalog caches cold.
-        let warm = self.planned.iter().skip(1);
-        let sum: u64 = warm.map(|it| fastest.max(it.saturating_sub(delay))).sum();
-        sum / (self.planned.len() as u64 - 1)
-    }
 }
 
 #[derive(Debug)]
 struct Minute {
     number: u64,
-    own: Tally,
+    /// The queries that answered no read.
+    own_queries: u64,
     /// The least elapsed time of any query.
-    fastest: u64,
+    fastest: Option<u64>,
 }
 
 /// The last hour of a node's own queries, and its recent loads. Each map is cleared at [`MAX_STATEMENTS`].
@@ -115,15 +101,12 @@ impl CostEstimator {
         let fastest = update_fastest(known, elapsed.micros, &mut self.delays);
         self.fastest.insert(hash, fastest);
         let micros = fastest.max(elapsed.micros.saturating_sub(self.delay()));
-        self.charge(elapsed.count, micros, now);
+        self.observe(micros, now).own_queries += elapsed.count;
     }
 
-    /// Adds a load that answers no read, at its statement's mean time.
-    pub(crate) fn add_check(&mut self, group: GroupId, name: &str, now: Millis) {
-        if let Some(times) = self.loads.get(&(group, name.to_owned())) {
-            let micros = times.mean(self.delay());
-            self.charge(1, micros, now);
-        }
+    /// Counts a load that answers no read.
+    pub(crate) fn add_check(&mut self, now: Millis) {
+        self.minute(now).own_queries += 1;
     }
 
     pub(crate) fn add_load(&mut self, load: &Load<'_>, micros: u64, now: Millis) {
@@ -159,52 +142,37 @@ impl CostEstimator {
         Some(times.median(self.delay())?.saturating_sub(round_trip))
     }
 
-    /// The own queries of the current minute and the `minutes` before it, and the loads of `group`.
-    pub(crate) fn costs(&self, group: GroupId, minutes: u64, now: Millis) -> Costs {
-        let (first, delay) = (minute_of(now).saturating_sub(minutes), self.delay());
-        let mut costs = Costs {
-            round_trip_micros: self.round_trip(),
-            ..Costs::default()
-        };
-        for minute in self.minutes.iter().filter(|it| it.number >= first) {
-            costs.own += minute.own;
-        }
-        for ((_, name), times) in self.loads.iter().filter(|(key, _)| key.0 == group) {
-            let (count, micros) = (times.count, times.count.saturating_mul(times.mean(delay)));
-            costs.loads.insert(name.clone(), Tally { count, micros });
-        }
-        costs
+    /// The number of own queries in the current minute and the `minutes` before it.
+    pub(crate) fn own_queries(&self, minutes: u64, now: Millis) -> u64 {
+        let first = minute_of(now).saturating_sub(minutes);
+        let kept = self.minutes.iter().filter(|it| it.number >= first);
+        kept.map(|it| it.own_queries).sum()
     }
 
-    fn charge(&mut self, count: u64, micros: u64, now: Millis) {
-        let work = micros.saturating_sub(self.round_trip().unwrap_or(micros));
-        self.observe(micros, now).own += Tally {
-            count,
-            micros: work.max(micros.min(CHEAPEST_MICROS)),
-        };
-    }
-
-    /// Records an upper bound of the round trip, and returns the current minute.
-    fn observe(&mut self, micros: u64, now: Millis) -> &mut Minute {
+    fn minute(&mut self, now: Millis) -> &mut Minute {
         let number = minute_of(now);
         if self.minutes.back().is_none_or(|it| it.number < number) {
             self.minutes.retain(|it| it.number + KEPT_MINUTES >= number);
             self.minutes.push_back(Minute {
                 number,
-                own: Tally::default(),
-                fastest: micros,
+                own_queries: 0,
+                fastest: None,
             });
         }
-        let minute = self.minutes.back_mut().expect("it was added");
-        minute.fastest = minute.fastest.min(micros);
+        self.minutes.back_mut().expect("it was added")
+    }
+
+    /// Records an upper bound of the round trip, and returns the current minute.
+    fn observe(&mut self, micros: u64, now: Millis) -> &mut Minute {
+        let minute = self.minute(now);
+        minute.fastest = Some(minute.fastest.map_or(micros, |it| it.min(micros)));
         minute
     }
 
     /// From the last two minutes with queries, because a failover can move the database.
     pub(crate) fn round_trip(&self) -> Option<u64> {
-        let recent = self.minutes.iter().rev().take(2);
-        let fastest = recent.map(|it| it.fastest).min()?;
-        Some(fastest.saturating_sub(CHEAPEST_MICROS))
+        let recent = self.minutes.iter().rev().filter_map(|it| it.fastest);
+        Some(recent.take(2).min()?.saturating_sub(CHEAPEST_MICROS))
     }
 
     /// The 90th percentile, as in the hooks. Missing samples count as zero, so that a few slow queries do not matter.
@@ -212,49 +180,6 @@ impl CostEstimator {
         let mut delays = Vec::from(self.delays.clone());
         delays.resize(SAMPLES, 0);
         *delays.select_nth_unstable(SAMPLES * 9 / 10).1
-    }
-}
-
-/// What one or more nodes have measured.
-#[derive(Debug, Default)]
-pub(crate) struct Costs {
-    /// The queries that answer no read, for all groups.
-    pub(crate) own: Tally,
-    /// By statement name. The times include the round trip.
-    pub(crate) loads: BTreeMap<String, Tally>,
-    pub(crate) round_trip_micros: Option<u64>,
-}
-
-impl Costs {
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.own += other.own;
-        for (name, tally) in other.loads {
-            *self.loads.entry(name).or_default() += tally;
-        }
-        // A node that sends no cheap query overestimates it.
-        let round_trips = [self.round_trip_micros, other.round_trip_micros];
-        self.round_trip_micros = round_trips.into_iter().flatten().min();
-    }
-
-    /// Limits a statement's hits and misses to the time of its loads. A hook knows only its wait for a miss, which
-    /// includes gcache's work and the way to a node.
-    pub(crate) fn limit(&self, name: &str, outcomes: &mut Outcomes) {
-        let loads = self.loads.get(name);
-        let Some(mean) = loads.and_then(|it| it.micros.checked_div(it.count)) else {
-            return;
-        };
-        // In `verify` mode, the hook has timed the database itself.
-        let count = |outcome: Outcome| outcomes.get(&outcome).map(|it| it.count);
-        if count(Outcome::VerifiedHit) > count(Outcome::Hit) {
-            return;
-        }
-        let work = mean.saturating_sub(self.round_trip_micros.unwrap_or_default());
-        for outcome in [Outcome::Hit, Outcome::Miss, Outcome::Invalidated] {
-            if let Some(tally) = outcomes.get_mut(&outcome) {
-                let limit = tally.count.saturating_mul(work.max(CHEAPEST_MICROS));
-                tally.micros = tally.micros.min(limit);
-            }
-        }
     }
 }
 
@@ -306,41 +231,11 @@ mod tests {
     }
 
     #[test]
-    fn own_queries_count_without_the_round_trip_until_they_expire() {
+    fn own_queries_count_until_they_expire() {
         let (mut node, now) = (busy_node(), Millis(60_000));
-        load(&mut node, "checked", false, &[700]);
         node.add_own(1, tally(3, ROUND_TRIP + 5_000), now);
-        node.add_check(GROUP, "checked", now);
-        assert_eq!(node.costs(GROUP, 0, now).own, tally(4, 5_700));
-        assert_eq!(node.costs(GROUP, 1, Millis(180_000)).own, tally(0, 0));
-    }
-
-    #[test]
-    fn a_hit_saves_at_most_a_planned_load_without_delays() {
-        let mut node = busy_node();
-        load(&mut node, "cheap", false, &[15_000, 500, 3_400, 500]);
-        load(&mut node, "skewed", false, &[500, 1_000, 103_500]);
-        load(&mut node, "prepared", false, &[9_000, 600, 8_000]);
-        load(&mut node, "prepared", true, &[200]);
-        load(&mut node, "lookup", true, &[40_000; 10]);
-        load(&mut node, "lookup", true, &[200]);
-        let mut costs = Costs::default();
-        costs.merge(node.costs(GROUP, 1, Millis(0)));
-        for (name, reported, expected) in [
-            ("cheap", 4_000, 500),
-            ("cheap", 300, 300),
-            ("skewed", 60_000, 50_500),
-            ("prepared", 4_000, 600),
-            ("lookup", 4_000, 200),
-            ("unknown", 4_000, 4_000),
-        ] {
-            let outcomes = |micros: u64| {
-                let direct = (Outcome::Direct, tally(1, 90_000));
-                Outcomes::from([(Outcome::Hit, tally(10, 10 * micros)), direct])
-            };
-            let mut limited = outcomes(reported);
-            costs.limit(name, &mut limited);
-            assert_eq!(limited, outcomes(expected), "{name}");
-        }
+        node.add_check(now);
+        assert_eq!(node.own_queries(0, now), 4);
+        assert_eq!(node.own_queries(1, Millis(180_000)), 0);
     }
 }

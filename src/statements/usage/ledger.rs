@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::bypasses::Bypasses;
-use super::{MAX_SQL_BYTES, MAX_STATEMENTS, OTHER, Outcome, Outcomes, Tally, Usage};
+use super::{MAX_SQL_BYTES, MAX_STATEMENTS, OTHER, Outcome, Outcomes, Usage};
 use crate::ids::Millis;
 
 pub(crate) const KEPT_MINUTES: u64 = 60;
@@ -12,49 +12,18 @@ pub(crate) const KEPT_MINUTES: u64 = 60;
 const RECENT_MINUTES: u64 = 5;
 const MIN_RECENT_READS: u64 = 500;
 
-/// The mean time of a statement is a moving average over about this many executions.
-const MEAN_EXECUTIONS: u64 = 200;
-
-#[derive(Default)]
-struct Statement {
-    /// Its recent executions, whose mean time a hit is assumed to save.
-    executions: Tally,
-    minutes: VecDeque<(u64, Outcomes)>,
-}
-
-impl Statement {
-    fn add_executions(&mut self, tally: Tally) {
-        self.executions += tally;
-        if self.executions.count > MEAN_EXECUTIONS {
-            self.executions = Tally {
-                count: MEAN_EXECUTIONS,
-                micros: self.saved_micros(MEAN_EXECUTIONS),
-            };
-        }
-    }
-
-    fn saved_micros(&self, hits: u64) -> u64 {
-        hits.saturating_mul(
-            self.executions
-                .micros
-                .checked_div(self.executions.count)
-                .unwrap_or(0),
-        )
-    }
-}
-
-/// Microseconds of the database's time since the ledger began.
+/// The microseconds that clients have reported since the ledger began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
-    pub(crate) saved: u64,
-    /// By the application's statements, including loads.
+    /// For the application's statements, including loads.
     pub(crate) spent: u64,
     pub(crate) tokens: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Ledger {
-    statements: HashMap<String, Statement>,
+    /// The outcomes by SQL and minute.
+    statements: HashMap<String, VecDeque<(u64, Outcomes)>>,
     sql_bytes: usize,
     /// By minute.
     bypasses: BTreeMap<u64, Bypasses>,
@@ -103,27 +72,22 @@ impl Ledger {
             }
             self.sql_bytes += sql.len();
         }
-        let statement = self.statements.entry(sql).or_default();
-        if statement
-            .minutes
+        let minutes = self.statements.entry(sql).or_default();
+        if minutes
             .back()
             .is_none_or(|(minute, _)| *minute != self.minute)
         {
-            statement.minutes.push_back((self.minute, Outcomes::new()));
+            minutes.push_back((self.minute, Outcomes::new()));
         }
-        // Hits sort first, and their estimate should include the executions of this report.
-        for (&outcome, &tally) in outcomes.iter().rev() {
-            if outcome.is_read() && outcome != Outcome::Hit {
-                statement.add_executions(tally);
-            }
-            let (total, micros) = match outcome {
-                Outcome::Hit => (&mut self.totals.saved, statement.saved_micros(tally.count)),
-                Outcome::Token => (&mut self.totals.tokens, tally.micros),
-                _ => (&mut self.totals.spent, tally.micros),
-            };
-            *total = total.saturating_add(micros);
-            let (_, current) = statement.minutes.back_mut().expect("it was added");
+        let (_, current) = minutes.back_mut().expect("it was added");
+        for (&outcome, &tally) in outcomes {
             *current.entry(outcome).or_default() += tally;
+            let total = match outcome {
+                Outcome::Hit => continue,
+                Outcome::Token => &mut self.totals.tokens,
+                _ => &mut self.totals.spent,
+            };
+            *total = total.saturating_add(tally.micros);
         }
     }
 
@@ -134,17 +98,15 @@ impl Ledger {
         }
         self.bypasses
             .retain(|minute, _| minute + KEPT_MINUTES >= minute_of(now));
-        self.statements.retain(|_, statement| {
-            statement
-                .minutes
-                .retain(|(minute, _)| minute + KEPT_MINUTES >= minute_of(now));
-            !statement.minutes.is_empty()
+        self.statements.retain(|_, minutes| {
+            minutes.retain(|(minute, _)| minute + KEPT_MINUTES >= minute_of(now));
+            !minutes.is_empty()
         });
         self.sql_bytes = self.statements.keys().map(String::len).sum();
     }
 
     fn kept_reads(&self) -> u64 {
-        let minutes = self.statements.values().flat_map(|it| &it.minutes);
+        let minutes = self.statements.values().flatten();
         let reads = minutes
             .flat_map(|(_, outcomes)| outcomes)
             .filter(|(outcome, _)| outcome.is_read());
@@ -157,22 +119,14 @@ impl Ledger {
         for (_, bypasses) in self.bypasses.range(first..).rev() {
             usage.bypasses.add(bypasses.to_vec());
         }
-        for (sql, statement) in &self.statements {
-            let kept = statement
-                .minutes
-                .iter()
-                .filter(|(minute, _)| *minute >= first);
+        for (sql, minutes) in &self.statements {
+            let kept = minutes.iter().filter(|(minute, _)| *minute >= first);
             let mut tallies = kept.flat_map(|(_, outcomes)| outcomes).peekable();
             if tallies.peek().is_some() {
-                let estimated = tallies.map(|(&outcome, &Tally { count, micros })| {
-                    let micros = if outcome == Outcome::Hit {
-                        statement.saved_micros(count)
-                    } else {
-                        micros
-                    };
-                    (outcome, Tally { count, micros })
-                });
-                usage.add(sql.clone(), estimated);
+                usage.add(
+                    sql.clone(),
+                    tallies.map(|(outcome, tally)| (*outcome, *tally)),
+                );
             }
         }
         usage
@@ -190,6 +144,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::statements::usage::Tally;
 
     fn report(sql: &str, outcomes: &[(Outcome, u64, u64)]) -> Usage {
         let mut usage = Usage::default();
@@ -207,15 +162,15 @@ mod tests {
     }
 
     #[test]
-    fn a_hit_saves_the_mean_execution_of_any_process_until_it_expires() {
+    fn the_reports_of_all_processes_count_until_they_expire() {
         let mut ledger = Ledger::default();
         ledger.add(report("a IN (1, 2)", &[(Outcome::Miss, 2, 600)]), at(0));
         ledger.add(report("a IN ('secret')", &[(Outcome::Hit, 10, 0)]), at(20));
         assert_eq!(
             ledger.usage(10, at(25)),
-            report("a = ANY($1)", &[(Outcome::Hit, 10, 3_000)])
+            report("a = ANY($1)", &[(Outcome::Hit, 10, 0)])
         );
-        assert_eq!((ledger.totals.saved, ledger.totals.spent), (3_000, 600));
+        assert_eq!(ledger.totals.spent, 600);
         ledger.add(report(OTHER, &[(Outcome::Token, 1, 5)]), at(90));
         assert_eq!(
             (

@@ -1,4 +1,6 @@
-//! `gcache group report`: the database time that a statement group saves, and why the rest remains.
+//! `gcache group report`: a statement group's hits, and why its other statements reach the database.
+//!
+//! It has only counts. The times that clients report are not the database's work, so they only order the statements.
 
 mod causes;
 mod learning;
@@ -8,13 +10,13 @@ use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
 use crate::cli::args::OperatorArgs;
+use crate::cli::changes::status::items;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
 use crate::rpc::changes::wire::GetRefusalsResponse;
 use crate::rpc::changes::{self, usage};
 use crate::sql_lexer::tokenize;
-use crate::statements::usage::costs::Costs;
 use crate::statements::usage::ledger::KEPT_MINUTES;
 use crate::statements::usage::{OTHER, Outcome, Outcomes, Usage};
 use crate::task::join_all;
@@ -27,7 +29,7 @@ const MAX_SHOWN_STATEMENTS: usize = 15;
 const MAX_SHOWN_CHARS: usize = 220;
 
 /// With fewer reads, first loads and connection checks can outweigh the hits.
-const MIN_REPRESENTATIVE_READS: f64 = 1000.0;
+const MIN_REPRESENTATIVE_READS: u64 = 1000;
 
 /// For this long after a group's first report, the default period includes its first loads and analyses.
 const WARM_UP_MS: u64 = DEFAULT_MINUTES * 60_000;
@@ -63,12 +65,12 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
         .members()
         .filter(|it| matches!(it.status, MemberStatus::Up | MemberStatus::Leaving));
     let (mut total, mut is_complete) = (Usage::default(), true);
-    let (mut costs, mut age_ms) = (Costs::default(), None);
+    let (mut own_queries, mut age_ms) = (0_u64, None);
     for result in join_all(members.map(get)).await {
         match result {
             Ok(mut node) => {
                 match node.costs.take() {
-                    Some(measured) => costs.merge(measured.into()),
+                    Some(costs) => own_queries = own_queries.saturating_add(costs.own_queries),
                     None => complain("gcache: the report lacks the own queries of an older node"),
                 }
                 age_ms = age_ms.max(node.age_ms);
@@ -100,7 +102,7 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
             }
         }
     }
-    let mut report = summarize(group, total, &costs, &offers);
+    let mut report = summarize(group, total, own_queries, &offers);
     report["learning"] = learning::summarize(group, &offers);
     let is_new = age_ms.is_some_and(|it| it < WARM_UP_MS);
     report["is_warming_up"] = (is_new || !offers.queued.is_empty()).into();
@@ -114,11 +116,10 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
     }
 }
 
-fn seconds(outcomes: &Outcomes, is_included: impl Fn(Outcome) -> bool) -> f64 {
-    let included = outcomes
-        .iter()
-        .filter(|(outcome, _)| is_included(**outcome));
-    included.fold(0.0, |sum, (_, it)| sum + it.micros as f64 / 1e6)
+/// The time that clients have reported for everything but hits.
+fn remaining_micros(outcomes: &Outcomes) -> u64 {
+    let remaining = outcomes.iter().filter(|(outcome, _)| !outcome.is_hit());
+    remaining.fold(0, |sum, (_, it)| sum.saturating_add(it.micros))
 }
 
 fn count(outcomes: &Outcomes, is_included: impl Fn(Outcome) -> bool) -> u64 {
@@ -135,7 +136,7 @@ fn number(value: &Value) -> f64 {
 fn summarize(
     group: &CacheGroup,
     usage: Usage,
-    costs: &Costs,
+    own_queries: u64,
     offers: &GetRefusalsResponse,
 ) -> Value {
     let mut bypasses = usage.bypasses.to_vec();
@@ -144,39 +145,32 @@ fn summarize(
         let [cause, remedy] = it.explain()?;
         Some(json!({ "name": it.name, "count": it.count, "cause": cause, "remedy": remedy }))
     });
-    let (mut all, mut statements) = (Outcomes::new(), Vec::new());
-    for (sql, mut outcomes) in usage.into_statements() {
-        if let Some(name) = group.statements().and_then(|it| it.name_of(&sql)) {
-            costs.limit(name, &mut outcomes);
-        }
-        for (outcome, tally) in &outcomes {
-            *all.entry(*outcome).or_default() += *tally;
-        }
-        statements.push(statement(group, &sql, &outcomes, offers));
+    let mut statements: Vec<_> = usage.into_statements().collect();
+    statements.sort_by_key(|(_, outcomes)| std::cmp::Reverse(remaining_micros(outcomes)));
+    let mut all = Outcomes::new();
+    for (outcome, tally) in statements.iter().flat_map(|(_, outcomes)| outcomes) {
+        *all.entry(*outcome).or_default() += *tally;
     }
-    statements.sort_by(|a, b| {
-        number(&b["remaining_seconds"]).total_cmp(&number(&a["remaining_seconds"]))
-    });
-    let (saved, tokens) = (
-        seconds(&all, Outcome::is_hit),
-        seconds(&all, |it| it == Outcome::Token),
-    );
-    let uncached = seconds(&all, |it| it != Outcome::Token);
-    let own = costs.own.micros as f64 / 1e6;
+    let statements = statements
+        .iter()
+        .map(|(sql, outcomes)| statement(group, sql, outcomes, offers));
     json!({
         "group": &*group.name,
         "is_prediction": count(&all, |it| it == Outcome::VerifiedHit) > count(&all, |it| it == Outcome::Hit),
         "reads": count(&all, Outcome::is_read),
         "hits": count(&all, Outcome::is_hit),
-        "uncached_seconds": uncached,
-        "saved_seconds": saved,
-        "token_seconds": tokens,
-        "saving": (uncached > 0.0).then(|| (saved - tokens) / uncached),
-        "own_queries": costs.own.count,
-        "own_seconds": own,
-        "net_saving": (uncached > 0.0).then(|| (saved - tokens - own) / uncached),
+        "loads": count(&all, |it| matches!(it, Outcome::Miss | Outcome::Invalidated)),
+        "checks": count(&all, |it| it == Outcome::Token),
+        "own_queries": own_queries,
+        // Released fields, for which there is no measurement.
+        "uncached_seconds": null,
+        "saved_seconds": null,
+        "token_seconds": null,
+        "own_seconds": null,
+        "saving": null,
+        "net_saving": null,
         "bypasses": bypasses.collect::<Vec<_>>(),
-        "statements": statements,
+        "statements": statements.collect::<Vec<_>>(),
     })
 }
 
@@ -207,7 +201,7 @@ fn statement(
         json!({
             "outcome": outcome.name(),
             "count": tally.count,
-            "seconds": tally.micros as f64 / 1e6,
+            "seconds": null,
             "cause": cause,
             "remedy": remedy,
         })
@@ -217,62 +211,42 @@ fn statement(
         "sql": (sql != OTHER).then_some(sql),
         "reads": count(outcomes, Outcome::is_read),
         "hits": count(outcomes, Outcome::is_hit),
-        "saved_seconds": seconds(outcomes, Outcome::is_hit),
-        "remaining_seconds": seconds(outcomes, |it| !it.is_hit()),
+        "saved_seconds": null,
+        "remaining_seconds": null,
         "causes": causes.collect::<Vec<_>>(),
     })
 }
 
-fn time_and_share(seconds: f64, report: &Value) -> String {
-    let percent = 100.0 * seconds / number(&report["uncached_seconds"]);
-    format!("{seconds:.2} s ({percent:.0}%)")
-}
-
 fn text(report: &Value) -> String {
     let (group, minutes) = (plain(&report["group"]), &report["minutes"]);
-    let Some(saving) = report["net_saving"].as_f64() else {
+    if items(&report["statements"]).is_empty() {
         return format!(
             "No driver hook has reported on {group} in the last {minutes} minutes. Nor has a proxy. Proxies, and hooks in \
              `verify` and `serve` mode, report every 10 s while they are in use.\n"
         );
-    };
-    let uncached = number(&report["uncached_seconds"]);
-    let time = |value: &Value| time_and_share(number(value), report);
+    }
+    let [reads, hits, loads, checks, probes] = ["reads", "hits", "loads", "checks", "own_queries"]
+        .map(|field| report[field].as_u64().unwrap_or_default());
     let verb = if report["is_prediction"] == true {
-        "would save"
+        "would have been"
     } else {
-        "saves"
+        "were"
     };
+    let others = reads.saturating_sub(hits).saturating_sub(loads);
     let mut text = format!(
-        "In the last {minutes} minutes, {} of {} reads were hits. Without gcache, the application's statements take \
-         {uncached:.2} s.\nGroup {group} {verb} {:.0}% of that: {} through hits, less {} for the clients' checks and {} \
-         for gcache's own {} queries.\n",
-        report["hits"],
-        report["reads"],
-        // Adding zero turns -0 into 0.
-        (100.0 * saving).round() + 0.0,
-        time(&report["saved_seconds"]),
-        time(&report["token_seconds"]),
-        time(&report["own_seconds"]),
-        report["own_queries"],
+        "In the last {minutes} minutes, {hits} of {reads} reads {verb} hits in group {group}.\n\
+         The database ran {loads} loads, {others} other reads, {checks} checks by the clients, and {probes} probes by \
+         gcache.\nIt also decodes its WAL for gcache. To see whether its load has fallen, compare its CPU with and \
+         without gcache.\n"
     );
-    text += &caveats(report);
-    text + &remaining::text(report)
-}
-
-fn caveats(report: &Value) -> String {
-    let mut text = String::new();
-    if number(&report["net_saving"]) < 0.0 {
-        text += "In this period, the group costs the database more than it saves.\n";
-    }
     if report["is_warming_up"] == true {
-        text += "The group is still warming up: first loads and analyses lower the saving. Repeat the report later.\n";
+        text += "The group is still warming up: the counts include first loads and analyses. Repeat the report later.\n";
     }
-    if number(&report["reads"]) < MIN_REPRESENTATIVE_READS {
-        text += "So few reads say little about the saving. Repeat the report under realistic traffic. Clients report \
-                 every 10 s, so the latest reads may be missing.\n";
+    if reads < MIN_REPRESENTATIVE_READS {
+        text += "So few reads say little. Repeat the report under realistic traffic. Clients report every 10 s, so the \
+                 latest reads may be missing.\n";
     }
-    text
+    text + &remaining::text(report)
 }
 
 /// Omits a long first list of columns, which says little about the statement, and truncates the rest.

@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use super::{MAX_SHOWN_STATEMENTS, abbreviated, causes, number, time_and_share};
+use super::{MAX_SHOWN_STATEMENTS, abbreviated, causes, number};
 use crate::cli::changes::status::items;
 use crate::cli::print::plain;
 use crate::statements::usage::Outcome;
 
-/// The text omits a cause with less than this share of its statement's remaining time, apart from warm-up.
+/// The text omits a cause with less than this share of its statement's count, unless it ranks first.
 const MIN_SHOWN_SHARE: f64 = 0.2;
 
 pub(super) fn text(report: &Value) -> String {
@@ -48,9 +48,8 @@ pub(super) fn text(report: &Value) -> String {
     if !warm_up.is_empty() {
         let _infallible = writeln!(
             text,
-            "\nwarm-up, {}: {} for first loads and for reads before their statement was learned",
-            times(sum(&warm_up, "count")),
-            time_and_share(sum(&warm_up, "seconds"), report)
+            "\nwarm-up, {}: first loads, and reads before their statement was learned",
+            times(total_count(&warm_up)),
         );
     }
     if shown.len() < statements.len() {
@@ -59,14 +58,15 @@ pub(super) fn text(report: &Value) -> String {
     text
 }
 
-fn sum(causes: &[&Value], field: &str) -> f64 {
-    causes.iter().map(|it| number(&it[field])).sum()
+fn total_count(causes: &[&Value]) -> f64 {
+    causes.iter().map(|it| number(&it["count"])).sum()
 }
 
-fn main_causes(mut causes: Vec<&Value>) -> Vec<&Value> {
-    let least = MIN_SHOWN_SHARE * sum(&causes, "seconds");
-    causes.retain(|it| number(&it["seconds"]) >= least);
-    causes
+fn main_causes(causes: Vec<&Value>) -> Vec<&Value> {
+    let least = MIN_SHOWN_SHARE * total_count(&causes);
+    let ranked = causes.into_iter().enumerate();
+    let main = ranked.filter(|(rank, it)| *rank == 0 || number(&it["count"]) >= least);
+    main.map(|(_, it)| it).collect()
 }
 
 fn times(count: f64) -> String {
@@ -74,8 +74,6 @@ fn times(count: f64) -> String {
 }
 
 fn entry(statement: &Value, causes: &[&Value], report: &Value) -> String {
-    let [remaining, saved] = ["remaining_seconds", "saved_seconds"]
-        .map(|field| time_and_share(number(&statement[field]), report));
     let unnamed = if statement["sql"].is_null() {
         "other statements"
     } else if report["learning"].is_null() {
@@ -84,7 +82,10 @@ fn entry(statement: &Value, causes: &[&Value], report: &Value) -> String {
         "not learned"
     };
     let name = statement["name"].as_str().unwrap_or(unnamed);
-    let mut text = format!("\n{name}: {remaining} remain, {saved} saved\n");
+    let mut text = format!(
+        "\n{name}: {} of {} reads hit\n",
+        statement["hits"], statement["reads"]
+    );
     if let Some(sql) = statement["sql"].as_str() {
         let _infallible = writeln!(text, "  {}", plain(&abbreviated(sql).into()));
     }

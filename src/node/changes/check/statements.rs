@@ -27,8 +27,8 @@ impl ConsistencyChecker {
         let Some(timelines) = self.node.origin.timelines() else {
             return;
         };
-        for (_, request) in entries.iter().filter_map(|it| parse_result(group, it)) {
-            timelines.meter().add_check(group.id, request.name);
+        for _result in entries.iter().filter_map(|it| parse_result(group, it)) {
+            timelines.meter().add_check();
         }
     }
 

@@ -162,10 +162,9 @@ mod tests {
 
     use super::super::replication::mock_transport;
     use super::*;
-    use crate::ids::GroupId;
 
     #[tokio::test(start_paused = true)]
-    async fn pipelined_statements_count_without_the_round_trip_or_idle_time() {
+    async fn pipelined_statements_are_counted_and_give_the_round_trip() {
         const RESULT: &str = "D\0\0\0\x06CZC\0\0\0\x05\0Z\0\0\0\x05I";
         let ((near, mut server), meter) = (duplex(1_024), Meter::new());
         let mut client = Metered::new(mock_transport(near).await, meter.clone());
@@ -183,7 +182,7 @@ mod tests {
                 assert_eq!(client.read_u8().await.unwrap(), byte);
             }
         }
-        let own = meter.costs(GroupId(1), 1).own;
-        assert_eq!((own.count, own.micros), (3, 7_200));
+        assert_eq!(meter.own_queries(1), 3);
+        assert_eq!(meter.round_trip(), Duration::from_micros(19_900));
     }
 }

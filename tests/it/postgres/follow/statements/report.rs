@@ -36,6 +36,15 @@ async fn add(f: &Followed, report: Value, reads: u64) -> Value {
     .await
 }
 
+/// Only counts are measured.
+fn assert_has_no_estimate(value: &Value) {
+    match value {
+        Value::Array(items) => items.iter().for_each(assert_has_no_estimate),
+        Value::Object(fields) => fields.values().for_each(assert_has_no_estimate),
+        _ => assert!(!value.is_f64(), "{value}"),
+    }
+}
+
 #[tokio::test]
 async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
     let f = start(3, "", &group("shop", "", &STATEMENTS)).await;
@@ -45,17 +54,17 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
         .await
         .assert_error("ERR", "the report must be JSON");
 
-    // The times are so long that gcache's own queries change no percentage.
     let usage = json!([
         { "sql": LISTED, "outcomes": { "hit": [6000, 0], "invalidated": [1000, 1_000_000_000] } },
         { "sql": UNLISTED, "outcomes": { "unmatched": [100, 2_000_000_000] } },
         { "sql": "", "outcomes": { "write": [50, 1_000_000_000], "token": [900, 500_000_000] } },
     ]);
     let report = add(&f, usage, 7100).await;
-    assert_eq!(
-        (&report["saving"], &report["is_prediction"]),
-        (&json!(0.55), &json!(false))
-    );
+    let counts = ["hits", "loads", "checks"].map(|field| report[field].as_u64());
+    assert_eq!(counts, [6000, 1000, 900].map(Some));
+    assert_eq!(report["is_prediction"], false);
+    assert_eq!(report.get("net_saving"), Some(&Value::Null));
+    assert_has_no_estimate(&report);
     let names: Vec<_> = report["statements"]
         .as_array()
         .unwrap()
@@ -65,24 +74,37 @@ async fn the_report_ranks_what_remains_and_doctor_notices_a_jump() {
     assert_eq!(names, [&Value::Null, &Value::Null, &json!("many")]);
     let text = f.cluster.operate(&["group", "report", "shop"]).await.stdout;
     for words in [
-        "saves 55%",
+        "6000 of 7100 reads were hits",
+        "1000 loads, 100 other reads, 900 checks",
         "password_hash looks like a secret",
         "--token-file",
-        "many: 1000.00 s (10%) remain, 6000.00 s (60%) saved",
+        "many: 6000 of 7000 reads hit",
         "it depends on reviews by product = ANY($1)",
     ] {
         assert!(text.contains(words), "{words}: {text}");
     }
     assert!(
-        !["4711", "Ann", "\u{1b}", "few reads", "more than it saves"]
-            .iter()
-            .any(|it| text.contains(it)),
+        ![
+            "4711",
+            "Ann",
+            "\u{1b}",
+            "few reads",
+            "saved",
+            "saving",
+            "%",
+            " s "
+        ]
+        .iter()
+        .any(|it| text.contains(it)),
         "{text}"
     );
     assert_eq!(
-        f.metric("gcache_node_application_seconds_total", &["kind=\"saved\""])
-            .await,
-        6000.0
+        f.metric(
+            "gcache_node_application_seconds_total",
+            &["kind=\"tokens\""]
+        )
+        .await,
+        500.0
     );
     assert!(
         !f.cluster
@@ -142,7 +164,7 @@ async fn the_report_begins_with_bypasses_and_actions_and_folds_the_warm_up() {
 }
 
 #[tokio::test]
-async fn a_report_of_few_reads_has_a_caveat_and_no_negative_zero() {
+async fn a_report_of_few_reads_has_a_caveat() {
     let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
     let usage = json!([
         { "sql": LISTED, "outcomes": { "invalidated": [10, 2_000_000_000] } },
@@ -151,27 +173,21 @@ async fn a_report_of_few_reads_has_a_caveat_and_no_negative_zero() {
     add(&f, usage, 10).await;
     let text = f.cluster.operate(&["group", "report", "shop"]).await.stdout;
     assert!(
-        text.contains("saves 0%") && text.contains("few reads"),
+        text.contains("0 of 10 reads") && text.contains("few reads"),
         "{text}"
     );
 }
 
 #[tokio::test]
-async fn the_report_subtracts_the_own_queries_of_all_nodes() {
+async fn the_report_counts_the_own_queries_of_all_nodes() {
     const RESULTS: u64 = 60;
     let f = start(3, "", &group("shop", "", &STATEMENTS)).await;
     let usage = json!([{ "sql": LISTED, "outcomes": { "hit": [9, 0], "miss": [1, 1] } }]);
-    let report = add(&f, usage, 10).await;
+    add(&f, usage, 10).await;
     let text = f.cluster.must(&["group", "report", "shop"]).await;
-    for words in ["for gcache's own", "more than it saves", "still warming up"] {
+    for words in ["probes by gcache", "still warming up"] {
         assert!(text.contains(words), "{words}: {text}");
     }
-    let figure = |field: &str| report[field].as_f64().unwrap();
-    assert!(
-        figure("saving") > 0.0 && figure("net_saving") < 0.0,
-        "{report}"
-    );
-    assert!(figure("own_seconds") > figure("saved_seconds"), "{report}");
 
     for product in 100..100 + RESULTS {
         f.cached("shop", &format!("titles/{product}"), "[]").await;
@@ -183,20 +199,6 @@ async fn the_report_subtracts_the_own_queries_of_all_nodes() {
     let before = own_queries().await;
     f.cluster.must(&["group", "verify", "shop"]).await;
     assert!(own_queries().await >= before + RESULTS);
-}
-
-#[tokio::test]
-async fn a_hit_saves_the_time_of_a_load_and_not_the_wait_for_a_miss() {
-    let f = start(1, "", &group("shop", "", &STATEMENTS)).await;
-    f.cached("shop", "many/{1}", "[]").await;
-    // No load can take this long.
-    let outcomes = json!({ "hit": [1, 0], "miss": [1, 1_000_000_000] });
-    let report = add(&f, json!([{ "sql": LISTED, "outcomes": outcomes }]), 2).await;
-    assert!(
-        report["saved_seconds"].as_f64().unwrap() < 1000.0,
-        "{report}"
-    );
-    assert_eq!(report["saving"], 0.5);
 }
 
 #[tokio::test]
