@@ -1,7 +1,8 @@
 //! Validation rules of the `[changes]` section. Pure.
 
 use super::names::{OriginUrl, PostgresUrl};
-use crate::config::syntax::rule::Text;
+use crate::config::syntax::rule::{Rule, Size, Text, explain_or_auto};
+use crate::config::syntax::value::{ByteSize, RawValue};
 use crate::sql_names::is_identifier;
 
 /// A PostgreSQL URL, or none.
@@ -23,6 +24,32 @@ pub(in crate::config) const PUBLICATION: Text<String> = Text {
     },
     write: String::clone,
 };
+
+/// A size, or `None` for "auto".
+pub(in crate::config) struct SizeOrAuto(pub(in crate::config) Size);
+
+impl Rule for SizeOrAuto {
+    type Out = Option<ByteSize>;
+
+    fn read(&self, raw: &RawValue) -> Option<Self::Out> {
+        match self.0.read(raw) {
+            None => (raw.text()? == "auto").then_some(None),
+            size => Some(size),
+        }
+    }
+
+    fn expects(&self) -> String {
+        format!("{}, or \"auto\"", self.0.expects())
+    }
+
+    fn explain(&self, raw: &RawValue) -> String {
+        explain_or_auto(&self.0, raw)
+    }
+
+    fn show(&self, value: &Self::Out) -> String {
+        value.map_or_else(|| "\"auto\"".to_owned(), |size| self.0.show(&size))
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use self::addresses::{ADVERTISED_HOST, AdvertisedHost, BIND_HOST, BindHost, RESOLVE_TIMEOUT};
-use self::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
+use self::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION, SizeOrAuto};
 use self::frontend::{ACCESS_LOG, AccessLog, AutoDuration};
 use self::log_filter::LogFilter;
 use self::memory::{CacheMemory, Memory};
@@ -305,8 +305,8 @@ sections! {
         url: Option<PostgresUrl> = OPTIONAL_POSTGRES_URL;
         /// The publication that contains the followed tables.
         publication: String = PUBLICATION;
-        /// The maximum WAL that a replication slot may retain.
-        max_retained: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) };
+        /// The maximum WAL that a replication slot may retain; `None` uses the server's `max_wal_size`.
+        max_retained: Option<ByteSize> = SizeOrAuto(Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) });
         /// The memory limit for unacknowledged invalidations.
         max_pending: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(16) };
         /// How long a strict or token read waits for the stream before it reads the primary.

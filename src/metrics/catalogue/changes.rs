@@ -35,7 +35,7 @@ pub(super) const PART: Part = Part {
         gauge(
             "gcache_changes_max_retained_bytes",
             &[],
-            "The value of `changes.max_retained`. The reader drops its slot when it retains more WAL",
+            "The reader's limit on retained WAL: `changes.max_retained`, or the server's `max_wal_size`. 0 on other nodes",
         ),
         gauge(
             "gcache_changes_pending_bytes",

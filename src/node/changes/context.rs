@@ -33,7 +33,8 @@ pub(super) struct Context {
     pub(super) clock: Clock,
     pub(super) metrics: LazyLock<ReaderMetrics, RegisterMetrics>,
     pub(super) publication: String,
-    pub(super) max_retained_bytes: u64,
+    /// `None` for the server's `max_wal_size`.
+    pub(super) max_retained_bytes: Option<u64>,
     pub(super) max_pending_bytes: usize,
     pub(super) leave_timeout: Duration,
     /// The snapshot of the reader's latest probe, until the check for unwritable tables takes it.
@@ -64,6 +65,13 @@ impl Context {
         let result = views.wait_for(|view| condition(view)).await;
         let result = result.map(|view| Arc::clone(&view));
         result.expect("the proposer keeps the sender of the views alive")
+    }
+
+    /// Shows the limit on retained WAL that is in effect.
+    pub(super) fn publish_max_retained(&self, bytes: u64) {
+        self.metrics.max_retained_bytes.set(bytes as f64);
+        self.hub
+            .update_status(|status| status.max_retained_bytes = bytes);
     }
 
     pub(super) fn is_reader(&self, view: &View) -> bool {

@@ -12,6 +12,7 @@ pub(super) struct ReaderMetrics {
     pub(super) stream_up: Gauge,
     pub(super) spare_ready: Gauge,
     pub(super) retained_bytes: Gauge,
+    pub(super) max_retained_bytes: Gauge,
     pub(super) pending_bytes: Gauge,
     pub(super) unwritable_tables: Gauge,
     pub(super) ignored_updates: Counter,
@@ -20,17 +21,17 @@ pub(super) struct ReaderMetrics {
 }
 
 impl ReaderMetrics {
-    pub(super) fn register(registry: &Registry, max_retained_bytes: u64) -> Self {
+    pub(super) fn register(registry: &Registry) -> Self {
         let gauge = |name| registry.gauge(name, &[]);
         let assignment =
             |name| registry.gauge("gcache_changes_reader_info", &[("assignment", name)]);
-        gauge("gcache_changes_max_retained_bytes").set(max_retained_bytes as f64);
         Self {
             is_reader: assignment("reader"),
             is_spare: assignment("spare"),
             stream_up: gauge("gcache_changes_stream_up"),
             spare_ready: gauge("gcache_changes_spare_ready"),
             retained_bytes: gauge("gcache_changes_retained_bytes"),
+            max_retained_bytes: gauge("gcache_changes_max_retained_bytes"),
             pending_bytes: gauge("gcache_changes_pending_bytes"),
             unwritable_tables: gauge("gcache_changes_unwritable_tables"),
             ignored_updates: registry.counter("gcache_changes_ignored_updates_total", &[]),
@@ -50,6 +51,7 @@ impl ReaderMetrics {
         self.stream_up.set(0.0);
         self.spare_ready.set(0.0);
         self.retained_bytes.set(0.0);
+        self.max_retained_bytes.set(0.0);
         self.pending_bytes.set(0.0);
     }
 }

@@ -44,9 +44,8 @@ pub(in crate::node) fn start(
         Some(source) => source.map_err(|error| error.to_string()),
         None => Err("follow needs a PostgreSQL origin; set origin.url".to_owned()),
     };
-    let (registry, max_retained_bytes) = (registry.clone(), settings.max_retained.0);
-    let register: RegisterMetrics =
-        Box::new(move || ReaderMetrics::register(&registry, max_retained_bytes));
+    let registry = registry.clone();
+    let register: RegisterMetrics = Box::new(move || ReaderMetrics::register(&registry));
     let context = Arc::new(Context {
         proposer: roles.proposer,
         views: roles.views,
@@ -56,7 +55,7 @@ pub(in crate::node) fn start(
         clock: roles.clock,
         metrics: LazyLock::new(register),
         publication: settings.publication.clone(),
-        max_retained_bytes,
+        max_retained_bytes: settings.max_retained.map(|it| it.0),
         max_pending_bytes: usize::try_from(settings.max_pending.0).unwrap_or(usize::MAX),
         leave_timeout: config.node.leave_timeout,
         probed_snapshot: Mutex::default(),

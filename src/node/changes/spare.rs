@@ -156,7 +156,7 @@ async fn wait_for_session(context: &Context, term: u64) -> Session {
 struct Spare<'a> {
     source: &'a ChangeSource,
     session: Session,
-    max_retained_bytes: u64,
+    max_retained_bytes: Option<u64>,
 }
 
 impl Spare<'_> {
@@ -171,9 +171,9 @@ impl Spare<'_> {
     ) -> Result<Result<(), &'static str>, ChangeError> {
         let Session { term, stream, slot } = &self.session;
         let connection = self.source.replication_connection().await?;
-        let is_excessive = |bytes: Option<u64>| {
-            bytes.is_some_and(|bytes| exceeds_retention(bytes, self.max_retained_bytes))
-        };
+        let limit = self.max_retained_bytes.unwrap_or(connection.max_wal_bytes);
+        let is_excessive =
+            |bytes: Option<u64>| bytes.is_some_and(|bytes| exceeds_retention(bytes, limit));
         if let Some(name) = copy.as_ref().map(|copy| copy.slot.name().to_owned())
             && is_excessive(connection.retained_bytes(&name).await?)
         {

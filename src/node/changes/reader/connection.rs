@@ -9,11 +9,12 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::error::ReaderError;
+use super::retention::{Retention, SlotHealth};
 use crate::changes::reader::MappingFailure;
 use crate::changes::takeover::Observed;
 use crate::origin::changes::{
-    ChangeSource, Health, Horizon, Probe, ProbeConnection, SessionSettings, SettingNames,
-    SettingsVersion, Slot,
+    ChangeSource, Horizon, Probe, ProbeConnection, SessionSettings, SettingNames, SettingsVersion,
+    Slot,
 };
 use crate::origin::follow::{
     self, FollowError, MappingError, ResolvedGroup, ResolvedStatements, SchemaMonitor,
@@ -44,6 +45,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) struct Database {
     pub(super) source: ChangeSource,
     slot: String,
+    pub(super) retention: Retention,
     pub(super) history: History,
     /// `None` if the role may not read it.
     identity: Option<DatabaseIdentity>,
@@ -72,6 +74,7 @@ impl Database {
     pub(super) async fn new(
         source: &ChangeSource,
         slot: &str,
+        max_retained: Option<u64>,
         horizon: Horizon,
         connections: Connections,
     ) -> Result<Self, ReaderError> {
@@ -80,6 +83,7 @@ impl Database {
         Ok(Self {
             source: source.clone(),
             slot: slot.to_owned(),
+            retention: Retention::new(slot, max_retained),
             history: probes.history(),
             identity: probes.identity().cloned(),
             horizon,
@@ -112,13 +116,14 @@ impl Database {
     }
 
     /// Retries once on a new connection.
-    pub(super) async fn health(&self) -> Result<Health, ReaderError> {
+    pub(super) async fn health(&self) -> Result<SlotHealth, ReaderError> {
         let connection = self.probes().await?;
-        if let Ok(health) = connection.health(&self.slot).await {
+        if let Ok(health) = self.retention.check(&connection).await {
             return Ok(health);
         }
         self.discard(connection).await;
-        Ok(self.probes().await?.health(&self.slot).await?)
+        let connection = self.probes().await?;
+        Ok(self.retention.check(&connection).await?)
     }
 
     /// Whether the stream's WAL sender may omit a table of the publication.

@@ -1,7 +1,6 @@
 //! Errors that prevent or end the reader's replication stream.
 
-use crate::changes::takeover::exceeds_retention;
-use crate::origin::changes::{ChangeError, ChangeErrorKind, Health};
+use crate::origin::changes::{ChangeError, ChangeErrorKind};
 
 /// An error that prevents streaming. Its message includes the remedy, if there is one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,8 +19,9 @@ pub(super) enum ReaderError {
     #[error("the replication slot no longer exists on the primary, or has been invalidated")]
     SlotLost,
     #[error(
-        "the replication slot retains {retained} bytes of WAL, more than changes.max_retained ({limit}); end long \
-         write transactions, or raise the setting"
+        "the replication slot retains {retained} bytes of WAL and spill files, and would exceed \
+         changes.max_retained ({limit}), which defaults to the server's max_wal_size; end long write transactions, or \
+         raise the limit"
     )]
     Retention { retained: u64, limit: u64 },
     #[error(
@@ -59,16 +59,4 @@ impl ReaderError {
     pub(super) fn needs_new_slot(&self) -> bool {
         matches!(self, Self::Stuck(_)) || self.kind() == Some(ChangeErrorKind::Unreadable)
     }
-}
-
-/// Checks that streaming from a slot cannot harm the database, and returns the bytes that the slot retains.
-pub(super) fn check_health(health: Health, limit: u64) -> Result<u64, ReaderError> {
-    if health.is_synchronous_standby {
-        return Err(ReaderError::SynchronousStandby);
-    }
-    let retained = health.retained_bytes.ok_or(ReaderError::SlotLost)?;
-    if exceeds_retention(retained, limit) {
-        return Err(ReaderError::Retention { retained, limit });
-    }
-    Ok(retained)
 }

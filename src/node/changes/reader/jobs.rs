@@ -7,9 +7,10 @@ use futures_util::future::join_all;
 
 use super::context::StreamContext;
 use super::error::ReaderError;
+use super::retention::SlotHealth;
 use super::statements::StatementGroup;
 use crate::ids::{Epoch, GroupId};
-use crate::origin::changes::{BlockingTransaction, Health, Probe};
+use crate::origin::changes::{BlockingTransaction, Probe};
 use crate::origin::follow::{FollowError, MappingError, ResolvedGroup, SchemaVerdict};
 use crate::task::boxed;
 use crate::topology::model::follow::ResetReason;
@@ -46,7 +47,7 @@ pub(super) struct Mapping {
 /// The result of the [`Job`] of the same name.
 pub(super) enum Outcome {
     Probe(Result<Probe, ReaderError>),
-    Health(Result<Health, ReaderError>),
+    Health(Result<SlotHealth, ReaderError>),
     ListBlocking(Vec<BlockingTransaction>),
     Flush(Result<(), ReaderError>),
     Fingerprints(Result<Vec<Fingerprint>, FollowError>),

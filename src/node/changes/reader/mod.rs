@@ -2,7 +2,8 @@
 //!
 //! `setup` obtains the slot, and `driver` connects [`crate::changes::reader`] to the stream and the nodes. `jobs` has
 //! the driver's queries, `group` starts each group, `revision` keeps it started across harmless schema changes,
-//! `statements` admits the statements of a started group, and `commit` writes to the Raft log.
+//! `statements` admits the statements of a started group, `commit` writes to the Raft log, and `retention` limits the
+//! retained WAL.
 
 mod commit;
 mod connection;
@@ -12,6 +13,7 @@ mod error;
 mod group;
 mod jobs;
 mod progress;
+mod retention;
 mod revision;
 mod settings;
 mod setup;
@@ -23,7 +25,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::commit::Committer;
@@ -54,7 +56,7 @@ const MAX_SLOT_TIMEOUT: Duration = Duration::from_hours(24);
 /// zone.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a reader waits for its term to settle. Meanwhile, its slot retains WAL without a limit.
+/// How long a reader waits for its term to settle.
 const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Minimum term duration, which limits the rate of reader changes when every stream fails immediately.
@@ -70,7 +72,7 @@ pub(super) async fn run(
     tracing::info!(term = assignment.term, "this node is the change reader");
     context.hub.update_status(|status| {
         status.term = assignment.term;
-        status.max_retained_bytes = context.max_retained_bytes;
+        status.max_retained_bytes = context.max_retained_bytes.unwrap_or_default();
     });
     let term = Term {
         context,
@@ -121,8 +123,8 @@ impl Term<'_> {
 
     /// Opens the stream, and runs it until it fails.
     async fn stream(&self, copy: &mut Option<HeldCopy>) -> ReaderError {
-        let opened = match tokio::try_join!(self.open(copy.take()), self.settle()) {
-            Ok((opened, ())) => opened,
+        let opened = match boxed(self.open_settled(copy.take())).await {
+            Ok(opened) => opened,
             Err(error) => return error,
         };
         let stream = opened.session.stream;
@@ -142,6 +144,26 @@ impl Term<'_> {
             self.committer.stop_all(stream).await;
         }
         error
+    }
+
+    /// Opens the stream while the term settles, and watches its slot until then.
+    async fn open_settled(&self, copy: Option<HeldCopy>) -> Result<OpenedStream, ReaderError> {
+        let (sender, settled) = oneshot::channel();
+        let settle = async {
+            self.settle().await?;
+            let _open_failed = sender.send(());
+            Ok::<_, ReaderError>(())
+        };
+        let open = async {
+            let opened = self.open(copy).await?;
+            let probes = opened.database.probes().await?;
+            tokio::select! {
+                _ = settled => {}
+                Err(error) = opened.database.retention.watch(&probes) => return Err(error),
+            }
+            Ok(opened)
+        };
+        Ok(tokio::try_join!(open, settle)?.0)
     }
 
     /// Waits until no owner can still revalidate a result by the logs of an earlier reader, which would lack the

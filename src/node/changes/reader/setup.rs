@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{CHECK_TIMEOUT, Connections, Database, observed, timed_out};
-use super::error::{ReaderError, check_health};
+use super::error::ReaderError;
 use super::progress::publish_blocking;
+use super::retention::{CHECK_INTERVAL, Retention};
 use super::statements::{StatementGroup, can_admit};
 use crate::changes::Lsn;
 use crate::changes::takeover::{continues, is_usable};
@@ -29,9 +30,6 @@ const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
 /// How many statements are tried to show that their group is set up.
 const SAMPLED_STATEMENTS: usize = 8;
-
-/// The interval at which a slot is checked while it is being created.
-const BLOCKING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running stream that has not been announced to other nodes yet.
 pub(super) struct OpenedStream {
@@ -71,7 +69,15 @@ pub(super) async fn open(
     };
     let mut continued = Vec::new();
     if let Some(slot_copy) = copy.as_mut() {
-        continued = continued_groups(context, &connections, slot_copy).await?;
+        let retention = Retention::new(slot_copy.slot.name(), context.max_retained_bytes);
+        let result = tokio::select! {
+            groups = continued_groups(context, &connections, &retention, slot_copy) => groups,
+            Err(error) = retention.watch(&connections.probes) => Err(error),
+        };
+        if matches!(result, Err(ReaderError::Retention { .. })) {
+            *copy = None;
+        }
+        continued = result?;
     }
     let (slot, stream, horizon) = match copy.take().filter(|_| !continued.is_empty()) {
         Some(slot_copy) => {
@@ -90,8 +96,12 @@ pub(super) async fn open(
         stream,
         slot: slot.name().to_owned(),
     };
-    let database = boxed(Database::new(source, &session.slot, horizon, connections)).await?;
-    check_health(database.health().await?, context.max_retained_bytes)?;
+    let max_retained = context.max_retained_bytes;
+    let database = Database::new(source, &session.slot, max_retained, horizon, connections);
+    let database = boxed(database).await?;
+    let health = database.health().await?;
+    context.publish_max_retained(health.limit);
+    health.retained()?;
     let position = slot.position();
     let mut stream = slot.start(&context.publication).await?;
     for group in &continued {
@@ -121,11 +131,12 @@ pub(super) async fn open(
 async fn continued_groups(
     context: &Context,
     connections: &Connections,
+    retention: &Retention,
     copy: &mut HeldCopy,
 ) -> Result<Vec<ContinuedGroup>, ReaderError> {
     let (name, origin) = (copy.slot.name().to_owned(), copy.origin);
     let probes = &connections.probes;
-    if let Err(error) = check_health(probes.health(&name).await?, context.max_retained_bytes) {
+    if let Err(error) = retention.check(probes).await?.retained() {
         tracing::warn!(%error, "discarding this node's copy of the replication slot");
         return Ok(Vec::new());
     }
@@ -320,14 +331,17 @@ async fn watch_creation(
     connection: &ProbeConnection,
     slot: &str,
 ) -> Result<Infallible, ReaderError> {
+    let retention = Retention::new(slot, context.max_retained_bytes);
     loop {
-        sleep(BLOCKING_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         let transactions = connection.blocking_transactions().await;
         publish_blocking(&context.hub, transactions.unwrap_or_default());
-        let health = connection.health(slot).await?;
-        // The server may not have reserved the slot yet.
-        if health.retained_bytes.is_some() {
-            check_health(health, context.max_retained_bytes)?;
+        let health = retention.check(connection).await?;
+        context.publish_max_retained(health.limit);
+        match health.retained() {
+            // The server may not have reserved the slot yet.
+            Ok(_) | Err(ReaderError::SlotLost) => {}
+            Err(error) => return Err(error),
         }
         if connection.is_slot_blocking(slot).await? {
             return Err(ReaderError::DelaysSession);

@@ -53,6 +53,13 @@ const OLDEST_WRITERS: &str = "SELECT pid, xid::text::int8, \
       AS t (pid, xid, since, application) \
     ORDER BY pg_catalog.age(xid) DESC LIMIT 5";
 
+/// The slots that the nodes of one cluster hold besides the slot `$1`, with the WAL that each retains. Their names
+/// start with the cluster's ID.
+const SIBLINGS: &str = "(SELECT active_pid, greatest(pg_catalog.pg_current_wal_lsn() - restart_lsn, 0)::int8 AS retained \
+    FROM pg_catalog.pg_replication_slots \
+    WHERE temporary AND wal_status <> 'lost' AND database = pg_catalog.current_database() AND slot_name::text <> $1 \
+      AND pg_catalog.starts_with(slot_name::text, pg_catalog.substring($1, '^gcache_[^_]+_'::text))) AS siblings";
+
 /// The sizes of the headers of a WAL page, and of the first page of a segment.
 const PAGE_HEADER_BYTES: u64 = 24;
 const SEGMENT_HEADER_BYTES: u64 = 40;
@@ -86,6 +93,14 @@ pub(crate) struct Health {
     pub(crate) retained_bytes: Option<u64>,
     /// `synchronous_standby_names` matches this node's connections, so commits would wait for its stream.
     pub(crate) is_synchronous_standby: bool,
+    /// The most WAL that another slot of the same cluster retains.
+    pub(crate) sibling_retained_bytes: u64,
+    /// The server's current `max_wal_size`.
+    pub(crate) max_wal_bytes: u64,
+    /// The WAL write position.
+    pub(crate) wal_end: Lsn,
+    /// What decoding has spilled to the server's disk since the slot was created.
+    pub(crate) spilled_bytes: u64,
 }
 
 /// An open write transaction.
@@ -137,7 +152,10 @@ impl ProbeConnection {
             COMMIT_MESSAGE
         };
         let health = format!(
-            "SELECT {}, {IS_SYNCHRONOUS_STANDBY}",
+            "SELECT {}, {IS_SYNCHRONOUS_STANDBY}, (SELECT coalesce(pg_catalog.max(retained), 0) FROM {SIBLINGS}), \
+             pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')), \
+             (pg_catalog.pg_current_wal_lsn() - '0/0'::pg_catalog.pg_lsn)::int8, \
+             coalesce((SELECT spill_bytes FROM pg_catalog.pg_stat_get_replication_slot($1)), 0)",
             retained_bytes_sql("$1")
         );
         let client = &connection.client;
@@ -205,10 +223,38 @@ impl ProbeConnection {
         let row = request(NAME, self.client().query_one(&self.health, &parameters)).await?;
         let unexpected = |_| ChangeError::unexpected_result(NAME);
         let retained: Option<i64> = row.try_get(0).map_err(unexpected)?;
+        let number = |column: usize| {
+            row.try_get(column)
+                .map(i64::unsigned_abs)
+                .map_err(unexpected)
+        };
         Ok(Health {
             retained_bytes: retained.map(i64::unsigned_abs),
             is_synchronous_standby: row.try_get(1).map_err(unexpected)?,
+            sibling_retained_bytes: number(2)?,
+            max_wal_bytes: number(3)?,
+            wal_end: Lsn(number(4)?),
+            spilled_bytes: number(5)?,
         })
+    }
+
+    /// Drops the cluster's slots other than `slot` that retain more than `max_bytes`, by ending their sessions.
+    pub(crate) async fn drop_siblings(
+        &self,
+        slot: &str,
+        max_bytes: u64,
+    ) -> Result<(), ChangeError> {
+        let text = format!(
+            "SELECT pg_catalog.pg_terminate_backend(active_pid) FROM {SIBLINGS} WHERE retained > $2 \
+             AND active_pid IN (SELECT pid FROM pg_catalog.pg_stat_activity WHERE usename = session_user)"
+        );
+        let max_bytes = i64::try_from(max_bytes).unwrap_or(i64::MAX);
+        let parameters: [(&(dyn ToSql + Sync), Type); 2] =
+            [(&slot, Type::TEXT), (&max_bytes, Type::INT8)];
+        let query = self.client().query_typed(&text, &parameters);
+        request("the removal of a replication slot", query)
+            .await
+            .map(drop)
     }
 
     /// Whether another session waits for the one that holds `slot`. While a slot is being created,

@@ -36,7 +36,8 @@ const SERVER_QUERY: &str = "SELECT pg_catalog.current_setting('server_version_nu
     CASE pg_catalog.current_setting('server_encoding') WHEN 'SQL_ASCII' \
       THEN pg_catalog.set_config('client_encoding', 'SQL_ASCII', false) END, \
     pg_catalog.current_setting('server_encoding') <> 'SQL_ASCII' AND pg_catalog.pg_encoding_max_length( \
-      pg_catalog.pg_char_to_encoding(pg_catalog.current_setting('server_encoding'))) = 1";
+      pg_catalog.pg_char_to_encoding(pg_catalog.current_setting('server_encoding'))) = 1, \
+    pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size'))";
 
 /// Lists the characters of a single-byte server encoding, and turns off the conversion of the stream. The bytes are
 /// converted one at a time, because some have no character.
@@ -53,6 +54,8 @@ pub(crate) struct ReplicationConnection {
     handover: Handover,
     is_single_byte: bool,
     encoding: Encoding,
+    /// The server's `max_wal_size` at the login.
+    pub(crate) max_wal_bytes: u64,
 }
 
 /// A temporary slot with its connection. The server drops the slot when this is dropped, or after 30 s without
@@ -85,9 +88,12 @@ impl ReplicationConnection {
                  restart PostgreSQL, or set rds.logical_replication = 1 and reboot on RDS and Aurora"
             )));
         }
+        let max_wal_bytes = row.get(4).and_then(|size| size.parse().ok());
         Ok(Self {
             connection,
             handover,
+            max_wal_bytes: max_wal_bytes
+                .ok_or_else(|| ChangeError::unexpected_result("the session setup"))?,
             is_single_byte: row.get(3) == Some("t"),
             encoding: Encoding::Utf8,
         })

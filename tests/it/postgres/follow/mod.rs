@@ -18,6 +18,7 @@ mod mappings;
 mod plan;
 mod prerequisites;
 mod requests;
+mod retention;
 mod safety;
 mod setup_script;
 mod statements;

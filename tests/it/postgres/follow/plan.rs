@@ -253,18 +253,11 @@ async fn definitions_that_would_miss_changes_are_refused_with_the_reason() {
         &[BY_ID],
     );
     let warnings = findings(&cluster, &[calling], "warning").await.concat();
-    let mut expected = vec!["max_slot_wal_keep_size", "calls the function title"];
+    let mut expected = vec!["calls the function title"];
     if is_old_minor(&postgres) {
         expected.insert(0, "a running stream can miss a table");
     }
     assert_found(&warnings, &expected);
-    let warning = &warnings[expected.len() - 2];
-    let (_, remedy) = warning.split_once("4GiB: ").expect("it has a remedy");
-    for statement in remedy.split_terminator(';') {
-        postgres.sql(statement);
-    }
-    let limit = async || postgres.sql("show max_slot_wal_keep_size");
-    crate::testkit::wait::until_eq("the limit applies", "6GB", limit).await;
     let plain = own("orders", "id");
     for (group, is_advised) in [
         (plain.clone() + "negative_ttl = '1m'\n", false),

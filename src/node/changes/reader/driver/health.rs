@@ -6,15 +6,16 @@ use tokio::time::Instant;
 
 use super::Driver;
 use crate::membership::leave::READER_HANDOVER_MS;
-use crate::node::changes::reader::error::{ReaderError, check_health};
+use crate::node::changes::reader::error::ReaderError;
 use crate::node::changes::reader::jobs::Job;
 use crate::node::changes::reader::progress::publish_blocking;
+use crate::node::changes::reader::retention::{CHECK_INTERVAL, SlotHealth};
 use crate::node::changes::reader::spare_reports::{has_spare, is_settled, spare_status};
-use crate::origin::changes::{BlockingTransaction, Health};
+use crate::origin::changes::BlockingTransaction;
 use crate::rpc::changes::SpareStatus;
 
 /// Interval between health checks. Each successful check is followed by a status update to the server.
-const ACTIVE_INTERVAL: Duration = Duration::from_millis(250);
+const ACTIVE_INTERVAL: Duration = CHECK_INTERVAL;
 
 /// The same while the WAL does not move. The slot then retains no more of it, and no DDL has been committed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -93,14 +94,19 @@ impl Driver {
         Ok(())
     }
 
-    pub(super) async fn health_checked(&mut self, health: Health) -> Result<(), ReaderError> {
+    pub(super) async fn health_checked(&mut self, health: SlotHealth) -> Result<(), ReaderError> {
         self.is_checking_health = false;
-        let retained = check_health(health, self.context.max_retained_bytes)?;
+        self.context.publish_max_retained(health.limit);
+        let retained = health.retained()?;
+        // A stalled stream does not show that the WAL grows.
+        if health.margin > 0 {
+            self.schedule.request_tick();
+        }
         // A WAL sender that is busy with unpublished changes reports its position only on request.
         self.send_status(true).await?;
         self.publish_spare();
         self.publish_status(retained);
-        self.list_blocking(retained);
+        self.list_blocking(retained, health.limit);
         Ok(())
     }
 
@@ -153,8 +159,8 @@ impl Driver {
     }
 
     /// Lists the oldest write transactions while a group is not covered or the slot retains more WAL than usual.
-    fn list_blocking(&mut self, retained: u64) {
-        let threshold = NORMAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
+    fn list_blocking(&mut self, retained: u64, limit: u64) {
+        let threshold = NORMAL_RETAINED_BYTES.min(limit / 4);
         let is_covered = self.groups.keys().all(|id| {
             self.machine.is_covered(*id)
                 && self.statements(*id).is_none_or(|it| !it.awaits_writers())

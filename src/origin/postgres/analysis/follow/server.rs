@@ -27,7 +27,6 @@ pub(super) struct Server {
     pub(super) version: u32,
     wal_level: String,
     synchronous_standby_names: String,
-    limits_slot_wal: bool,
     /// Whether the server has to convert the stream to UTF-8.
     converts_stream: bool,
     /// RDS and Aurora, which grant replication through a role.
@@ -211,14 +210,6 @@ impl Server {
                 "before PostgreSQL {fixed}, a running stream can miss a table that is added to the publication, so \
                  gcache then starts a new one, which is a gap for all followed groups; install {fixed} or later"
             ));
-        }
-        if !self.limits_slot_wal {
-            warnings.push(
-                "max_slot_wal_keep_size is unlimited; set it above changes.max_retained, as a second guard against \
-                 a full disk. It limits other consumers' slots too. For the default of 4GiB: ALTER SYSTEM SET max_slot_wal_keep_size = '6GB'; \
-                 SELECT pg_reload_conf();"
-                    .to_owned(),
-            );
         }
         if self
             .publication

@@ -11,7 +11,6 @@ SELECT pg_catalog.json_build_object(
   'version', pg_catalog.current_setting('server_version_num')::int,
   'wal_level', pg_catalog.current_setting('wal_level'),
   'synchronous_standby_names', pg_catalog.current_setting('synchronous_standby_names'),
-  'limits_slot_wal', pg_catalog.current_setting('max_slot_wal_keep_size', true) <> '-1' IS TRUE,
   'converts_stream', pg_catalog.current_setting('server_encoding') NOT IN ('UTF8', 'SQL_ASCII') AND NOT EXISTS (
     SELECT FROM pg_catalog.pg_language WHERE lanname = 'plpgsql' AND pg_catalog.has_language_privilege(oid, 'USAGE')
       AND pg_catalog.pg_encoding_max_length(
