@@ -89,7 +89,7 @@ pub(super) fn read_follow(
     };
     let default = Follow::default();
     let staleness = fields.optional("max_staleness", &STALENESS, default.max_staleness, errors);
-    let on_behind = fields.optional("on_behind", &ON_BEHIND, default.on_behind, errors);
+    let on_behind = fields.optional("on_behind", &ON_BEHIND, OnBehind::Origin, errors);
     let consistency = fields.optional("consistency", &CONSISTENCY, default.consistency, errors);
     let on_change = fields.optional("on_change", &ON_CHANGE, default.on_change, errors);
     Some(Some(Follow {
@@ -239,7 +239,11 @@ mod tests {
         let plain = read(TABLE_GROUP, "").unwrap();
         assert_eq!(read(TABLE_GROUP, "follow = false").unwrap(), plain);
         let followed = read(TABLE_GROUP, "follow = true").unwrap();
-        assert_eq!(followed.follow, Some(Follow::default()));
+        let expected = Follow {
+            on_behind: OnBehind::Origin,
+            ..Follow::default()
+        };
+        assert_eq!(followed.follow, Some(expected));
         assert_eq!(followed.content_type.as_str(), "application/json");
         assert_eq!(followed.max_value_bytes, 1 << 20);
         assert_eq!(followed.with_follow(None), plain);
@@ -247,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_list_is_read_in_any_order_and_syntax() {
-        let options = "max_staleness = '1.5s'\non_behind = 'origin'\nconsistency = 'strict'\non_change = 'refresh'";
+        let options = "max_staleness = '1.5s'\non_behind = 'serve'\nconsistency = 'strict'\non_change = 'refresh'";
         let mut entries = [
             "table = 'a'; columns = ['from_id']",
             "table = 'a'; columns = ['to_id']",
@@ -273,7 +277,7 @@ mod tests {
         assert_eq!(kinds, ["keys", "keys", "mapping", "reset", "ignore"]);
         assert_eq!(follow.tables[3].table, "s.\"c;d\"");
         assert_eq!(follow.max_staleness, Duration::from_millis(1_500));
-        assert_eq!(follow.on_behind, OnBehind::Origin);
+        assert_eq!(follow.on_behind, OnBehind::Serve);
         assert_eq!(follow.consistency, Consistency::Strict);
         assert_eq!(follow.on_change, OnChange::Refresh);
     }

@@ -19,7 +19,8 @@ pub(crate) const MIN_STALENESS: Duration = Duration::from_secs(1);
 /// The maximum `max_staleness`.
 pub(crate) const MAX_STALENESS: Duration = Duration::from_hours(1);
 
-/// How a group follows the database's changes. The default is `follow = true` with no other option.
+/// How a group follows the database's changes. The default is `follow = true` with `on_behind = "serve"`, whereas a
+/// groups file defaults to `"origin"`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follow {
     /// The followed tables. Empty for `follow = true`, which follows a table group's own table by its key columns. A

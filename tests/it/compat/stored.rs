@@ -39,11 +39,34 @@ fn fixtures() -> Vec<Fixture> {
 }
 
 impl Fixture {
+    /// The groups file, with the release's default of `on_behind` written out.
+    fn groups_with_old_defaults(&self) -> String {
+        let text = std::fs::read_to_string(self.folder.path().join("groups.toml")).unwrap();
+        let mut file: toml::Table = text.parse().unwrap();
+        for (_, group) in file["groups"].as_table_mut().unwrap().iter_mut() {
+            let group = group.as_table_mut().unwrap();
+            if group
+                .get("follow")
+                .is_some_and(|it| it.as_bool() != Some(false))
+            {
+                group.entry("on_behind").or_insert("serve".into());
+            }
+        }
+        file.to_string()
+    }
+
     /// Starts a cluster on the directory `data`, checks it against `expected`, and returns its status.
     async fn open(&self, data: &str) -> Value {
         let path = |name| self.folder.path().join(name).display().to_string();
+        std::fs::write(path("explicit.toml"), self.groups_with_old_defaults()).unwrap();
         // The groups file is already applied. If it were not, the revision would advance.
-        let dev = Dev::start(&["--data-dir", &path(data), "--groups", &path("groups.toml")]).await;
+        let dev = Dev::start(&[
+            "--data-dir",
+            &path(data),
+            "--groups",
+            &path("explicit.toml"),
+        ])
+        .await;
         for (command, expected) in &self.expected {
             let args: Vec<_> = command.split(' ').collect();
             assert_contains(&dev.json(&args).await, expected, command);
@@ -100,6 +123,36 @@ async fn the_data_directory_of_each_release_opens_whole() {
         };
         assert_eq!(identity(&after), identity(&before));
     }
+}
+
+#[tokio::test]
+async fn an_unchanged_groups_file_upgrades_on_behind() {
+    let mut upgraded = 0;
+    for fixture in fixtures() {
+        let mut served = fixture
+            .expected
+            .iter()
+            .filter(|(_, it)| it["on_behind"] == "serve")
+            .peekable();
+        if served.peek().is_none() {
+            continue;
+        }
+        let path = |name| fixture.folder.path().join(name).display().to_string();
+        let dev = Dev::start(&[
+            "--data-dir",
+            &path("data"),
+            "--groups",
+            &path("groups.toml"),
+        ])
+        .await;
+        for (command, before) in served {
+            let after = dev.json(&command.split(' ').collect::<Vec<_>>()).await;
+            assert_eq!(after["on_behind"], "origin", "{after}");
+            assert_eq!(after["generation"], before["generation"], "{after}");
+            upgraded += 1;
+        }
+    }
+    assert!(upgraded > 0);
 }
 
 #[tokio::test]

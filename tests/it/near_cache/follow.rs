@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::fixture::{Keys, is_local};
 use crate::harness::claims::claims;
-use crate::harness::followed::{Followed, Options, followed_table, is_behind, is_hit};
+use crate::harness::followed::{Followed, Options, followed_table, is_hit};
 use crate::harness::layout::Layout;
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
@@ -218,14 +218,12 @@ async fn the_bound_holds_while_the_reader_is_frozen(f: &Followed) {
         let response = f.get("bounded", &id.to_string()).await;
         let is_new = response.text() == "new";
         if is_due && response.status == 200 {
+            // These keep their own loads for 2 s, which is longer than the bound.
             let degraded = ["isolated", "standby", "last-resort"];
             let is_degraded = degraded
                 .iter()
                 .any(|it| response.cache_status().contains(it));
-            assert!(
-                is_new || is_behind(&response) || is_degraded,
-                "{response:?}"
-            );
+            assert!(is_new || is_degraded, "{response:?}");
         }
         (is_due && is_new).then_some(()).ok_or(response)
     })

@@ -78,7 +78,7 @@ async fn strict_and_after_reads_reflect_every_earlier_commit() {
 async fn a_plain_read_that_is_behind_gets_the_reload_and_a_marked_one_does_not_wait() {
     let f = Followed::start(Options {
         sql: "create table t (k int primary key, v text); insert into t select n, '0' from generate_series(1, 3) n",
-        groups: &(followed_table("t", "t", "k", "v") + "max_staleness = '1s'\n"),
+        groups: &(followed_table("t", "t", "k", "v") + "max_staleness = '1s'\non_behind = 'serve'\n"),
         set: &[resp::ENABLE, "resp.deadline=1m"],
         ..Options::default()
     })

@@ -39,7 +39,7 @@ const MAX_STALENESS: Duration = Duration::from_secs(2);
 const GROUP: &str = "max_staleness = '2s'\ncopies = 2\nnear_cache = true\n\
     [groups.strict]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
     ttl = '1h'\nfollow = true\nconsistency = 'strict'\ncopies = 2\n\
-    [groups.statements]\nttl = '1h'\nfollow = true\nmax_staleness = '2s'\ncopies = 2\nnear_cache = true\n\
+    [groups.statements]\nttl = '1h'\nfollow = true\nmax_staleness = '2s'\non_behind = 'serve'\ncopies = 2\nnear_cache = true\n\
     [groups.statements.statements]\naccount = 'select version from accounts where id = $1'\n\
     pair = 'select a.version from accounts a, accounts b where a.id = $1 and b.id = $2'\n";
 

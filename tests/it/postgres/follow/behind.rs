@@ -17,6 +17,7 @@ use crate::harness::followed::{
 };
 use crate::harness::metrics::sum;
 use crate::testkit::http::ask;
+use crate::testkit::resp;
 use crate::testkit::wait::{in_time, until};
 
 const SQL: &str = "create table t (k int primary key, v text); \
@@ -67,8 +68,11 @@ async fn a_stalled_stream_never_yields_an_unmarked_stale_read() {
             + fields
     };
     let groups = [
-        group("serve", "max_staleness = '1s'\nmax_age = '1m'\n"),
-        group("origin", "max_staleness = '1s'\non_behind = 'origin'\n"),
+        group(
+            "serve",
+            "max_staleness = '1s'\non_behind = 'serve'\nmax_age = '1m'\n",
+        ),
+        group("origin", "max_staleness = '1s'\n"),
         group("tolerant", "max_staleness = '1h'\n"),
         group("strict", "max_staleness = '1h'\nconsistency = 'strict'\n"),
     ];
@@ -247,5 +251,44 @@ async fn only_plain_reads_survive_the_primary(f: &Followed) {
         ] {
             assert!(answer.status >= 500, "{answer:?}");
         }
+    }
+}
+
+#[tokio::test]
+async fn by_default_no_interface_serves_a_row_past_the_bound() {
+    let fields = "max_staleness = '1s'\nstale = '1h'\nstale_if_error = '1h'\ncopies = 2\nnear_cache = true\n";
+    let f = Followed::start(Options {
+        nodes: 2,
+        sql: SQL,
+        groups: &(followed_table("t", "t", "k", "v") + fields),
+        set: &[resp::ENABLE],
+        ..Options::default()
+    })
+    .await;
+    for key in 0..8 {
+        f.cached("t", &key.to_string(), "old").await;
+    }
+    let mut client = resp::Client::connect(f.cluster.resp(0)).await;
+    // The new table is not published, so the group stays behind. At first, gcache cannot read it either.
+    f.sql(
+        "create table u as select k, 'new' v from t; alter table u add primary key (k); \
+         revoke all on u from cache; drop table t; alter table u rename to t",
+    );
+    f.sql("select pg_sleep(1.1)");
+    for key in 0..8 {
+        let answer = f.get("t", &key.to_string()).await;
+        assert!(answer.status >= 500, "{answer:?}");
+        let reply = client.call(&format!("GET t:{key}")).await;
+        assert!(matches!(reply, resp::Reply::Error(_)), "{reply:?}");
+    }
+    f.sql("grant select on t to cache");
+    for key in 0..8 {
+        until("the row is loaded", async || {
+            let answer = f.get("t", &key.to_string()).await;
+            (answer.status == 200).then_some(()).ok_or(answer)
+        })
+        .await;
+        f.get("t", &key.to_string()).await.assert_value("new");
+        assert_eq!(client.call(&format!("GET t:{key}")).await.text(), "new");
     }
 }

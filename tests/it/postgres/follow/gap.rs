@@ -14,8 +14,8 @@ const SQL: &str = "create table t (k int primary key, v text); \
 #[tokio::test]
 async fn a_retained_entry_stays_marked_through_moves_and_copies_until_it_is_reloaded() {
     let groups = [
-        followed_table("kept", "t", "k", "v") + "copies = 2\n",
-        followed_table("origin", "t", "k", "v") + "on_behind = 'origin'\n",
+        followed_table("kept", "t", "k", "v") + "copies = 2\non_behind = 'serve'\n",
+        followed_table("origin", "t", "k", "v"),
     ];
     let mut f = Followed::start(Options {
         nodes: 3,

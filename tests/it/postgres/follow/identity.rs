@@ -100,7 +100,8 @@ async fn published_partitions_are_still_invalidated_beside_a_new_one() {
         sql: "create table p (k int not null, v text) partition by range (k); \
             create table p1 partition of p (primary key (k)) for values from (0) to (10); \
             insert into p values (1, 'old'); create publication gcache for table p1",
-        groups: &(followed_table("p", "p", "k", "v") + "max_staleness = '1h'\n"),
+        groups: &(followed_table("p", "p", "k", "v")
+            + "max_staleness = '1h'\non_behind = 'serve'\n"),
         ..Options::default()
     })
     .await;

@@ -46,7 +46,9 @@ fn sorted_keys(report: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn verify_finds_and_invalidates_entries_that_no_change_invalidated() {
-    let groups = prices("prices", "") + &followed_table("items", "items", "id", "price");
+    let groups = prices("prices", "")
+        + &followed_table("items", "items", "id", "price")
+        + "on_behind = 'serve'\n";
     let followed = Followed::start(Options {
         nodes: 3,
         sql: PRICES,

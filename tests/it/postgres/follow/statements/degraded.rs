@@ -10,7 +10,16 @@ use crate::testkit::wait::{until, until_eq};
 
 #[tokio::test]
 async fn results_stay_reachable_and_marked_through_an_outage_and_a_gap() {
-    let mut f = start(1, "", &group("shop", "max_staleness = '2s'", &STATEMENTS)).await;
+    let mut f = start(
+        1,
+        "",
+        &group(
+            "shop",
+            "max_staleness = '2s'\non_behind = 'serve'",
+            &STATEMENTS,
+        ),
+    )
+    .await;
     f.cached("shop", "titles/7", GOOD).await;
     f.cached("shop", "many/{7}", GOOD).await;
     f.cached("shop", "titles/9", BAD).await;
