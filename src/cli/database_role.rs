@@ -40,9 +40,10 @@ impl DatabaseRole {
 }
 
 pub(super) async fn provision(args: &DatabaseRole) -> Result<(), Failure> {
-    let Some(Configured { config, .. }) = configure(&args.common, args.flags(), None)? else {
+    let Some(Configured { mut config, .. }) = configure(&args.common, args.flags(), None)? else {
         return Ok(());
     };
+    crate::cli::password::complete(&mut config.origin).await?;
     let Some(OriginUrl::Postgres(url)) = &config.origin.url else {
         let reason =
             "pass --origin postgres://HOST/DATABASE and connect as the owner of the tables";

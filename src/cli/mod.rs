@@ -5,6 +5,7 @@
 
 mod addresses;
 mod args;
+mod arguments;
 mod certs;
 mod changes;
 mod cluster;
@@ -25,6 +26,7 @@ mod man;
 mod memory;
 mod metrics;
 mod monitoring;
+mod password;
 mod print;
 mod private_file;
 mod provision;
@@ -55,10 +57,13 @@ use crate::{escape, machine};
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    let parsed = Args::command().try_get_matches().and_then(|matches| {
-        let args = Args::from_arg_matches(&matches)?;
-        Ok((matches, args))
-    });
+    arguments::hide();
+    let parsed = Args::command()
+        .try_get_matches_from(arguments::original())
+        .and_then(|matches| {
+            let args = Args::from_arg_matches(&matches)?;
+            Ok((matches, args))
+        });
     let (matches, args) = match parsed.map_err(redact::parser_error) {
         Ok(parsed) => parsed,
         // Parsing failed, so `--json` is detected in the raw arguments.
@@ -82,7 +87,9 @@ pub fn main() -> ExitCode {
 }
 
 fn has_unprintable_argument() -> bool {
-    std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_unprintable))
+    redact::arguments()
+        .iter()
+        .any(|argument| argument.contains(escape::is_unprintable))
 }
 
 /// Whether the command was given `--json`.
@@ -185,7 +192,7 @@ enum Role {
 /// runtime.
 fn serve<F>(
     role: Role,
-    configured: Configured,
+    mut configured: Configured,
     command: impl FnOnce(Configured, Cores) -> F,
 ) -> Result<(), Failure>
 where
@@ -194,6 +201,9 @@ where
     // Checked before `resolve_auto_settings`, which replaces a worker count of 0 with the ECS task's CPU limit.
     let is_adaptive = configured.config.process.workers == 0 || machine::rotates_workers();
     let configured = run(1, async {
+        if role != Role::Frontend {
+            password::complete(&mut configured.config.origin).await?;
+        }
         let nodes = if let Role::Dev { nodes } = role {
             nodes
         } else {

@@ -11,7 +11,7 @@ const SECRET_WORDS: [&str; 5] = ["password", "token", "bundle", "key", "://"];
 
 /// The arguments of this process, without the program name.
 pub(super) fn arguments() -> Vec<String> {
-    let words = std::env::args_os().skip(1);
+    let words = super::arguments::original().into_iter().skip(1);
     words
         .map(|word| word.to_string_lossy().into_owned())
         .collect()

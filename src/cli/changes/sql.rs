@@ -120,9 +120,11 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
     let origin = flag("--origin", "origin.url", &args.origin);
     let publication = flag("--publication", "changes.publication", &args.publication);
     let flags = args.common.flags().chain(origin).chain(publication);
-    let Some(Configured { config, .. }) = configure(&args.common, flags.collect(), None)? else {
+    let Some(Configured { mut config, .. }) = configure(&args.common, flags.collect(), None)?
+    else {
         return Ok(());
     };
+    crate::cli::password::complete(&mut config.origin).await?;
     let groups = args
         .file
         .as_deref()

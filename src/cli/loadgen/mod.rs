@@ -29,7 +29,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     if args.urls.is_empty() {
         args.urls.push(DEFAULT_URL.into());
     }
-    let truth = ground_truth(&args)?;
+    let truth = ground_truth(&args).await?;
     if let Some(path) = &args.json {
         check_output_path("--json", path)?;
     }
@@ -114,7 +114,7 @@ fn plan(args: Loadgen, verifies: bool) -> Result<Plan, Failure> {
 }
 
 /// Opens the origin that responses are verified against. Returns `None` without `--verify-with`.
-fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
+async fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
     let (Some(url), Some(path)) = (&args.verify_with, &args.groups) else {
         return Ok(None);
     };
@@ -133,7 +133,11 @@ fn ground_truth(args: &Loadgen) -> Result<Option<GroundTruth>, Failure> {
             "--verify-with does not support statement groups; use gcache group verify".into(),
         ));
     }
-    let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
+    let mut config = origin_config()?;
+    config.origin.url = Some(url.clone());
+    super::password::complete(&mut config.origin).await?;
+    let url = config.origin.url.as_ref().unwrap_or(url);
+    let origin = open_origin("--verify-with", url, &config, "gcache/loadgen")?;
     Ok(Some(GroundTruth {
         origin,
         // The ID is a placeholder: the origin needs the group's definition, not its ID in the cluster.

@@ -52,7 +52,7 @@ pub(super) struct Setup {
     /// Database role to create for gcache [default: gcache]
     #[arg(long, value_name = "NAME")]
     role: Option<String>,
-    /// PostgreSQL URL of an existing role to use for gcache, with its password
+    /// PostgreSQL URL of an existing role to use for gcache; its password comes from ~/.pgpass or a prompt
     #[arg(long, value_name = "URL", conflicts_with = "role")]
     role_url: Option<String>,
     /// Database role of the application, if several can read tables; can be repeated
@@ -177,12 +177,14 @@ pub(super) async fn setup(args: &Setup) -> Result<(), Failure> {
         .common
         .flags()
         .chain(flag("--origin", "origin.url", &args.origin));
-    let Some(Configured { config, .. }) = configure(&args.common, flags.collect(), None)? else {
+    let Some(Configured { mut config, .. }) = configure(&args.common, flags.collect(), None)?
+    else {
         return Ok(());
     };
+    crate::cli::password::complete(&mut config.origin).await?;
     let Some(OriginUrl::Postgres(url)) = &config.origin.url else {
         return Err(Failure::Usage(
-            "pass an administrator's URL: --origin postgres://USER:PASSWORD@HOST/DATABASE".into(),
+            "pass an administrator's URL: --origin postgres://USER@HOST/DATABASE".into(),
         ));
     };
     if !is_group_name(&args.group) {

@@ -7,10 +7,14 @@ use super::files::Login;
 use super::{Context, ask, summary};
 use crate::cli::failure::Failure;
 use crate::cli::group::init::token::random_hex;
+use crate::cli::password;
 use crate::escape;
 use crate::origin::catalog::{Kind, Table};
 use crate::origin::follow::{ApplicationRole, Roles};
-use crate::origin::{Administrator, Reader, search_path_in, with_search_path};
+use crate::origin::{
+    Administrator, Reader, RolePassword, role_password, search_path_in, with_password,
+    with_search_path,
+};
 
 const DEFAULT_ROLE: &str = "gcache";
 
@@ -32,6 +36,28 @@ pub(super) struct Application {
     pub(super) readable: BTreeSet<u32>,
 }
 
+/// `--role-url` with its password, which can also come from the password file, an earlier setup or the terminal.
+async fn role_url(given: Option<&str>, stored: Option<&Login>) -> Result<Option<String>, Failure> {
+    let Some(url) = given else {
+        return Ok(None);
+    };
+    let password = match (role_password(url).await, stored) {
+        (RolePassword::Given, _) => return Ok(Some(url.to_owned())),
+        (RolePassword::Found(password), _) => password,
+        (RolePassword::Missing(_), Some(stored)) => stored.reader.password.clone(),
+        (RolePassword::Missing(role), None) if password::can_prompt() => {
+            password::prompt(&format!("user {role}"))?
+        }
+        (RolePassword::Missing(role), None) => {
+            return Err(Failure::Usage(format!(
+                "cannot use --role-url: it has no password, and PGPASSWORD is the administrator's; add a line for \
+                 {role} to ~/.pgpass, or run the command in a terminal, where it asks for the password"
+            )));
+        }
+    };
+    Ok(Some(with_password(url, &password)))
+}
+
 /// The login of an earlier setup, of `--role-url` or of a new role, and whether the role has yet to be created.
 pub(super) async fn choose_login(
     context: &Context<'_>,
@@ -40,8 +66,8 @@ pub(super) async fn choose_login(
     let (args, path) = (context.args, context.files.config_path.display());
     let failed = |cause: String| context.failed(&cause);
     let stored = context.files.login(administrator)?;
-    let given = args
-        .role_url
+    let role_url = role_url(args.role_url.as_deref(), stored.as_ref()).await?;
+    let given = role_url
         .as_ref()
         .map(|it| administrator.reader_in(it))
         .transpose();
@@ -77,7 +103,7 @@ pub(super) async fn choose_login(
             let reader = given.unwrap_or(Reader { name, password });
             Login {
                 url: administrator
-                    .url_of(&reader, args.role_url.as_deref())
+                    .url_of(&reader, role_url.as_deref())
                     .map_err(failed)?,
                 reader,
                 is_existing: args.role_url.is_some(),

@@ -26,8 +26,9 @@ const COMMAND_VARIABLES: [&str; 9] = [
 ];
 
 /// The variables of the project's deployments, example clients and tests, without `GCACHE_`. `*` matches any suffix.
-const TOOL_VARIABLES: [&str; 22] = [
+const TOOL_VARIABLES: [&str; 23] = [
     "ALB",
+    "ARGUMENT_*",
     "BLESS",
     "BUDGET_NODES",
     "COMMIT",

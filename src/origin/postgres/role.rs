@@ -2,6 +2,7 @@
 
 mod administrator;
 mod login;
+mod password;
 mod verify;
 
 use std::time::Duration;
@@ -14,11 +15,13 @@ use tokio_postgres::{Client, Config, Error, Transaction};
 
 pub(crate) use self::administrator::{Administrator, Progress};
 use self::login::{connect, describe};
+pub(crate) use self::password::{RolePassword, login_without_password, role_password};
 pub(crate) use self::verify::verify_reader;
 use super::pool::catalog_path::CATALOG_PATH;
 use super::pool::dial::connector::Connector;
 use super::url;
 pub(crate) use super::url::search_path::{search_path_in, with_search_path};
+pub(crate) use super::url::with_password;
 use crate::config;
 use crate::sql_names::quote_identifier;
 

@@ -31,6 +31,7 @@ pub(super) use self::environment::resolve;
 use self::error::UrlError;
 use self::login::ESCAPED;
 pub(super) use self::login::with_login;
+pub(crate) use self::login::with_password;
 use self::parts::Parts;
 use self::tls::DefaultFiles;
 pub(super) use self::tls::{Root, SslMode, Tls};
@@ -79,6 +80,8 @@ pub(super) struct Address {
     pub(super) notices: Vec<String>,
     /// The environment variables that supplied a parameter.
     pub(super) inherited: Vec<&'static str>,
+    /// Whether the password comes from `PGPASSWORD`, or from the service in `PGSERVICE`.
+    has_default_password: bool,
 }
 
 /// One host of a URL, with its port.
@@ -165,6 +168,7 @@ fn interpret(mut parts: Parts, defaults: &DefaultFiles) -> Result<Address, UrlEr
         passfile: passfile.or(defaults.passwords.clone()),
         notices: parts.finish()?,
         inherited: Vec::new(),
+        has_default_password: false,
     })
 }
 
@@ -177,7 +181,7 @@ impl Address {
 
     /// Whether there is a password other than the environment's default.
     pub(super) fn has_own_password(&self) -> bool {
-        self.config.get_password().is_some() && !self.inherited.contains(&"PGPASSWORD")
+        self.config.get_password().is_some() && !self.has_default_password
     }
 
     /// The pooler that either the string or `section` declares.

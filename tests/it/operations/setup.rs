@@ -5,6 +5,7 @@ mod checks;
 mod lifecycle;
 mod locks;
 mod neighbors;
+mod passwords;
 mod permissions;
 mod proxy;
 mod search_path;

@@ -109,9 +109,10 @@ fn check_ttl(options: &Options) -> Result<(), Failure> {
 pub(super) async fn init(args: &Init) -> Result<(), Failure> {
     let origin = flag("--origin", "origin.url", &args.origin);
     let flags = args.common.flags().chain(origin).collect();
-    let Some(Configured { config, .. }) = configure(&args.common, flags, None)? else {
+    let Some(Configured { mut config, .. }) = configure(&args.common, flags, None)? else {
         return Ok(());
     };
+    crate::cli::password::complete(&mut config.origin).await?;
     let catalog = open_catalog(&config)?;
     if let Some(path) = &args.statements {
         let token_file = args.token_file.as_deref();

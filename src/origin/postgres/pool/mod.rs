@@ -25,7 +25,7 @@ mod exclusive;
 pub(super) mod lanes;
 mod lock_retry;
 pub(super) mod one_shot;
-mod passfile;
+pub(super) mod passfile;
 pub(super) mod permits;
 pub(super) mod reservation;
 #[cfg(feature = "cloud-map")]

@@ -10,6 +10,15 @@ use crate::file;
 use crate::origin::postgres::url::{Endpoint, SOCKET_DIRECTORY};
 use crate::task::spawn_blocking;
 
+/// The lines that apply to a user.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::origin::postgres) enum UserMatch {
+    /// Those with its name or `*`, as in libpq.
+    Any,
+    /// Only those with its name.
+    Named,
+}
+
 /// Whether other users have access to the file. libpq ignores it then. Performs blocking file I/O.
 pub(super) fn is_exposed(path: &Path) -> bool {
     let metadata = path.metadata();
@@ -17,7 +26,12 @@ pub(super) fn is_exposed(path: &Path) -> bool {
 }
 
 /// Returns the password for a login to `endpoint`. The file is read on each call, and an unusable one has no passwords.
-pub(super) async fn password(path: &Path, config: &Config, endpoint: &Endpoint) -> Option<Vec<u8>> {
+pub(in crate::origin::postgres) async fn password(
+    path: &Path,
+    config: &Config,
+    endpoint: &Endpoint,
+    users: UserMatch,
+) -> Option<Vec<u8>> {
     let host = match &endpoint.host {
         Host::Tcp(name) => name.clone(),
         Host::Unix(directory) if directory == Path::new(SOCKET_DIRECTORY) => "localhost".to_owned(),
@@ -32,19 +46,24 @@ pub(super) async fn password(path: &Path, config: &Config, endpoint: &Endpoint) 
         let user = user.or_else(|| whoami::username().ok())?;
         let database = config.get_dbname().unwrap_or(&user);
         let text = file::read_bytes(&path, file::SECRET_MAX_BYTES).ok()?;
-        find(&text, [&host, &port, database, &user])
+        find(&text, [&host, &port, database, &user], users)
     };
     spawn_blocking(read).await.ok()?
 }
 
 /// The password in the first line that matches `login`.
-fn find(text: &[u8], login: [&str; 4]) -> Option<Vec<u8>> {
+fn find(text: &[u8], login: [&str; 4], users: UserMatch) -> Option<Vec<u8>> {
     let mut lines = text.split(|byte| *byte == b'\n');
     let password = lines.find_map(|line| {
-        let mut rest = line.strip_suffix(b"\r").unwrap_or(line);
-        for wanted in login {
+        let mut rest = line;
+        while let Some(shorter) = rest.strip_suffix(b"\r") {
+            rest = shorter;
+        }
+        let wildcards = [true, true, true, users == UserMatch::Any];
+        for (wanted, allows_wildcard) in login.into_iter().zip(wildcards) {
             let (value, tail) = field(rest);
-            if !rest.starts_with(b"*:") && value != wanted.as_bytes() {
+            let is_wildcard = allows_wildcard && rest.starts_with(b"*:");
+            if !is_wildcard && value != wanted.as_bytes() {
                 return None;
             }
             rest = tail?;
@@ -83,7 +102,11 @@ mod tests {
             (["db", "1", "other", "ann"], None),
             (["db2", "1", "shop", "ann"], None),
         ] {
-            assert_eq!(find(text, login), expected.map(Vec::from), "{login:?}");
+            assert_eq!(
+                find(text, login, UserMatch::Any),
+                expected.map(Vec::from),
+                "{login:?}"
+            );
         }
     }
 }

@@ -52,11 +52,13 @@ const SYSTEM_DIRECTORY: &str = "/etc/postgresql-common";
 /// The cause, which never contains credentials.
 pub(in crate::origin::postgres) fn resolve(text: &str) -> Result<Address, String> {
     let mut parts = parts::split(text).map_err(|error| error.to_string())?;
-    let mut inherited = Vec::new();
+    let (mut inherited, has_password) = (Vec::new(), parts.has("password"));
     let result = complete(&mut parts, &mut inherited)
         .and_then(|()| interpret(parts, &default_files()).map_err(|error| error.to_string()));
     match result {
         Ok(address) => Ok(Address {
+            has_default_password: inherited.contains(&"PGPASSWORD")
+                || (!has_password && inherited.contains(&"PGSERVICE")),
             inherited,
             ..address
         }),

@@ -1,4 +1,4 @@
-//! Derives the URL of another role from a connection string.
+//! Derives a connection string with other credentials.
 
 use std::fmt::Write as _;
 
@@ -6,6 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use super::environment::{complete, resolve};
 use super::parts;
+use crate::config::connection::strip_scheme;
 
 /// Everything but the unreserved characters of RFC 3986.
 pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -57,9 +58,39 @@ pub(in crate::origin::postgres) fn with_login(
     Ok(url)
 }
 
+/// Adds a password to a connection string that has none.
+pub(crate) fn with_password(text: &str, password: &str) -> String {
+    if strip_scheme(text).is_none() {
+        let quoted = password.replace('\\', "\\\\").replace('\'', "\\'");
+        return format!("{text} password='{quoted}'");
+    }
+    let separator = match text.split_once('?') {
+        None => "?",
+        Some((_, query)) if query.is_empty() || query.ends_with('&') => "",
+        Some(_) => "&",
+    };
+    let encoded = percent_encode(password.as_bytes(), ESCAPED);
+    format!("{text}{separator}password={encoded}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_is_added_in_any_notation() {
+        let password = "a b'\\&+%@/é";
+        for text in [
+            "postgres://app@db/shop",
+            "postgres://app@db?",
+            "postgres://app:@db/shop?sslmode=require&",
+            "host=db user=app",
+            "jdbc:postgresql:shop?user=app",
+        ] {
+            let address = resolve(&with_password(text, password)).unwrap();
+            assert_eq!(address.config.get_password(), Some(password.as_bytes()));
+        }
+    }
 
     #[test]
     fn no_credential_of_the_first_role_remains_in_any_notation() {

@@ -19,7 +19,7 @@ use super::metered::Metered;
 use super::opened::Driver;
 use super::replication::{self, Handover, Negotiated, Transport};
 use crate::config::redact_path;
-use crate::origin::postgres::pool::passfile;
+use crate::origin::postgres::pool::passfile::{self, UserMatch};
 use crate::origin::postgres::pool::permits::Permit;
 use crate::origin::postgres::pool::socket::Socket;
 use crate::origin::postgres::pool::tls::{TlsContext, TlsError};
@@ -90,6 +90,11 @@ impl Connector {
         for notice in address.notices.iter().chain(&exposed) {
             tracing::warn!(%server, %notice, "check the connection string");
         }
+        Self::unlogged(address)
+    }
+
+    /// Like [`new`](Self::new), for a connection that precedes those which log the notices.
+    pub(in crate::origin::postgres) fn unlogged(address: &Address) -> Result<Self, TlsError> {
         Ok(Self {
             tls: Arc::new(TlsContext::new(&address.tls)?),
             passfile: address.passfile.clone(),
@@ -114,7 +119,8 @@ impl Connector {
         purpose: Purpose,
     ) -> Result<Connected, LoginError> {
         if let (None, Some(path)) = (config.get_password(), &self.passfile)
-            && let Some(password) = passfile::password(path, &config, endpoint).await
+            && let Some(password) =
+                passfile::password(path, &config, endpoint, UserMatch::Any).await
         {
             config.password(password);
         }

@@ -10,8 +10,11 @@ use tokio_postgres::error::SqlState;
 use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::tls::explain;
 
-const NO_PASSWORD: &str = "password missing; set GCACHE__ORIGIN__PASSWORD, \
-    or put it in the URL as postgres://USER:PASSWORD@HOST/DATABASE";
+const NO_PASSWORD: &str = "password missing; set GCACHE__ORIGIN__PASSWORD or PGPASSWORD, add a line to ~/.pgpass, \
+    or run the command in a terminal, where it asks for the password";
+
+/// The driver's message for that.
+const PASSWORD_MISSING: &str = "password missing";
 
 const NO_CHANNEL_BINDING: &str = "channel_binding=require is not met; it needs TLS, the method scram-sha-256 in \
     pg_hba.conf, and a server certificate that is signed with RSA PKCS #1, or with ECDSA and SHA-256 or SHA-384";
@@ -62,6 +65,11 @@ impl LoginError {
         })
     }
 
+    /// Whether the server has asked for a password, and there is none.
+    pub(in crate::origin::postgres) fn is_password_missing(&self) -> bool {
+        matches!(self, Self::Driver(error) if error.source().is_some_and(|it| it.to_string() == PASSWORD_MISSING))
+    }
+
     /// Returns the cause and the remedy, if the client's settings do not fit the server.
     pub(in crate::origin::postgres) fn advice(&self) -> Option<String> {
         let cause = match self {
@@ -73,7 +81,7 @@ impl LoginError {
         };
         // The driver has no error kinds for these.
         match cause.to_string().as_str() {
-            "password missing" => Some(NO_PASSWORD.to_owned()),
+            PASSWORD_MISSING => Some(NO_PASSWORD.to_owned()),
             "server did not use channel binding" => Some(NO_CHANNEL_BINDING.to_owned()),
             "unsupported authentication method" | "unsupported SASL mechanism" => {
                 Some(NO_METHOD.to_owned())
