@@ -9,7 +9,6 @@ from .support import DEPLOY, DESTROY, FIRST, SECOND, Case
 STATES = botocore.session.get_session().get_service_model("cloudformation").shape_for("StackStatus").enum
 
 
-
 class EveryState(Case):
     def continues(self, *argv, unblockers):
         """The command succeeds, or names one of `unblockers` as the command to run."""
