@@ -35,8 +35,18 @@ async fn only_a_listener_of_the_same_user_or_root_is_taken_for_a_node() {
         let listener = socket.listen(16).unwrap();
         let seed = listener.local_addr().unwrap();
         let _process = run_as(&cluster, user, &format!("{command} --seeds {seed}"));
-        let (mut stream, _) = in_time("it connects", listener.accept()).await.unwrap();
-        let length = in_time("it sends or closes", stream.read(&mut [0; 64])).await;
-        assert_eq!(length.unwrap() > 0, is_trusted, "{user} {command} {owner}");
+        let claim = format!("{user} trusts {owner} in {command}: {is_trusted}");
+        let verdict = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                match stream.read_u8().await {
+                    // A liveness ping has no data, and a trusted connection may time out.
+                    Ok(gcache::net::PING) => {}
+                    Err(_) if is_trusted => {}
+                    first_byte => return first_byte.is_ok(),
+                }
+            }
+        };
+        assert_eq!(in_time(&claim, verdict).await, is_trusted, "{claim}");
     }
 }
