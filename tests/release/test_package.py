@@ -82,6 +82,27 @@ class Services(unittest.TestCase):
             self.assertGreater(seconds(unit["Service"]["TimeoutStopSec"]), needed)
 
 
+class Setup(unittest.TestCase):
+    def test_a_password_does_not_stay_in_its_arguments(self) -> None:
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        # The script stops at its first call of systemctl, which prints the script's command line.
+        for name, body in {"id": "echo 0", "systemctl": "cat /proc/$PPID/cmdline; exit 1"}.items():
+            (directory / name).write_text(f"#!/bin/sh\n{body}\n")
+            (directory / name).chmod(0o755)
+        for arguments in (
+            ["postgres://app:it's-secret@db/app", "users"],
+            ["host=db password = secret"],
+            ["--learn", "postgres://db/app?password=secret"],
+            ["--learn", "postgres://admin@db/app", "--role-url=postgres://gcache:secret@db/app"],
+        ):
+            environment = {"PATH": f"{directory}:{os.environ['PATH']}"}
+            command = [PACKAGE / "gcache-setup", *arguments]
+            done = subprocess.run(command, env=environment, capture_output=True, text=True)
+            self.assertIn("systemd is not running", done.stderr)
+            self.assertIn("gcache-setup", done.stdout)
+            self.assertNotIn("secret", done.stdout)
+
+
 class Deb(unittest.TestCase):
     def test_the_deb_has_its_files_and_dependencies(self) -> None:
         directory = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="gcache package ")))
