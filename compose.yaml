@@ -1,7 +1,8 @@
 # A gcache cluster with PostgreSQL, Prometheus and Grafana on one machine. Run `docker compose up --build`, then open
 # http://localhost:9999/v1/scores/Tom, and Grafana at http://localhost:3000. Or run `redis-cli -p 9379 GET scores:Tom`.
 # `docker compose --profile load up --build` also sends a steady load, so that the dashboards have data.
-# For evaluation only: TLS is off and the passwords are in this file, so ports are published on 127.0.0.1 only.
+# For evaluation with its sample data only: TLS is off, clients need no token and the passwords are in this file, so
+# ports are published on 127.0.0.1 only.
 
 x-gcache: &gcache
   image: gcache
@@ -21,7 +22,7 @@ x-node: &node
   stop_grace_period: 120s
   volumes: [data:/data]
   depends_on:
-    postgres: { condition: service_healthy }
+    setup: { condition: service_completed_successfully }
     replica: { condition: service_healthy }
   healthcheck: &health
     test: [CMD, /gcache, healthcheck, --started]
@@ -35,6 +36,10 @@ x-node-environment: &node-environment
   GCACHE__CLUSTER__DATA_DIR: /data
   GCACHE__ORIGIN__URL: postgres://gcache:gcache@172.30.9.31/app
   GCACHE__ORIGIN__REPLICAS: postgres://gcache:gcache@172.30.9.32/app
+
+x-frontend-environment: &frontend-environment
+  <<: *environment
+  GCACHE__FRONTEND__ACCESS: open
 
 x-frontend: &frontend
   <<: *gcache
@@ -73,16 +78,26 @@ services:
     <<: *frontend
     hostname: frontend-1
     command: [frontend, --zone, a, --resp-port, "9379"]
-    environment: { <<: *environment, GCACHE__PROCESS__HOST: 172.30.9.21 }
+    environment: { <<: *frontend-environment, GCACHE__PROCESS__HOST: 172.30.9.21 }
     networks: { gcache: { ipv4_address: 172.30.9.21 } }
     ports: ["127.0.0.1:9999:9999", "127.0.0.1:9379:9379"]
   frontend-2:
     <<: *frontend
     hostname: frontend-2
     command: [frontend, --zone, b, --resp-port, "9379"]
-    environment: { <<: *environment, GCACHE__PROCESS__HOST: 172.30.9.22 }
+    environment: { <<: *frontend-environment, GCACHE__PROCESS__HOST: 172.30.9.22 }
     networks: { gcache: { ipv4_address: 172.30.9.22 } }
     ports: ["127.0.0.1:9998:9999", "127.0.0.1:9378:9379"]
+
+  # Creates the publication and its guard, then exits. The nodes use the role of primary.sh, whose password is known.
+  setup:
+    <<: *gcache
+    restart: "no"
+    command: [setup, scores, --origin, "postgres://postgres@172.30.9.31/app", --role, gcache_setup, --dir, /data, --yes]
+    environment: { PGPASSWORD: postgres }
+    volumes: [setup:/data]
+    networks: [gcache]
+    depends_on: { postgres: { condition: service_healthy } }
 
   # Applies the cache groups, then exits.
   groups:
@@ -191,6 +206,7 @@ networks:
 
 volumes:
   data:
+  setup:
   postgres:
   replica:
   monitoring:

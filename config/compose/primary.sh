@@ -1,5 +1,5 @@
 #!/bin/sh
-# Initializes the PostgreSQL primary in compose.yaml: a published sample table, and roles for gcache and the replica.
+# Initializes the PostgreSQL primary in compose.yaml: a sample table, and roles for gcache and the replica.
 set -eu
 
 psql --set ON_ERROR_STOP=1 --username postgres --dbname app <<'SQL'
@@ -9,6 +9,5 @@ CREATE TABLE scores (name text PRIMARY KEY, score bigint NOT NULL);
 INSERT INTO scores VALUES ('Tom', 630), ('Jack', 589), ('Sam', 567);
 INSERT INTO scores SELECT 'key-' || n, n FROM generate_series(1, 100000) AS n;
 GRANT SELECT ON scores TO gcache;
-CREATE PUBLICATION gcache FOR TABLE scores;
 SQL
 echo 'host replication replica samenet scram-sha-256' >>"$PGDATA/pg_hba.conf"
