@@ -32,18 +32,23 @@ def provide(names: list[str], scratch: Path, env: dict[str, str]) -> str:
     """Starts the hosts and the database. Returns the commands that complete the setup in the page's shell."""
     state = scratch / "hosts"
     connect(names, state)
+    certificate, key = str(state / "db.pem"), str(state / "db.key")
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=db".split()
+    request += ["-addext", "subjectAltName=DNS:db", "-out", certificate, "-keyout", key]
+    subprocess.run(request, check=True, capture_output=True)
     return f"""
-{start_database(DATABASE, env)}
+{start_database(DATABASE, env, "--tls-cert", certificate, "--tls-key", key)}
+cp {shlex.quote(certificate)} db-ca.pem
 config/package/build --quick target/tested/gcache .
 export PATH={shlex.quote(str(HERE))}:$PATH TEST_HOSTS={shlex.quote(str(state))}
 """
 
 
-def start_database(address: str, env: dict[str, str]) -> str:
-    """Starts PostgreSQL. Returns the command that creates the guides' database."""
+def start_database(address: str, env: dict[str, str], *options: str) -> str:
+    """Starts PostgreSQL with options of tests/postgres. Returns the command that creates the guides' database."""
     supervisor = Supervisor(Path(env["TMPDIR"]))
     atexit.register(supervisor.close)
-    database = Postgres(supervisor, "--host", address, "--port", "5432").start()
+    database = Postgres(supervisor, "--host", address, "--port", "5432", *options).start()
     return f"{shlex.join(database.psql())} <<<{shlex.quote(SCHEMA)}"
 
 
