@@ -3,6 +3,7 @@
 import http.client
 import json
 import socket
+import ssl
 import subprocess
 import threading
 import time
@@ -10,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 
 from .control_plane import Failure
 
@@ -23,9 +25,12 @@ class Traffic:
     and an invalidation that is refused during a change of ownership. An HTTP read is never retried.
     """
 
-    def __init__(self, address: str, token: str, database_url: str) -> None:
-        self.address, self.token = address, token
-        self.http = http.client.HTTPConnection(address, 9999, timeout=15)
+    def __init__(self, address: str, secrets: Path, database_url: str) -> None:
+        self.address, self.token = address, (secrets / "token").read_text().strip()
+        self.tls = ssl.create_default_context(cafile=secrets / "server.pem")
+        # The Service's name resolves only in pods.
+        self.tls.check_hostname = False
+        self.http = http.client.HTTPSConnection(address, 9999, timeout=15, context=self.tls)
         self.retried_invalidations = 0
         self.resp: socket.socket | None = None
         command = ["psql", "--no-psqlrc", "-qAt", "-v", "ON_ERROR_STOP=1", database_url]
@@ -79,7 +84,7 @@ class Traffic:
         for retry in (False, True):
             try:
                 if not self.resp:
-                    self.resp = socket.create_connection((self.address, 9379), timeout=15)
+                    self.resp = self.tls.wrap_socket(socket.create_connection((self.address, 9379), timeout=15))
                     self.command(f"AUTH {self.token}", b"+OK\r\n")
                 reply = self.command(f"GET accounts:{key}", b"}\r\n")
             except OSError:
