@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import re
 import secrets
 import subprocess
 import sys
@@ -191,6 +192,18 @@ def refuse_wrong_database_name(gcache: str, deploy: list[str]) -> None:
     require(deployed() == before, "a wrong database name changed the environment")
 
 
+def store_a_deleted_secret() -> None:
+    """The guide's `store` works again after the guide has deleted its secrets."""
+    (function,) = re.findall(r"^store\(\) \{.*?^\}$", (ECS.parent / "docs/aws.md").read_text(), re.M | re.S)
+    secret = "--secret-id app/guide/token"
+    script = f"""env=guide; {function}
+        printf created | store token; printf updated | store token
+        aws secretsmanager delete-secret {secret}; printf restored | store token
+        aws secretsmanager get-secret-value {secret} --query SecretString --output text"""
+    output = subprocess.check_output(["bash", "-e", "-c", script], text=True, timeout=TIMEOUT)
+    require(output.split()[-1] == "restored", f"the guide's store has left {output}")
+
+
 def scenario(gcache: str, folder: Path) -> None:
     tool(gcache, "deploy", ENV, code=2, says=["./justw ecs-local existing"])
     run("local", "existing")
@@ -236,6 +249,7 @@ def scenario(gcache: str, folder: Path) -> None:
     require(len(snapshots(ENV)) > len(earlier), "no new snapshot is in S3")
     tool(gcache, "destroy", ENV, "--yes")
     require_same(before, state(), "after destroy")
+    store_a_deleted_secret()
 
 
 if __name__ == "__main__":

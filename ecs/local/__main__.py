@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.parse
 
 from . import limits, where
 from .ask import NotUp, ask, call
@@ -163,7 +164,9 @@ def psql(args):
     if code:
         print(said, file=sys.stderr)
         return code
-    args.command = ["psql", "--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--dbname", said, *args.more]
+    password = urllib.parse.urlsplit(said).password
+    os.environ["PGPASSWORD"] = password
+    args.command = ["psql", "--no-psqlrc", "--set", "ON_ERROR_STOP=1", "--dbname", said.replace(f":{password}@", "@"), *args.more]
     return run(args)
 
 

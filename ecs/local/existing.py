@@ -99,18 +99,24 @@ def reader_password(region: Region) -> str:
 
 
 def variables(databases: Databases) -> str:
-    """Shell commands that set the variables of docs/aws.md, and point the AWS CLI at the local ECS."""
+    """Shell commands that set the variables of docs/aws.md, and point the AWS CLI at the local ECS.
+
+    The roles' passwords go to a password file, which PGPASSFILE names.
+    """
     primary, owner = databases.external[PRIMARY], urlsplit(str(databases.owner_url))
+    passwords = where.folder() / "pgpass"
+    passwords.touch(0o600)
+    passwords.write_text(f"*:*:*:postgres:{primary.password}\n*:*:*:{owner.username}:{owner.password}\n")
     values = {
         "env": where.EXISTING,
         "in_vpc": "./justw ecs-local run",
         "host": f"{PRIMARY}:{PORT}",
         "name": DATABASE,
         "tls": owner.query,
-        "admin": f"postgres:{primary.password}",
-        "app": f"{owner.username}:{owner.password}",
+        "admin": "postgres",
+        "app": OWNER,
     }
-    exported = where.environment(where.ports())
+    exported = where.environment(where.ports()) | {"PGPASSFILE": str(passwords)}
     # It would keep other programs from reaching their package registries.
     del exported["SSL_CERT_FILE"]
     del exported["PATH"]
