@@ -23,7 +23,8 @@ const INTRODUCTION: &str = "\
 # Each group serves JSON at /v1/GROUP/KEY; a composite key joins its parts with \"/\". A value is cached until its ttl
 # expires or it is invalidated: by gcache if the group has `follow`, and otherwise by you, in each group that contains
 # the row. Tables are ordered by the number of scans in PostgreSQL's statistics. Secrets are recognized by table and
-# column names only, so check what else clients should not see.
+# column names only, so check what else clients should not see. A group that lists its columns serves no new one,
+# and fails if a listed one is dropped or renamed.
 ";
 
 const TEMPLATE: &str = "\
@@ -32,7 +33,7 @@ const TEMPLATE: &str = "\
 #   [groups.NAME]
 #   table = \"SCHEMA.TABLE\"
 #   key_column = \"COLUMN\"
-#   value = \"row\"
+#   columns = [\"COLUMN\", \"OTHER_COLUMN\"]
 #   ttl = \"60s\"
 ";
 

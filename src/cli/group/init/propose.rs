@@ -240,7 +240,9 @@ impl<'a> Proposer<'a> {
         let omits_secrets = !self.options.include_secrets;
         let served = readable.filter(|column| !(omits_secrets && is_sensitive(column)));
         let served: Vec<_> = served.collect();
-        let columns = (served.len() < table.columns.len()).then_some(&served[..]);
+        // Without a list, the group would also serve a secret that a migration adds.
+        let is_listed = omits_secrets || served.len() < table.columns.len();
+        let columns = is_listed.then_some(&served[..]);
         let has_secret_key = key.columns.iter().any(|column| is_secret(column));
         // A client that holds a secret key may read its row.
         let is_exposed = !has_secret_key && !served.iter().all(|column| is_key(column));

@@ -1,6 +1,9 @@
 //! Generated groups do not serve credentials unless the user asks for them.
 
-use super::{assert_contains_all, groups_in, init};
+use serde_json::json;
+
+use super::{assert_contains_all, groups_in, init, value};
+use crate::harness::dev::Dev;
 use crate::harness::fronted::server;
 
 /// A table, and one of its columns that holds credentials.
@@ -70,4 +73,24 @@ async fn credentials_are_served_only_for_a_named_table_or_with_include_secrets()
             "{column:?} in {included:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_generated_group_serves_no_column_that_is_added_later() {
+    let sql = "create table teams (id int primary key); insert into teams values (7); \
+        create table users (id int primary key, email text unique, team int references teams); \
+        create index on users (team); insert into users values (1, 'ann', 7)";
+    let (folder, postgres) = server(sql, &[], None);
+    let flags = ["--unique-keys", "--foreign-keys"];
+    let file = folder.path().join("groups.toml");
+    let generated = init(folder.path(), postgres.url(), &flags).await;
+    std::fs::write(&file, generated.stdout).unwrap();
+    postgres.sql("alter table users add password_hash text default 'hunter2'");
+
+    let file = file.to_str().unwrap();
+    let dev = Dev::start(&["--origin", postgres.url(), "--nodes", "1", "--groups", file]).await;
+    let user = json!({"id": 1, "email": "ann", "team": 7});
+    assert_eq!(value(&dev, "users", "1").await, user);
+    assert_eq!(value(&dev, "users_by_email", "ann").await, user);
+    assert_eq!(value(&dev, "users_by_team", "7").await, json!([user]));
 }
