@@ -1,4 +1,4 @@
-//! `gcache group plan`, `apply` and `rollback`: computes and commits a new revision of the groups.
+//! `gcache group plan` and `apply`: computes and commits a new revision of the groups.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -243,7 +243,7 @@ impl Difference {
 }
 
 /// Commits a non-empty difference as one revision, waits for it to propagate, and prints the result.
-async fn commit_difference(
+pub(super) async fn commit_difference(
     cluster: &Cluster,
     state: &State,
     difference: Difference,
@@ -319,30 +319,4 @@ fn report(
     };
     let _infallible = writeln!(text, "\n{status}: revision {revision}{detail}");
     write(text.as_bytes(), false)
-}
-
-pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(), Failure> {
-    let cluster = Cluster::from_args(operator).await?;
-    let state = cluster.state().await?;
-    let available: Vec<_> = state
-        .group_revisions()
-        .iter()
-        .map(|revision| revision.number)
-        .collect();
-    let revision = state
-        .group_revisions()
-        .iter()
-        .find(|revision| revision.number == number);
-    let revision = revision.ok_or_else(|| {
-        Failure::Failed(format!(
-            "revision {number} not found; available revisions: {available:?}"
-        ))
-    })?;
-    let desired = revision.groups.iter();
-    let desired =
-        desired.map(|(name, definition)| (name.to_string(), GroupDefinition::clone(definition)));
-    let difference = difference(&state, desired.collect(), true);
-    let note = format!("back to revision {number}");
-    // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.
-    commit_difference(&cluster, &state, difference, note, None, operator).await
 }

@@ -8,6 +8,7 @@ pub(super) mod init;
 mod list;
 mod report;
 mod reset;
+mod rollback;
 pub(super) mod served_file;
 mod show;
 pub(super) mod sync;
@@ -15,13 +16,14 @@ mod verify;
 
 use clap::Subcommand;
 
-use self::apply::{GroupFile, change, rollback};
+use self::apply::{GroupFile, change};
 use self::export::export;
 use self::history::history;
 use self::init::{Init, init};
 use self::list::list;
 use self::report::{Report, report};
 use self::reset::reset;
+use self::rollback::rollback;
 use self::show::show;
 use self::verify::{Verify, verify};
 use super::args::OperatorArgs;
@@ -91,11 +93,14 @@ pub(super) enum GroupCommand {
     /// Restore the groups of an earlier revision
     ///
     /// Creates a new revision and waits for it as `gcache group apply` does. Group IDs and generations never go
-    /// back, so values loaded by a different statement are invalidated.
+    /// back, so values loaded by a different statement are invalidated. A group keeps its current tokens.
     #[command(after_help = examples(&["gcache group rollback 3"]))]
     Rollback {
         /// Revision number
         number: u64,
+        /// Restore the revision even if it gives more access, such as a removed token, table or column
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         operator: OperatorArgs,
     },
@@ -128,7 +133,11 @@ pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Report(args) => report(&args).await,
         GroupCommand::Export { name, operator } => export(&name, &operator).await,
         GroupCommand::History(operator) => history(&operator).await,
-        GroupCommand::Rollback { number, operator } => rollback(number, &operator).await,
+        GroupCommand::Rollback {
+            number,
+            force,
+            operator,
+        } => rollback(number, force, &operator).await,
         GroupCommand::Reset { name, operator } => reset(&name, &operator).await,
         GroupCommand::Verify(args) => verify(&args).await,
     }

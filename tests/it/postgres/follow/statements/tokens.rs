@@ -3,6 +3,7 @@
 use super::super::requests::get_with;
 use super::{GOOD, SHOP, STATEMENTS, group};
 use crate::harness::followed::{Followed, Options};
+use crate::harness::fronted::table;
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
 
@@ -157,4 +158,48 @@ async fn its_arguments_are_in_no_log_and_no_hot_key() {
         !hot.contains(SECRET) && !log.contains(SECRET),
         "{hot}\n{log}"
     );
+}
+
+#[tokio::test]
+async fn a_rollback_keeps_the_current_token_and_adds_no_access() {
+    let f = start(&[]).await;
+    let shop = |token: &str, fields: &str, count: usize| {
+        let fields = format!("token_sha256 = '{}'\n{fields}", sha256(token));
+        group("shop", &fields, &STATEMENTS[1..=count])
+    };
+    let new_token = "0123456789abcdef-new";
+    f.apply(&groups(new_token).replace("'1h'", "'2h'")).await;
+    f.cluster.json(&["group", "rollback", "1"]).await;
+    assert_eq!(
+        f.cluster.json(&["group", "show", "shop"]).await["ttl"],
+        "1h"
+    );
+    assert_eq!(status(&f, "shop/titles/7", TOKEN).await, 401);
+    assert_eq!(status(&f, "shop/titles/7", new_token).await, 200);
+
+    let learning = |fields: &str| shop(TOKEN, &format!("learn = ['users']\n{fields}"), 1);
+    let row = |value: &str| table("row", "users", "id", "v").replace("value_column = 'v'", value);
+    let mut number = String::new();
+    for (old, current, reason) in [
+        (shop(TOKEN, "", 2), shop(TOKEN, "", 1), "statement many"),
+        (learning(""), shop(TOKEN, "", 1), "the table users"),
+        (learning("learn_secrets = true"), learning(""), "secrets"),
+        (learning(""), row("value = 'row'"), "a token that has been"),
+        (row("value = 'row'"), row("columns = ['id']"), "all columns"),
+    ] {
+        let mut revisions = Vec::new();
+        for text in [old, current] {
+            f.cluster.write("groups.toml", &text);
+            let apply = ["group", "apply", "groups.toml", "--prune"];
+            revisions.push(f.cluster.json(&apply).await["revision"].to_string());
+        }
+        number.clone_from(&revisions[0]);
+        let ended = f.cluster.operate(&["group", "rollback", &number]).await;
+        assert!(
+            ended.code == Some(1) && ended.stderr.contains(reason),
+            "{reason}: {ended:?}"
+        );
+    }
+    let forced = ["group", "rollback", &number, "--force"];
+    assert_eq!(f.cluster.json(&forced).await["is_applied"], true);
 }

@@ -1,0 +1,99 @@
+//! `gcache group rollback`: restores an earlier revision of the groups, but not its tokens or its wider access.
+
+use super::apply::{commit_difference, difference};
+use crate::cli::args::OperatorArgs;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::statements::learning::Learning;
+use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
+
+pub(super) async fn rollback(
+    number: u64,
+    is_forced: bool,
+    operator: &OperatorArgs,
+) -> Result<(), Failure> {
+    let cluster = Cluster::from_args(operator).await?;
+    let state = cluster.state().await?;
+    let revisions = state.group_revisions();
+    let revision = revisions.iter().find(|it| it.number == number);
+    let revision = revision.ok_or_else(|| {
+        let available: Vec<_> = revisions.iter().map(|it| it.number).collect();
+        Failure::Failed(format!(
+            "revision {number} not found; available revisions: {available:?}"
+        ))
+    })?;
+    let (mut desired, mut risks) = (Vec::new(), Vec::new());
+    for (name, old) in revision.groups.iter() {
+        let current = state.cache_groups().find(|group| group.name == *name);
+        let current = current.map(|group| &group.definition);
+        risks.extend(added_access(old, current).map(|risk| format!("group {name} would {risk}")));
+        let mut restored = GroupDefinition::clone(old);
+        if let Some(current) = current.filter(|it| it.has_token() && old.statements().is_some()) {
+            restored.tokens.clone_from(&current.tokens);
+        }
+        desired.push((name.to_string(), restored));
+    }
+    if !risks.is_empty() && !is_forced {
+        return Err(Failure::Failed(format!(
+            "revision {number} gives more access than the current one: {}; no changes applied: apply a groups file \
+             instead, or pass --force",
+            risks.join(", ")
+        )));
+    }
+    let difference = difference(&state, desired, true);
+    let note = format!("back to revision {number}");
+    // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.
+    commit_difference(&cluster, &state, difference, note, None, operator).await
+}
+
+/// Describes the access that restoring `old` would add, if it keeps the `current` tokens.
+fn added_access(old: &GroupDefinition, current: Option<&GroupDefinition>) -> Option<String> {
+    let has_token = current.is_some_and(GroupDefinition::has_token);
+    if old.has_token() && !has_token {
+        return Some("accept a token that has been removed".to_owned());
+    }
+    let current = current?;
+    if has_token {
+        let Some((old, current)) = old.statements().zip(current.statements()) else {
+            return Some("lose its token".to_owned());
+        };
+        let is_listed = |sql: &String| current.texts().values().any(|it| it == sql);
+        if let Some((name, _)) = old.texts().iter().find(|(_, sql)| !is_listed(sql)) {
+            return Some(format!("let its token run the earlier statement {name}"));
+        }
+    }
+    if let Some(learning) = old.learning() {
+        let nothing = Learning::default();
+        return added_learning(learning, current.learning().map_or(&nothing, |it| &**it));
+    }
+    added_columns(&old.source, &current.source)
+}
+
+fn added_learning(old: &Learning, current: &Learning) -> Option<String> {
+    if let Some(table) = old.tables.difference(&current.tables).next() {
+        Some(format!("learn statements on the table {table}"))
+    } else if old.includes_secrets && !current.includes_secrets {
+        Some("learn statements that read secrets".to_owned())
+    } else {
+        let name = current.excluded.difference(&old.excluded).next()?;
+        Some(format!("learn the excluded statement {name}"))
+    }
+}
+
+fn added_columns(old: &GroupSource, current: &GroupSource) -> Option<String> {
+    let (GroupSource::Table { value: old, .. }, GroupSource::Table { value: current, .. }) =
+        (old, current)
+    else {
+        return None;
+    };
+    let GroupValue::Columns(current) = current else {
+        return None;
+    };
+    let old = match old {
+        GroupValue::Row => return Some("serve all columns".to_owned()),
+        GroupValue::Column(name) => std::slice::from_ref(name),
+        GroupValue::Columns(names) => names.as_slice(),
+    };
+    let name = old.iter().find(|name| !current.contains(name))?;
+    Some(format!("serve the column {name:?}"))
+}
