@@ -20,6 +20,8 @@ pub(super) fn check_column(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
+const DATED_OFFSET: &str = "timetz, whose offset can depend on the current date";
+
 /// Whether the input and output of a built-in type read a catalog that is not watched.
 fn reads_catalog(name: &str) -> bool {
     name == "aclitem" || name.starts_with("reg") && !matches!(name, "regconfig" | "regdictionary")
@@ -53,6 +55,12 @@ impl<'c> Walker<'c> {
         arguments: &[Categories],
     ) -> Result<Categories, Refusal> {
         let subject = format!("the function {}", spelling(name));
+        self.has_time_of_day |= name == "make_time";
+        if name == "timezone" && self.has_time_of_day {
+            return Err(format!(
+                "it may apply AT TIME ZONE to a time, which gives a {DATED_OFFSET}"
+            ));
+        }
         for routine in self.overloads(name, arguments.len()) {
             self.run(&subject, &routine.functions)?;
             if routine.is_built_in {
@@ -153,7 +161,7 @@ impl<'c> Walker<'c> {
         let symbols = self.symbols;
         let name = spelling(&symbols.types[&target].name);
         let subject = format!("a cast to {name}");
-        self.use_type(target)?;
+        self.use_value(target)?;
         for (oid, part) in symbols.parts(target) {
             self.run(&subject, &part.checks)?;
             if value & STRING != 0 {
@@ -168,8 +176,20 @@ impl<'c> Walker<'c> {
         Ok(symbols.categories(target))
     }
 
-    /// Checks a type whose values the statement handles.
-    pub(super) fn use_type(&mut self, oid: u32) -> Result<(), Refusal> {
+    /// Checks the type of a column or of a cast, which the statement certainly handles.
+    pub(super) fn use_value(&mut self, oid: u32) -> Result<(), Refusal> {
+        for (_, part) in self.symbols.parts(oid).range(..FIRST_USER_OID) {
+            // Even a comparison converts an argument without an offset.
+            if part.name == "timetz" {
+                return Err(format!("it uses the type {DATED_OFFSET}"));
+            }
+            self.has_time_of_day |= part.name == "time";
+        }
+        self.use_type(oid)
+    }
+
+    /// Checks a type whose values the statement may handle.
+    fn use_type(&mut self, oid: u32) -> Result<(), Refusal> {
         for (oid, part) in self.symbols.parts(oid) {
             let name = spelling(&part.name);
             if oid < FIRST_USER_OID && reads_catalog(&part.name) {

@@ -220,7 +220,10 @@ impl Walker<'_> {
         self.note_reference(&parts, scope);
         (self.joins.mentions).push(parts.iter().map(|it| (*it).to_owned()).collect());
         let found = scope.lookup(&parts);
-        found.types.iter().try_for_each(|oid| self.use_type(*oid))?;
+        found
+            .types
+            .iter()
+            .try_for_each(|oid| self.use_value(*oid))?;
         let mut result = found.categories;
         if !found.is_column {
             check_column(name)?;

@@ -114,7 +114,7 @@ impl Walker<'_> {
                 found
                     .iter()
                     .flat_map(|it| &it.types)
-                    .try_for_each(|oid| self.use_type(*oid))?;
+                    .try_for_each(|oid| self.use_value(*oid))?;
                 self.operator("=", &found.map(|it| it.categories))?;
             }
         }

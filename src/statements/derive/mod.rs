@@ -172,6 +172,8 @@ struct Walker<'c> {
     names: BTreeSet<String>,
     functions: BTreeMap<u32, bool>,
     parses_dates: bool,
+    /// Whether an expression so far has the type `time`, which its category does not tell from a timestamp.
+    has_time_of_day: bool,
     integer_lists: BTreeSet<usize>,
     text_lists: BTreeSet<usize>,
     /// The number of window functions and grouping sets so far.

@@ -221,3 +221,44 @@ async fn a_statement_is_planned_only_after_it_is_accepted() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_time_whose_offset_depends_on_the_date_is_refused() {
+    let sql = "create table shops (id int primary key, opens time, closes timetz, at timestamptz);";
+    let f = start(1, sql, &group("shop", "", &STATEMENTS[..1])).await;
+    let cases = [
+        ("SELECT opens::timetz FROM shops", "timetz"),
+        ("SELECT '09:00 Europe/Paris'::time with time zone", "timetz"),
+        ("SELECT id FROM shops WHERE closes = $1", "timetz"),
+        (
+            "SELECT closes AT TIME ZONE 'Europe/Paris' FROM shops",
+            "timetz",
+        ),
+        (
+            "SELECT opens AT TIME ZONE 'Europe/Paris' FROM shops",
+            "timetz",
+        ),
+        (
+            "SELECT timezone('CET', x) FROM (SELECT at::time AS x FROM shops) s",
+            "timetz",
+        ),
+        (
+            "SELECT timezone('CET', opens) FROM (TABLE shops) s",
+            "timetz",
+        ),
+        (
+            "SELECT make_time(id, 0, 0) AT TIME ZONE 'CET' FROM shops",
+            "timetz",
+        ),
+        (
+            "SELECT (max(at) AT TIME ZONE 'CET')::time, min(opens) FROM shops",
+            "",
+        ),
+    ];
+    let (_, report) = plan(&f, &numbered(&cases)).await;
+    for (index, (sql, reason)) in cases.iter().enumerate() {
+        let found = findings(&report, &format!("statement s{index:02} cannot")).concat();
+        let is_expected = found.contains(reason) && found.is_empty() == reason.is_empty();
+        assert!(is_expected, "{sql}: {found}");
+    }
+}
