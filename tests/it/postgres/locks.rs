@@ -156,13 +156,39 @@ async fn blocked_groups_leave_room_in_the_miss_queue_and_are_served_after_the_lo
 
 #[tokio::test]
 async fn a_function_that_catches_all_errors_sees_no_lock_timeout() {
+    for value in ["safe(k)", "@@@ k", "ROW(k)::wrapped::text", "hidden(k)"] {
+        assert_no_lock_timeout(value).await;
+    }
+}
+
+async fn assert_no_lock_timeout(value: &str) {
+    let definition = match value {
+        "safe(k)" => "",
+        "@@@ k" => "create operator @@@ (rightarg = bigint, function = safe)",
+        // Another language, with a handler whose text is not recognized.
+        "hidden(k)" => {
+            "create trusted language other handler plpgsql_call_handler; \
+             create function hidden(k bigint) returns text language other as $$ begin \
+             return (select v from locked where id = k); exception when sqlstate E'55P\\x303' then return 'fallback'; end $$"
+        }
+        _ => {
+            "create type wrapped as (k bigint); \
+             create function unwrap(w wrapped) returns text language sql as 'select safe(w.k)'; \
+             create cast (wrapped as text) with function unwrap"
+        }
+    };
     let sql = format!(
         "{SQL}; create function safe(k bigint) returns text language plpgsql as $$ begin \
-         return (select v from locked where id = k); exception when others then return 'fallback'; end $$"
+         return (select v from locked where id = k); exception when others then return 'fallback'; end $$; \
+         {definition}"
     );
     let (folder, postgres) = server(&sql, &["max_prepared_transactions=1"], None);
     postgres.sql(LOCK);
-    let group = query("safe", "bigint", "SELECT k, safe(k) FROM unnest($1) AS k");
+    let group = query(
+        "safe",
+        "bigint",
+        &format!("SELECT k, {value} FROM unnest($1) AS k"),
+    );
     let (url, set) = (
         postgres.url().to_owned(),
         ["origin.timeout=1m", "frontend.deadline=1m"],

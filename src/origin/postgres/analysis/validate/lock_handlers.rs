@@ -27,9 +27,7 @@ pub(in crate::origin::postgres) async fn warning(
     let reason = match rows.await.map_err(|error| statement_error(&error)) {
         Ok(rows) => rows.first().map(|row| {
             let function: &str = row.get(0);
-            format!(
-                "the function {function} has an exception handler that would catch a lock timeout"
-            )
+            format!("the function {function} may catch a lock timeout in an exception handler")
         }),
         // A role that may not read these catalogs can still load rows.
         Err(error) if is_rejection(&error) => Some(format!(

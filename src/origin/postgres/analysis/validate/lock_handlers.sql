@@ -1,9 +1,14 @@
 -- Finds a function that can catch a lock timeout and that the names in $1 lead to, through function bodies, views and
--- policies. Schemas are ignored, since a surplus match is safe. OIDs below 16384 are built in.
+-- policies. One in a language other than SQL and PL/pgSQL is assumed to. Schemas are ignored, and every operator and cast
+-- that can read a table counts as used, since a surplus match is safe. OIDs below 16384 are built in.
 --
 -- OFFSET 0 forces index lookups, so that the cost does not grow with the catalog.
 WITH RECURSIVE reached (name) AS (
   SELECT unnest($1)::name COLLATE "C"
+  UNION
+  SELECT p.proname FROM pg_catalog.pg_proc p WHERE p.provolatile <> 'i' AND p.oid = ANY (ARRAY(
+    SELECT oprcode::oid FROM pg_catalog.pg_operator WHERE oid >= 16384
+    UNION ALL SELECT castfunc FROM pg_catalog.pg_cast WHERE oid >= 16384))
   UNION
   SELECT n.name FROM reached r, LATERAL (
     SELECT unnest(ARRAY[word, lower(word)])::name
@@ -29,7 +34,8 @@ WITH RECURSIVE reached (name) AS (
 )
 SELECT pg_catalog.quote_ident(p.proname)
 FROM reached r,
-LATERAL (SELECT proname, prosrc FROM pg_catalog.pg_proc WHERE proname = r.name AND oid >= 16384 OFFSET 0) AS p
+LATERAL (SELECT proname, prosrc, prolang FROM pg_catalog.pg_proc WHERE proname = r.name AND oid >= 16384 OFFSET 0) AS p
 WHERE p.prosrc ~* '[[:<:]]exception[[:>:]].*[[:<:]](others|lock_not_available|object_not_in_prerequisite_state|55P03|55000)[[:>:]]'
+  OR (SELECT lanispl AND lanname <> 'plpgsql' FROM pg_catalog.pg_language WHERE oid = p.prolang)
 ORDER BY 1
 LIMIT 1
