@@ -223,3 +223,83 @@ async fn a_views_operators_and_owner_and_the_functions_of_aggregates_are_watched
     followed.cached("aggregate", "1", "OLD").await;
     followed.absent("owned", "1").await;
 }
+
+const FUNCTIONS: &str = "create table t (id int primary key); insert into t values (1); \
+    create table prices (id int primary key, v text); insert into prices values (1, 'old'); \
+    create table other (like prices including all); insert into other values (1, 'other'); \
+    create schema \"Shop\"; create table \"Shop\".prices (like prices including all); \
+    create function direct(int) returns text stable language sql as 'select v from prices where id = $1'; \
+    create function atomic(int) returns text stable language sql return (select v from prices where id = $1); \
+    create function bare(int) returns text language plpgsql as 'begin return v from prices where id = $1; end'; \
+    create function nested(int) returns text immutable language plpgsql as 'begin return direct($1); end'; \
+    create view shown as table prices; create view calling as select id, direct(id) as v from t; \
+    create function viewed(int) returns text stable language sql as 'select v from shown where id = $1'; \
+    create function deep(int) returns text stable language sql as 'select v from calling where id = $1'; \
+    create function elsewhere(int) returns text stable language sql set search_path = \"Shop\" \
+      as 'select v from prices where id = $1'; \
+    create function dynamic(int) returns text stable language plpgsql \
+      as $$ declare v text; begin execute 'select v from prices' into v; return v; end $$; \
+    create function pure(int) returns text stable language sql as 'with c as (select $1) select c::text from c'";
+
+#[tokio::test]
+async fn the_tables_that_functions_read_must_be_listed() {
+    let by_id = "{ table = 't', columns = ['id'] }";
+    let both = format!("{by_id}, {{ table = 'prices', columns = ['id'] }}");
+    let ignoring = format!("{by_id}, {{ table = 'prices', ignore = true }}");
+    let groups = followed_query("direct", "direct(id)", "t", &both)
+        + &followed_query("viewed", "viewed(id)", "t", &both)
+        + &followed_query("ignoring", "deep(id)", "t", &ignoring)
+        + &followed_query("pure", "pure(id)", "t", by_id);
+    let followed = Followed::start(Options {
+        sql: FUNCTIONS,
+        groups: &groups,
+        ..Options::default()
+    })
+    .await;
+    let unlisted = "reads public.prices, which follow does not list";
+    for (call, entries, reason) in [
+        ("direct(id)", by_id, unlisted),
+        ("atomic(id)", by_id, unlisted),
+        ("bare(id)", by_id, unlisted),
+        ("nested(id)", by_id, unlisted),
+        ("viewed(id)", by_id, unlisted),
+        ("deep(id)", by_id, unlisted),
+        ("elsewhere(id)", &both, ".prices, which follow does not"),
+        ("dynamic(id)", &both, "tables cannot be determined"),
+        (
+            "query_to_xml('table prices', true, true, '')",
+            &both,
+            "tables cannot be determined",
+        ),
+    ] {
+        let group = followed_query("refused", call, "t", entries);
+        followed.cluster.write("refused.toml", &group);
+        let apply = ["group", "apply", "refused.toml", "--json"];
+        let ended = followed.cluster.operate(&apply).await;
+        assert!(
+            ended.code == Some(1) && ended.stdout.contains(reason),
+            "{call}: {ended:?}"
+        );
+    }
+
+    for value in ["old", "new"] {
+        followed.sql(&format!("update prices set v = '{value}'"));
+        followed.cached("direct", "1", value).await;
+        followed.cached("viewed", "1", value).await;
+    }
+    // A migration leads both functions to a table that is not listed.
+    followed.sql(
+        "create or replace view shown as table other; create or replace function direct(int) returns text \
+         stable language sql as 'select v from other where id = $1'",
+    );
+    for value in ["first", "second"] {
+        followed.sql(&format!("update other set v = '{value}'"));
+        for group in ["direct", "viewed"] {
+            until("the group serves the current row", async || {
+                let answer = followed.get_after(group, "1", "now").await;
+                (answer.text() == value).then_some(()).ok_or(answer)
+            })
+            .await;
+        }
+    }
+}

@@ -12,13 +12,13 @@ use crate::testkit::wait::until;
 
 const CHECKS: &str = "gcache_changes_checks_total";
 
-/// `rate()` hides its table from `group plan`.
+/// `rate()` hides its table from `group plan`, with dynamic SQL and a false declaration.
 const PRICES: &str = "create table items (id int primary key, price int); \
     insert into items select n, n from generate_series(1, 30) n; \
     create table rates (id int primary key, rate int); \
     insert into rates select n, 1 from generate_series(1, 30) n; \
-    create function rate(item int) returns int language plpgsql stable \
-      as 'begin return (select rate from rates where id = item); end';";
+    create function rate(item int) returns int language plpgsql immutable as $$ declare r int; begin \
+      execute 'select rate from rates where id = $1' into r using item; return r; end $$;";
 
 /// A group whose `follow` list omits `rates`, unless `more` adds it.
 fn prices(name: &str, more: &str) -> String {

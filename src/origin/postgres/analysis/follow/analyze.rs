@@ -10,6 +10,7 @@ use super::catalog::{LOCKED_RELATIONS, Relations};
 use super::dependencies::{self, Search};
 use super::error::Rejection;
 use super::fingerprint::Watched;
+use super::function_reads;
 use super::mapping::Mapping;
 use super::rules::{Definition, Rules};
 use super::server::Server;
@@ -106,6 +107,10 @@ pub(super) async fn analyze(
     let mut objects = Search::new(&definition, usage, watched, functions.unwrap_or_default());
     let search = dependencies::complete(session, vec![&mut objects], OnLock::Wait);
     boxed(search).await?;
+    if derivation.is_none() {
+        let reads = function_reads::check(session, &definition, &names, &mut objects);
+        boxed(reads).await?;
+    }
     Ok(Analysis {
         is_deterministic: definition.is_deterministic(),
         rules,

@@ -18,7 +18,7 @@ use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::spelling;
 
 /// The maximum depth of function calls that is examined.
-const MAX_CALL_DEPTH: usize = 16;
+pub(super) const MAX_CALL_DEPTH: usize = 16;
 
 /// The keywords and symbols that stand for other operators.
 const IMPLIED_OPERATORS: [(&[&str], &[&str]); 6] = [
@@ -37,6 +37,16 @@ const IMPLIED_OPERATORS: [(&[&str], &[&str]); 6] = [
 /// every schema.
 type Mention = (&'static str, Option<String>, String);
 
+/// A function in SQL or a procedural language that a group can call.
+pub(super) struct Function {
+    pub(super) oid: u32,
+    pub(super) name: String,
+    pub(super) is_immutable: bool,
+    /// Whether `references` is incomplete, because of its language or of dynamic SQL.
+    pub(super) is_opaque: bool,
+    pub(super) references: References,
+}
+
 /// The search for the objects that one group uses. [`complete`] runs it.
 pub(super) struct Search {
     pub(super) watched: BTreeSet<Watched>,
@@ -46,7 +56,11 @@ pub(super) struct Search {
     pub(super) warnings: BTreeSet<String>,
     /// Whether a lock has left the search incomplete.
     pub(super) is_skipped: bool,
-    is_pending: bool,
+    pub(super) called: Vec<Function>,
+    /// Whether it has objects that have not been examined.
+    pub(super) is_pending: bool,
+    /// Whether the group has a `follow` list, against which [`function_reads`](super::function_reads) checks `called`.
+    has_list: bool,
     relations: Vec<u32>,
     mentioned: BTreeSet<Mention>,
     functions: Vec<u32>,
@@ -71,10 +85,24 @@ impl Search {
             usage,
             warnings: BTreeSet::new(),
             is_skipped: false,
+            called: Vec::new(),
             is_pending: true,
+            has_list: definition.derivation.is_none(),
             mentioned: queries.iter().flat_map(|it| mentions(it, false)).collect(),
             functions,
         }
+    }
+
+    /// Adds views that the group's functions read. Returns whether any is new.
+    pub(super) fn add_views(&mut self, views: BTreeSet<u32>) -> bool {
+        let count = self.relations.len();
+        for oid in views {
+            if self.watched.insert(Watched::Relation(oid)) {
+                self.relations.push(oid);
+                self.is_pending = true;
+            }
+        }
+        self.relations.len() > count
     }
 
     fn input(&self, place: usize) -> Value {
@@ -107,8 +135,17 @@ impl Search {
             && let Some(name) = row.get::<_, Option<&str>>(2)
         {
             let body: Option<&str> = row.get(4);
-            self.warnings
-                .extend(function_warning(name, row.get(3), body));
+            let function = Function {
+                oid: row.get(1),
+                name: name.to_owned(),
+                is_immutable: row.get(3),
+                is_opaque: body.is_none_or(has_dynamic_sql),
+                references: References::parse(body.unwrap_or_default()),
+            };
+            if function.is_immutable || !self.has_list {
+                self.warnings.extend(function_warning(&function));
+            }
+            self.called.push(function);
             self.mentioned
                 .extend(mentions(body.unwrap_or_default(), true));
             self.functions.push(row.get(1));
@@ -236,12 +273,17 @@ fn is_type_position(mut before: &[Token<'_>], next: Option<&Token<'_>>) -> bool 
     last.is("::") || last.is("as") && outside.nth(1).is_some_and(|it| it.is("cast")) || is_column
 }
 
-/// `body` is `None` for a language other than SQL and PL/pgSQL.
-fn function_warning(name: &str, is_immutable: bool, body: Option<&str>) -> Option<String> {
-    let name = spelling(name);
-    let is_opaque = body.is_none_or(|body| tokenize(body).iter().any(|token| token.is("execute")));
-    if is_immutable {
-        is_opaque.then(|| {
+fn has_dynamic_sql(body: &str) -> bool {
+    tokenize(body).windows(2).any(|pair| {
+        let is_block = pair[1].kind == Kind::Literal || pair[1].is("language");
+        pair[0].is("execute") || pair[0].is("do") && is_block
+    })
+}
+
+fn function_warning(function: &Function) -> Option<String> {
+    let name = spelling(&function.name);
+    if function.is_immutable {
+        function.is_opaque.then(|| {
             format!(
                 "the group calls the function {name}, and functions that it calls are not detected; after changing \
                  one, run `gcache group reset`"
@@ -249,8 +291,8 @@ fn function_warning(name: &str, is_immutable: bool, body: Option<&str>) -> Optio
         })
     } else {
         Some(format!(
-            "the group calls the function {name}, and tables that it reads are not detected; list them in follow, \
-             and check the result with `gcache group verify`"
+            "the group calls the function {name}, and tables that it reads are not detected; declare its \
+             callers IMMUTABLE only if they read no table"
         ))
     }
 }

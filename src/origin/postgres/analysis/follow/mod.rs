@@ -11,6 +11,7 @@ mod catalog;
 mod dependencies;
 mod error;
 mod fingerprint;
+mod function_reads;
 mod functions;
 mod guard;
 mod identity;

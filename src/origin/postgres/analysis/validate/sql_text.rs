@@ -16,7 +16,7 @@ pub(in crate::origin::postgres) struct Name {
 #[derive(Debug, Default)]
 pub(in crate::origin::postgres) struct References {
     /// The items of FROM clauses. This includes common table expressions.
-    pub(super) relations: BTreeSet<Name>,
+    pub(in crate::origin::postgres) relations: BTreeSet<Name>,
     /// Every name before a parenthesis. This includes some keywords.
     pub(in crate::origin::postgres) functions: BTreeSet<Name>,
     pub(super) collations: BTreeSet<Name>,
@@ -62,7 +62,10 @@ impl References {
             } else if token.is_any(&CLAUSES) && !tokens.get(index + 1).is_some_and(is_ordinality) {
                 clause = Clause::Other;
             } else if token.is_any(&["join", "table"])
-                || (token.is("from") && clause != Clause::Expression && !follows("distinct"))
+                // A PL/pgSQL expression is a query without the word SELECT.
+                || (token.is("from")
+                    && (clause != Clause::Expression || outer.is_empty())
+                    && !follows("distinct"))
             {
                 (clause, expects_relation) = (Clause::From, true);
             } else if token.is_any(&[",", "only"]) {
