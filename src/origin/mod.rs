@@ -347,10 +347,12 @@ pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
         0
     }
 
-    /// Sets the connection limit per server, capped at [`desired_connections`](Self::desired_connections), which is
-    /// also the limit for `None`. Excess connections are closed when they become idle. `cluster_limit` is the
-    /// cluster-wide limit, or 0 if none is set.
+    /// Sets the connection limit per server, capped at `desired_connections`, which is also the limit for `None`. Excess
+    /// connections are closed when they become idle. `cluster_limit` is the cluster-wide limit, or 0 if none is set.
     fn limit_connections(&self, _connections: Option<u32>, _cluster_limit: u32) {}
+
+    /// Sets the number of members that divide the cluster-wide limit, and how much of it following changes takes.
+    fn set_cluster_size(&self, _members: usize, _reserved_connections: u32) {}
 
     /// Waits until the number of open connections is within the limit. Cancel-safe.
     fn wait_for_connection_limit(&self) -> BoxFuture<'_, ()> {

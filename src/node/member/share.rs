@@ -42,6 +42,7 @@ pub(super) async fn enforce(
         let has_had_lease = shared.renewer.has_had_lease();
         let quota = Quota::new(&states.borrow_and_update(), node, has_had_lease);
         if let Some(origin) = origin {
+            origin.set_cluster_size(quota.members, quota.reserved);
             origin.limit_connections(quota.allowed, quota.cluster_limit);
         }
         let enforce_limit = async {
@@ -88,12 +89,20 @@ struct Quota {
     allowed: Option<u32>,
     /// The cluster-wide limit; 0 if there is none.
     cluster_limit: u32,
+    members: usize,
+    /// The connections of the change reader and its spare.
+    reserved: u32,
 }
 
 impl Quota {
     fn new(state: &State, node: NodeId, has_had_lease: bool) -> Self {
         let share = state.member(node).map(|record| record.share);
+        let reserved = state
+            .members()
+            .map(|it| state.changes().reserved_connections(it.id));
         Self {
+            members: state.members().len(),
+            reserved: reserved.sum(),
             share: share.unwrap_or_default(),
             allowed: allowed(state, node, has_had_lease),
             cluster_limit: if state.shares_connections() {

@@ -13,6 +13,7 @@ use super::error::{self, OpenError};
 use super::load::row_budget::RowBudget;
 use super::load::scheduler::Scheduler;
 use super::load::{Metrics, OriginState};
+use super::pool::dial::WARMING_UP;
 use super::pool::server::{Login, Server};
 use super::replica::Replicas;
 use super::url::TargetRole;
@@ -174,7 +175,7 @@ impl Backend for Postgres {
         let last_error = primary.connections.last_error();
         let last_error = last_error.map(|error| format!("{}: {error}", primary.name));
         let servers = self.shared.servers();
-        let limit_warning = servers.filter_map(|server| server.limit_check.lock().1.clone());
+        let limit_warning = servers.filter_map(|server| server.limit_check.lock().warning.clone());
         let files = primary.connections.role().tls.warnings();
         last_error
             .into_iter()
@@ -225,12 +226,14 @@ impl Backend for Postgres {
         self.shared
             .cluster_limit
             .store(cluster_limit, Ordering::Relaxed);
-        let desired_connections = self.shared.desired_connections;
-        let limit = connections.map_or(desired_connections, |limit| limit.min(desired_connections))
-            as usize;
         let share = connections.map(|share| share as usize);
         self.shared.update_budget(|budget| budget.share = share);
-        self.shared.replicas.set_limit(limit);
+    }
+
+    fn set_cluster_size(&self, members: usize, reserved_connections: u32) {
+        self.shared.update_budget(|budget| {
+            (budget.members, budget.cluster_reserved) = (members, reserved_connections as usize);
+        });
     }
 
     fn wait_for_connection_limit(&self) -> BoxFuture<'_, ()> {
@@ -355,14 +358,22 @@ impl Backend for Postgres {
     }
 
     fn prepare(&self) -> BoxFuture<'_, Result<(), LoadError>> {
-        Box::pin(self.shared.primary.prepare().err_into())
+        Box::pin(async {
+            let primary = &self.shared.primary;
+            // The limit applies to the initial connections too. Their logins report a failure.
+            let check = self.shared.check_server_limit(primary);
+            let _repeated_later = WARMING_UP.scope((), check).await;
+            Ok(primary.prepare().await?)
+        })
     }
 
     fn maintain(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async {
             let result = self.shared.primary.maintain().await;
             self.shared.replicas.maintain().await;
-            self.shared.check_server_limits().await;
+            for server in self.shared.servers() {
+                let _repeated_later = self.shared.check_server_limit(server).await;
+            }
             Ok(result?)
         })
     }

@@ -4,7 +4,7 @@
 
 use crate::ids::Epoch;
 
-/// The default budget, which is below PostgreSQL's default `max_connections` of 100.
+/// The default budget. With this value, the nodes also limit themselves to a fraction of what the server allows.
 pub const CONNECTIONS: u32 = 80;
 
 /// The maximum budget.

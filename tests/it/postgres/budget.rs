@@ -5,16 +5,18 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::join_all;
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP, SIGTERM};
 
-use crate::harness::fronted::server;
+use crate::harness::fronted::{query, server};
 use crate::harness::grown::Grown;
+use crate::harness::metrics;
 use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::http::get;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::processes::Seeds;
-use crate::testkit::wait::until;
+use crate::testkit::wait::{until, until_eq};
 
 /// The default number of nodes.
 const NODES: usize = 4;
@@ -69,7 +71,10 @@ async fn is_shared(grown: &Grown) {
 async fn a_server_with_too_few_connection_slots_is_reported_to_operators() {
     let (_folder, postgres) = server(&rows(), &["max_connections=40"], None);
     let grown = Grown::start_over(postgres.url(), 1, 0).await;
-    let words = "allows 37 connections, but origin.connections is 80";
+    grown
+        .json(&["settings", "set", "origin.connections=60"])
+        .await;
+    let words = "allows 37 connections, but origin.connections is 60";
     grown.tells(0, words).await;
     grown.write("groups.toml", &group("scores", "ttl = '60s'"));
     let planned = grown.operate(&["group", "plan", "groups.toml"]).await;
@@ -94,6 +99,53 @@ async fn a_server_with_too_few_connection_slots_is_reported_to_operators() {
         few.code == Some(2) && few.stderr.contains("less than 3"),
         "{few:?}"
     );
+}
+
+#[tokio::test]
+async fn by_default_a_cluster_leaves_two_thirds_of_the_connections_to_the_application() {
+    // Each allows 18 connections.
+    for limit in [
+        "alter database postgres connection limit 18",
+        "alter role app connection limit 18",
+        "",
+    ] {
+        let slots = if limit.is_empty() {
+            "max_connections=21"
+        } else {
+            "max_connections=100"
+        };
+        let settings = [
+            "log_connections=on",
+            "log_disconnections=on",
+            "log_line_prefix=%p ",
+            slots,
+        ];
+        let sql = format!(
+            "create table notes (); create role app login password 'app'; grant all on notes to app; {limit}"
+        );
+        let (_folder, postgres) = server(&sql, &settings, None);
+        let grown = Grown::start_over(&postgres.url_of("app", "app", "postgres"), 3, 1).await;
+        let slow = "SELECT k, k FROM unnest($1) k, pg_sleep(0.05)";
+        grown.apply(&query("slow", "bigint", slow)).await;
+        postgres.sql(&format!("do $$ begin raise log '{MARK}'; end $$"));
+        let paths: Vec<_> = (0..150).map(|key| format!("/v1/slow/{key}")).collect();
+        for answer in join_all(paths.iter().map(|path| grown.get(0, path))).await {
+            assert_eq!(answer.status, 200, "{answer:?}");
+        }
+        let most = most(&postgres);
+        assert!(
+            (3..=6).contains(&most),
+            "{most} connections with {slots} {limit}"
+        );
+
+        grown
+            .json(&["settings", "set", "origin.connections=14"])
+            .await;
+        until_eq("the operator's limit applies", 4.0, async || {
+            metrics::sum(grown.node_admin(0), "gcache_origin_max_connections", &[]).await
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ use super::pool::connections::Connection;
 use super::pool::lanes::LaneSlot;
 use super::pool::reservation::Budget;
 use super::pool::server::{Lane, Server};
-use super::pool::server_limit::limit_warning;
+use super::pool::server_limit::LimitCheck;
 use super::replica::Replicas;
 use super::replica::pause::ReplicaPause;
 use crate::config;
@@ -139,13 +139,17 @@ impl OriginState {
         std::iter::once(&self.primary).chain(self.replicas.servers())
     }
 
-    /// Updates the budget of connections to the primary, and applies the resulting limits.
+    /// Updates the budget of connections, and applies the resulting limits.
     pub(super) fn update_budget(&self, update: impl FnOnce(&mut Budget)) {
         let mut budget = self.budget.lock();
         update(&mut budget);
         let limits = budget.limits(self.desired_connections as usize);
         self.primary.set_limit(limits.pool);
         self.primary.connections.permits.set_limit(limits.total);
+        // A standby allows at least as many connections as its primary.
+        let for_loads = budget.for_loads(self.desired_connections as usize);
+        let share = budget.share.unwrap_or(for_loads);
+        self.replicas.set_limit(for_loads.min(share));
     }
 
     /// Acquires a slot for one statement in `lane`, and records the wait.
@@ -162,21 +166,28 @@ impl OriginState {
         slot.map_err(|failure| failure.error)
     }
 
-    /// Checks that each server allows the cluster-wide connection limit. Runs once per value of that limit.
-    pub(super) async fn check_server_limits(&self) {
+    /// Reads a server's connection limits if that is due, and applies those of the primary.
+    ///
+    /// # Errors
+    /// The query failed. The next call repeats it.
+    pub(super) async fn check_server_limit(&self, server: &Server) -> Result<(), PgError> {
         let cluster_limit = self.cluster_limit.load(Ordering::Relaxed);
-        for server in self.servers() {
-            if self.is_pooled || server.limit_check.lock().0 == cluster_limit {
-                continue;
-            }
-            // A failed check is repeated on the next call.
-            if let Ok(warning) = limit_warning(server, cluster_limit).await {
-                if let Some(reason) = &warning {
-                    tracing::warn!(target: LOG_TARGET, why = %reason, "configured connection limit exceeds what the database server allows");
-                }
-                *server.limit_check.lock() = (cluster_limit, warning);
-            }
+        if self.is_pooled || !server.limit_check.lock().is_due(cluster_limit) {
+            return Ok(());
         }
+        let check = LimitCheck::run(server, cluster_limit).await?;
+        if server.connections.role().is_primary {
+            let limit = check.default_limit.map(|limit| limit as usize);
+            self.update_budget(|budget| budget.default_limit = limit);
+        }
+        let mut latest = server.limit_check.lock();
+        if check.warning != latest.warning
+            && let Some(reason) = &check.warning
+        {
+            tracing::warn!(target: LOG_TARGET, why = %reason, "configured connection limit exceeds what the database server allows");
+        }
+        *latest = check;
+        Ok(())
     }
 
     fn count_requested(&self, route: Route, keys: usize) {

@@ -11,7 +11,7 @@
 //! | A lane's slots | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler and for statement groups (`exclusive`) |
 //! | `lock_retry` | Statements blocked by locks | One lane in PostgreSQL's lock queue, and paced retries for the others |
 //!
-//! `server_limit` only warns if the server allows fewer connections than the cluster may open. The node's loader limits
+//! By default, `server_limit` lowers the share to leave most of the server's connections to others. The node's loader limits
 //! how many loads of a group request a slot (`origin.max_concurrent_loads`).
 
 pub(super) mod catalog_path;

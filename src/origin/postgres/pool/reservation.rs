@@ -7,6 +7,11 @@ pub(in crate::origin::postgres) struct Budget {
     pub(in crate::origin::postgres) share: Option<usize>,
     /// The connections outside the pool. They count against the share, but not against `origin.max_connections`.
     pub(in crate::origin::postgres) reserved: usize,
+    /// What the server's own limit leaves for the whole cluster, unless the operator has set `origin.connections`.
+    pub(in crate::origin::postgres) default_limit: Option<usize>,
+    pub(in crate::origin::postgres) members: usize,
+    /// The connections that all members together set aside for following changes.
+    pub(in crate::origin::postgres) cluster_reserved: usize,
 }
 
 /// The resulting limits.
@@ -17,9 +22,17 @@ pub(in crate::origin::postgres) struct Limits {
 }
 
 impl Budget {
+    /// Lowers `max_connections` to this node's part of the default limit, but not below one.
+    pub(in crate::origin::postgres) fn for_loads(self, max_connections: usize) -> usize {
+        self.default_limit.map_or(max_connections, |limit| {
+            let part = limit.saturating_sub(self.cluster_reserved) / self.members.max(1);
+            max_connections.min(part.max(1))
+        })
+    }
+
     /// Reserved connections take priority, but at least one connection remains for loads.
     pub(in crate::origin::postgres) fn limits(self, max_connections: usize) -> Limits {
-        let desired = max_connections + self.reserved;
+        let desired = self.for_loads(max_connections) + self.reserved;
         let total = self.share.map_or(desired, |share| share.min(desired));
         let pool = total.saturating_sub(self.reserved).max(total.min(1));
         Limits { total, pool }
@@ -41,7 +54,12 @@ mod tests {
             (Some(2), 3, 2, 1),
             (Some(0), 3, 0, 0),
         ] {
-            assert_eq!(Budget { share, reserved }.limits(8), Limits { total, pool });
+            let budget = Budget {
+                share,
+                reserved,
+                ..Budget::default()
+            };
+            assert_eq!(budget.limits(8), Limits { total, pool });
         }
     }
 }

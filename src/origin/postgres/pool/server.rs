@@ -18,6 +18,7 @@ use super::discard::discard_on_cancel;
 use super::exclusive::ExtendedSessions;
 use super::lanes::{LaneSlot, Lanes, Limits};
 use super::lock_retry::LockRetries;
+use super::server_limit::LimitCheck;
 use super::session::with_lock_timeout;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
@@ -60,8 +61,7 @@ pub(in crate::origin::postgres) struct Server {
     valid_since: Mutex<Instant>,
     /// The monitoring connection, which never waits behind a load. Unused if only one connection is allowed.
     monitor: tokio::sync::Mutex<Option<Connection>>,
-    /// The cluster-wide connection limit that was last checked against the server's limits, and the resulting warning.
-    pub(in crate::origin::postgres) limit_check: Mutex<(u32, Option<String>)>,
+    pub(in crate::origin::postgres) limit_check: Mutex<LimitCheck>,
     /// The gauges for open, busy and allowed connections.
     gauges: OnceLock<[Gauge; 3]>,
 }

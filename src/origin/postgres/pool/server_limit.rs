@@ -1,40 +1,83 @@
-//! Checks the cluster-wide connection limit against the limits of a server.
+//! Reads a server's connection limits, and checks the cluster-wide limit against them.
 
-use tokio_postgres::Row;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::connections::Connection;
 use super::server::Server;
-use crate::origin::postgres::error::{PgError, statement_error};
-use crate::topology::model::connections::NAME;
+use crate::origin::postgres::error::{PgError, statement_error, unavailable};
+use crate::topology::model::connections::{CONNECTIONS, NAME};
 
-/// The lowest of `max_connections` minus the reserved slots, the role's limit and the database's limit.
+/// Returns the lower of `max_connections` minus the reserved slots and the database's limit, the role's limit, and whether
+/// a role with a limit can write. It is then probably the application's role too.
 const LIMIT_QUERY: &str = "SELECT least( \
        pg_catalog.current_setting('max_connections')::int8 \
          - pg_catalog.current_setting('superuser_reserved_connections')::int8 \
          - coalesce(pg_catalog.current_setting('reserved_connections', true)::int8, 0), \
-       (SELECT nullif(rolconnlimit, -1) FROM pg_catalog.pg_roles WHERE rolname = current_user), \
        (SELECT nullif(datconnlimit, -1) FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()) \
-     )::int8";
+     )::int8, nullif(rolconnlimit, -1)::int8, rolconnlimit >= 0 AND EXISTS ( \
+       SELECT FROM pg_catalog.pg_class c WHERE c.oid >= 16384 AND c.relkind = 'r' \
+         AND pg_catalog.has_table_privilege(c.oid, 'INSERT, UPDATE, DELETE')) \
+     FROM pg_catalog.pg_roles WHERE rolname = current_user";
 
-/// Returns a warning if the server allows fewer than `cluster_limit` connections.
-///
-/// # Errors
-/// The query failed.
-pub(in crate::origin::postgres) async fn limit_warning(
-    server: &Server,
+/// By default, the cluster uses at most one in this many of the connections that it shares with the application.
+const DEFAULT_DIVISOR: u32 = 3;
+
+/// How often the limits are read. A restart, a failover or `ALTER DATABASE` can change them.
+const INTERVAL: Duration = Duration::from_secs(300);
+
+/// The outcome of the latest check.
+#[derive(Default)]
+pub(in crate::origin::postgres) struct LimitCheck {
+    /// The cluster-wide limit that was checked.
     cluster_limit: u32,
-) -> Result<Option<String>, PgError> {
-    let server_limit = server.query_monitor(async |connection: &Connection| {
-        let rows = connection.catalog_rows(LIMIT_QUERY, &[]).await;
-        rows.map_err(|error| statement_error(&error))
-    });
-    let server_limit: Option<i64> = server_limit.await?.first().and_then(|row: &Row| row.get(0));
-    let too_low = server_limit.filter(|server_limit| *server_limit < i64::from(cluster_limit));
-    Ok(too_low.map(|server_limit| {
-        let name = &server.name;
-        format!(
-            "{name} allows {server_limit} connections, but {NAME} is {cluster_limit}: lower the setting, or raise the \
-             connection limits of the server, role and database"
-        )
-    }))
+    checked_at: Option<Instant>,
+    /// What the whole cluster may use, if `cluster_limit` has its default.
+    pub(in crate::origin::postgres) default_limit: Option<u32>,
+    /// Set if the server allows fewer connections than the cluster may open.
+    pub(in crate::origin::postgres) warning: Option<String>,
+}
+
+impl LimitCheck {
+    /// `cluster_limit` is 0 if the cluster has none.
+    pub(in crate::origin::postgres) fn is_due(&self, cluster_limit: u32) -> bool {
+        self.cluster_limit != cluster_limit
+            || self.checked_at.is_some_and(|at| at.elapsed() >= INTERVAL)
+    }
+
+    /// # Errors
+    /// The query failed.
+    pub(in crate::origin::postgres) async fn run(
+        server: &Server,
+        cluster_limit: u32,
+    ) -> Result<Self, PgError> {
+        let rows = server.query_monitor(async |connection: &Connection| {
+            let rows = connection.catalog_rows(LIMIT_QUERY, &[]).await;
+            rows.map_err(|error| statement_error(&error))
+        });
+        let row = rows.await?.pop();
+        let row = row.ok_or_else(|| unavailable("the session's role does not exist"))?;
+        let [of_server, of_role] = [0, 1].map(|column| {
+            let limit = row.get::<_, Option<i64>>(column);
+            limit.map_or(u32::MAX, |limit| u32::try_from(limit).unwrap_or(0))
+        });
+        let allowed = of_server.min(of_role);
+        let shared = if row.get(2) { allowed } else { of_server };
+        let default_limit =
+            (cluster_limit == CONNECTIONS).then(|| CONNECTIONS.min(shared / DEFAULT_DIVISOR));
+        let warning = (allowed < default_limit.unwrap_or(cluster_limit)).then(|| {
+            let name = &server.name;
+            format!(
+                "{name} allows {allowed} connections, but {NAME} is {cluster_limit}: lower the setting, or raise the \
+                 connection limits of the server, role and database"
+            )
+        });
+        Ok(Self {
+            cluster_limit,
+            checked_at: Some(Instant::now()),
+            default_limit,
+            warning,
+        })
+    }
 }
