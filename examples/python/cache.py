@@ -74,7 +74,7 @@ class Cache:
 
 def _is_unavailable(error: redis.RedisError) -> bool:
     """Whether another frontend might succeed. redis-py reports LOADING and a bad token as ConnectionError."""
-    if str(error) == "OVERLOADED max number of clients reached":  # With resp.distinct_errors.
+    if str(error) == "OVERLOADED max number of clients reached":
         return True
     is_temporary = isinstance(error, (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError))
     return is_temporary and not isinstance(error, redis.AuthenticationError) and not BUSY.match(str(error))

@@ -50,9 +50,9 @@ pub(super) async fn announced_sizes_reserve_no_memory() {
     ] {
         let mut client = TcpStream::connect(resp_address).await.expect("it listens");
         client.write_all(input.as_bytes()).await.expect("it reads");
-        let mut reply = [0; 4];
+        let mut reply = [0; 9];
         client.read_exact(&mut reply).await.expect("it replies");
-        assert_eq!(&reply, b"-ERR", "{input:.30}");
+        assert_eq!(&reply, b"-PROTOCOL", "{input:.30}");
     }
     ALLOCATOR.set_limit(usize::MAX).expect("it is higher");
 }

@@ -363,7 +363,7 @@ def start_frontends(cluster: Cluster) -> None:
     # With the default deadline, a load that a busy machine delays would fail its read.
     settings = ["resp.deadline=10s", "frontend.drain_delay=1s"]
     cluster.start_frontend("local", LOCAL_HOST, settings)
-    settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key", "resp.distinct_errors=true"]
+    settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key"]
     cluster.start_frontend("remote", REMOTE_HOST, settings)
 
 

@@ -67,7 +67,7 @@ mod tests {
             port: PortChoice::Auto,
             deadline: Duration::from_secs(1),
             max_connection_age: Duration::ZERO,
-            distinct_errors: false,
+            distinct_errors: true,
         };
         assert_eq!(load_with(&[]).unwrap(), expected);
     }

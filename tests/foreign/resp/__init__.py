@@ -8,7 +8,7 @@ are the library's defaults, except for subsecond timeouts, which a busy machine 
 - `WRONG_PASSWORD_URL` and `NO_PASSWORD_URL`, which must be refused.
 
 It prints `ok` when every assertion has passed. phpredis.php differs: it gets two plaintext ports, one of them with
-`resp.distinct_errors`.
+`resp.distinct_errors = false`.
 """
 
 import concurrent.futures
@@ -71,7 +71,7 @@ def check(executable: Path, redis_rs: str | Path) -> None:
             "redigo": [redigo.result()],
         }
         results = {name: pool.submit(run_client, running, name, command) for name, command in clients.items()}
-        php = ["php", HERE / "phpredis.php", servers.HOST, str(running.distinct_port), str(running.open_port)]
+        php = ["php", HERE / "phpredis.php", servers.HOST, str(running.open_port), str(running.generic_port)]
         results["phpredis"] = pool.submit(run_program, "phpredis", php)
         results["redis-cli"] = pool.submit(tools.check_cli, running)
         results["redis-benchmark"] = pool.submit(tools.check_benchmark, running)

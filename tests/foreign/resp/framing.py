@@ -124,11 +124,11 @@ DELIBERATE = {
     "DEL rows:absent clock:a clock:a": [":3\r\n"],
     # Arguments and groups are checked when a command is queued.
     "MULTI; SELECT 99; EXEC": ["+OK", "-ERR DB index", "-EXECABORT"],
-    "MULTI; GET nowhere:a; EXEC": ["+OK", "-ERR no-such-group", "-EXECABORT"],
+    "MULTI; GET nowhere:a; EXEC": ["+OK", "-NOSUCHGROUP no-such-group", "-EXECABORT"],
     # There is no transaction to discard.
     "EXEC now": ["-ERR wrong number of arguments for 'exec' command"],
     # Null would hide the mistake.
-    "GET nowhere:a; GET text": ["-ERR no-such-group", "-ERR bad-key"],
+    "GET nowhere:a; GET text": ["-NOSUCHGROUP no-such-group", "-BADKEY bad-key"],
 }
 
 
@@ -209,6 +209,8 @@ def check(servers: Servers) -> None:
         # Restores the keys that an earlier request deleted.
         exchange(lambda: redis(has_password), commands(f"AUTH {TOKEN}") + fill)
         actual = exchange(lambda: gcache(has_password), request, protocol)
+        # The prefix differs on purpose, because phpredis takes ERR for a missing row.
+        actual = actual.replace(b"-PROTOCOL Protocol error", b"-ERR Protocol error")
         found = difference(view, request, actual, exchange(lambda: redis(has_password), request, protocol))
         return found and f"RESP{protocol} {found}"
 

@@ -1,6 +1,6 @@
 <?php
 // Runs the scenario with phpredis, which returns false for both a null and an error with the prefix ERR.
-// Arguments: the host, the port of a frontend with `resp.distinct_errors`, and the port of one without.
+// Arguments: the host, the port of a default frontend, and the port of one with `resp.distinct_errors = false`.
 
 declare(strict_types=1);
 
@@ -74,14 +74,14 @@ function errors(Redis $redis): void
     same($redis->get('rows:text'), 'hello');
 }
 
-[, $host, $distinctPort, $defaultPort] = $argv;
-$redis = connect($host, $distinctPort);
+[, $host, $defaultPort, $genericPort] = $argv;
+$redis = connect($host, $defaultPort);
 reads($redis);
 invalidations($redis);
 errors($redis);
 
-// The control: without the setting, a failure looks like a missing row.
-$redis = connect($host, $defaultPort);
+// The control: with the prefix ERR, a failure looks like a missing row.
+$redis = connect($host, $genericPort);
 same($redis->get('nowhere:text'), false);
 same(str_starts_with($redis->getLastError(), 'ERR no-such-group:'), true);
 echo "ok\n";

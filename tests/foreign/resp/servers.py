@@ -41,7 +41,7 @@ ttl = "1h"
 class Servers:
     open_port: int
     secure_port: int  # Requires TLS and a token.
-    distinct_port: int  # Has `resp.distinct_errors`.
+    generic_port: int  # Has `resp.distinct_errors = false`.
     ca: Path
     open_redis: Path  # A Unix socket.
     secure_redis: Path  # Requires the token as its password.
@@ -83,6 +83,6 @@ def start(supervisor: Supervisor, executable: Path) -> Servers:
     issue_certificate(supervisor)
     # `gcache dev` does not serve TLS, so a second frontend joins its cluster.
     secure = start_secure_frontend(dev.wait_ready(), deadline)
-    distinct = Gcache(supervisor, executable, "frontend", deadline, "--set=resp.distinct_errors=true", seeds=dev.seeds)
-    ports = dev.resp_port, secure.wait_ready().resp_port, distinct.wait_ready().resp_port
+    generic = Gcache(supervisor, executable, "frontend", deadline, "--set=resp.distinct_errors=false", seeds=dev.seeds)
+    ports = dev.resp_port, secure.wait_ready().resp_port, generic.wait_ready().resp_port
     return Servers(*ports, supervisor.directory / "ca.pem", *sockets)

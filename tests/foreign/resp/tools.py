@@ -42,7 +42,7 @@ def check_commands(cli: list[str]) -> None:
         ("DEL clock:cli", "(integer) 1"),
         ("TTL clock:cli", "(integer) -2"),
         ("SET rows:text changed", "(error) ERR gcache is read-through"),
-        ("GET nowhere:text", "(error) ERR no-such-group"),
+        ("GET nowhere:text", "(error) NOSUCHGROUP no-such-group"),
         ("MULTI", "OK"),
         ("UNLINK clock:cli", "QUEUED"),
         ("GET rows:text", "QUEUED"),

@@ -145,7 +145,10 @@ async fn prefetched_pipelines_get_their_own_values(f: &Fixture) {
     for (command, reply) in commands.iter().zip(expected) {
         assert_eq!(client.reply().await, reply, "{command}");
     }
-    client.reply().await.assert_error("ERR", "Protocol error");
+    client
+        .reply()
+        .await
+        .assert_error("PROTOCOL", "Protocol error");
 }
 
 async fn wait_until(deadline: Instant) {

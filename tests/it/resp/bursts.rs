@@ -82,7 +82,7 @@ async fn a_burst_of_multi_key_requests_waits_for_capacity_until_its_deadline() {
     client
         .reply()
         .await
-        .assert_error("ERR overloaded:", "max_waiting_per_group");
-    assert!(!client.reply().await.is_error("ERR"));
+        .assert_error("OVERLOADED overloaded:", "max_waiting_per_group");
+    assert!(!client.reply().await.is_error("OVERLOADED"));
     holders.iter().for_each(tokio::task::JoinHandle::abort);
 }

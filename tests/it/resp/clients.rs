@@ -1,4 +1,4 @@
-//! What tells clients and their errors apart: per-token counts and limits, `INFO`, and `resp.distinct_errors`.
+//! What tells clients and their errors apart: per-token counts and limits, `INFO`, and error prefixes.
 
 use super::fixture::{Fixture, assert_usable, ok};
 use crate::harness::claims::claims;
@@ -19,7 +19,6 @@ async fn clients_and_errors_can_be_told_apart() {
         "frontend.tokens=name=app;file=app name=job;file=job;max_connections=2 name=alias;file=job;groups=others",
         "frontend.access=all",
         "frontend.multi_get_max_keys=3",
-        "resp.distinct_errors=true",
     ])
     .await;
     claims!(&f;
@@ -27,6 +26,9 @@ async fn clients_and_errors_can_be_told_apart() {
         a_token_is_limited_and_counted_over_both_protocols,
         errors_of_key_commands_have_their_own_prefix,
     );
+    f.add_frontend(&["resp.distinct_errors=false"]).await;
+    let reply = f.connect().await.call("GET typo:Tom").await;
+    reply.assert_error("ERR no-such-group:", "");
 }
 
 async fn log_in(f: &Fixture, token: &str) -> Client {

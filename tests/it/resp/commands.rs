@@ -41,7 +41,7 @@ pub(super) async fn reads_return_null_only_for_missing_rows(f: &Fixture) {
     }
     for command in KEY_COMMANDS {
         let reply = client.call(&format!("{command} typo:Tom")).await;
-        let expected = "ERR no-such-group: group \"typo\" does not exist";
+        let expected = "NOSUCHGROUP no-such-group: group \"typo\" does not exist";
         assert_eq!(reply, Reply::Error(expected.into()), "{command}");
     }
     let keys: Vec<_> = (0..1000).map(|n| format!("small:key-{n}")).collect();
@@ -65,13 +65,13 @@ pub(super) async fn keys_are_split_at_the_first_colon_and_not_decoded(f: &Fixtur
     }
     for command in KEY_COMMANDS {
         for (key, prefix, part) in [
-            ("Tom", "ERR bad-key:", "group:key"),
-            ("", "ERR bad-key:", "group:key"),
-            ("scores:", "ERR bad-key:", "empty"),
-            (&format!("{longest}k"), "ERR bad-key:", "512"),
+            ("Tom", "BADKEY bad-key:", "group:key"),
+            ("", "BADKEY bad-key:", "group:key"),
+            ("scores:", "BADKEY bad-key:", "empty"),
+            (&format!("{longest}k"), "BADKEY bad-key:", "512"),
             // Django's key prefix.
-            (":1:scores:Tom", "ERR ", "group"),
-            ("Scores:Tom", "ERR no-such-group:", "Scores"),
+            (":1:scores:Tom", "NOSUCHGROUP ", "group"),
+            ("Scores:Tom", "NOSUCHGROUP no-such-group:", "Scores"),
         ] {
             let reply = client.call(&format!("{command} {key}")).await;
             reply.assert_error(prefix, part);
@@ -167,10 +167,10 @@ pub(super) async fn gcache_get_returns_the_cache_status_and_age(f: &Fixture) {
 pub(super) async fn one_failed_key_fails_the_whole_command(f: &Fixture) {
     let mut client = f.connect().await;
     for (key, prefix) in [
-        ("broken:Tom", "ERR bad-statement:"),
-        ("small:big", "ERR value-too-large:"),
-        ("typo:Tom", "ERR no-such-group:"),
-        ("scores:", "ERR bad-key:"),
+        ("broken:Tom", "BADSTATEMENT bad-statement:"),
+        ("small:big", "VALUETOOLARGE value-too-large:"),
+        ("typo:Tom", "NOSUCHGROUP no-such-group:"),
+        ("scores:", "BADKEY bad-key:"),
     ] {
         for command in [
             format!("GET {key}"),
@@ -187,10 +187,10 @@ pub(super) async fn an_invalid_key_does_not_cancel_other_invalidations(f: &Fixtu
     let mut client = f.connect().await;
     let long = format!("scores:{}", "k".repeat(513));
     for (invalid, prefix) in [
-        ("typo:Tom", "ERR no-such-group:"),
-        ("scores:", "ERR bad-key:"),
-        ("Tom", "ERR bad-key:"),
-        (&long, "ERR bad-key:"),
+        ("typo:Tom", "NOSUCHGROUP no-such-group:"),
+        ("scores:", "BADKEY bad-key:"),
+        ("Tom", "BADKEY bad-key:"),
+        (&long, "BADKEY bad-key:"),
     ] {
         let keys = format!("{invalid} scores:key-80 {invalid} others:key-81");
         for commands in [

@@ -65,9 +65,15 @@ async fn strict_and_after_reads_reflect_every_earlier_commit() {
     assert_eq!(replies[2], array([Reply::Null]));
 
     for (command, prefix) in [
-        ("GCACHE.GET bounded:1 AFTER yesterday", "ERR bad-after:"),
-        ("GCACHE.GET bounded:1 AFTER ", "ERR bad-after:"),
-        ("GCACHE.GET unfollowed:1 after NOW", "ERR not-followed:"),
+        (
+            "GCACHE.GET bounded:1 AFTER yesterday",
+            "BADAFTER bad-after:",
+        ),
+        ("GCACHE.GET bounded:1 AFTER ", "BADAFTER bad-after:"),
+        (
+            "GCACHE.GET unfollowed:1 after NOW",
+            "NOTFOLLOWED not-followed:",
+        ),
     ] {
         client.call(command).await.assert_error(prefix, "");
     }

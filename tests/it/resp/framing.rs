@@ -28,7 +28,7 @@ pub(super) async fn commands_may_be_split_at_any_byte(f: &Fixture) {
 }
 
 pub(super) async fn malformed_input_gets_an_error_and_a_close(f: &Fixture) {
-    const PROTOCOL: &str = "ERR Protocol error:";
+    const PROTOCOL: &str = "PROTOCOL Protocol error:";
     let nested = b"*1\r\n".repeat(10_000);
     let endless_length = [&b"*"[..], &[b'1'; 100_000]].concat();
     let endless_line = vec![b'a'; (1 << 20) + 16];
@@ -42,11 +42,11 @@ pub(super) async fn malformed_input_gets_an_error_and_a_close(f: &Fixture) {
         (b"ECHO \"unbalanced\r\n", PROTOCOL),
         (&nested, PROTOCOL),
         (&endless_length, PROTOCOL),
-        (&endless_line, "ERR"),
-        (b"*2147483647\r\n", "ERR"),
-        (b"*2\r\n$3\r\nGET\r\n$536870912\r\n", "ERR"),
-        (b"*1\r\n$18446744073709551615\r\n", "ERR"),
-        (b"*1\r\n$18446744073709551620\r\nPING\r\n", "ERR"),
+        (&endless_line, PROTOCOL),
+        (b"*2147483647\r\n", PROTOCOL),
+        (b"*2\r\n$3\r\nGET\r\n$536870912\r\n", PROTOCOL),
+        (b"*1\r\n$18446744073709551615\r\n", PROTOCOL),
+        (b"*1\r\n$18446744073709551620\r\nPING\r\n", PROTOCOL),
     ] {
         let mut client = f.connect().await;
         let valid = encode_all(&["GET scores:Tom"]);
@@ -67,7 +67,9 @@ pub(super) async fn http_gets_an_error_and_its_body_is_not_run(f: &Fixture) {
         client.send(&request(method, "/", &[], body)).await;
         let replies = String::from_utf8(client.until_closed().await).unwrap();
         assert!(replies.contains("HTTP"), "{method}: {replies:?}");
-        let are_errors = replies.lines().all(|line| line.starts_with("-ERR"));
+        let are_errors = replies
+            .lines()
+            .all(|line| line.starts_with("-ERR") || line.starts_with("-PROTOCOL"));
         assert!(are_errors, "{method}: {replies:?}");
     }
     assert!(f.is_cached("scores:key-80").await);

@@ -44,7 +44,7 @@ async fn too_many_keys_are_an_error(f: &Fixture) {
         let reply = client.call(&command).await;
         assert!(!reply.is_error(""), "{name}: {reply:?}");
         let reply = client.call(&(command + " scores:key-1")).await;
-        reply.assert_error("ERR", "multi_get_max_keys");
+        reply.assert_error("BADBODY", "multi_get_max_keys");
     }
     assert_usable(&mut client).await;
 }
@@ -56,7 +56,7 @@ async fn too_large_values_fail_an_mget(f: &Fixture) {
     assert_eq!(reply, array([value.clone(), value]));
     let keys = "scores:medium others:medium lazy:medium";
     let reply = client.call(&format!("MGET {keys}")).await;
-    reply.assert_error("ERR values-too-large:", "multi_get_max_bytes");
+    reply.assert_error("VALUESTOOLARGE values-too-large:", "multi_get_max_bytes");
     // The limit is on the values in an MGET reply.
     let reply = client.call(&format!("EXISTS {keys}")).await;
     assert_eq!(reply, Reply::Integer(3));
@@ -81,7 +81,7 @@ async fn an_oversized_command_closes_the_connection(f: &Fixture) {
         let replies = client.pipeline(&vec![format!("ECHO {text}"); 3]).await;
         assert_eq!(replies, vec![Reply::bulk(&text); 3]);
         client.send(&input).await;
-        client.reply().await.assert_error("ERR", cause);
+        client.reply().await.assert_error("PROTOCOL", cause);
         client.assert_closed().await;
     }
 }
@@ -92,7 +92,7 @@ async fn an_oversized_transaction_is_aborted(f: &Fixture) {
     let replies = client
         .pipeline(&["MULTI", &echo, &echo, &echo, "EXEC"])
         .await;
-    replies[3].assert_error("ERR", "max_body_bytes");
+    replies[3].assert_error("BODYTOOLARGE", "max_body_bytes");
     replies[4].assert_error("EXECABORT", "");
     let replies = client.pipeline(&["MULTI", &echo, &echo, "EXEC"]).await;
     assert_eq!(replies[3].elements().len(), 2);
@@ -114,7 +114,10 @@ async fn partial_commands_time_out_and_idle_connections_do_not(f: &Fixture) {
         }
     })
     .await;
-    silent.reply().await.assert_error("ERR", "header_timeout");
+    silent
+        .reply()
+        .await
+        .assert_error("PROTOCOL", "header_timeout");
     silent.assert_closed().await;
 
     // A younger HTTP connection reaches the idle timeout.
@@ -156,7 +159,7 @@ async fn both_protocols_share_max_connections(f: &Fixture) {
     response.assert_value("630");
     let mut refused = f.connect().await;
     let reply = refused.call("PING").await;
-    reply.assert_error("ERR max number of clients reached", "");
+    reply.assert_error("OVERLOADED max number of clients reached", "");
     refused.assert_closed().await;
     f.until_metric("gcache_frontend_connections", &[RESP], 3.0)
         .await;

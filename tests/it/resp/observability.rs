@@ -144,7 +144,10 @@ async fn logged_keys_are_escaped(f: &Fixture) {
     client
         .send(&encode(&["GET", "broken:first\n\x1b[2Jlast"]))
         .await;
-    client.reply().await.assert_error("ERR bad-statement:", "");
+    client
+        .reply()
+        .await
+        .assert_error("BADSTATEMENT bad-statement:", "");
     let line = access_log(f, 1).await.remove(0);
     assert_eq!(line["status"], 502, "{line}");
     let mut fields = line.as_object().unwrap().values().filter_map(Value::as_str);

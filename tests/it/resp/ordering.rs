@@ -232,7 +232,7 @@ async fn overload_is_an_error_that_clients_do_not_retry(f: &Fixture) {
         .await;
     f.until_waiting(4).await;
     let reply = client.call("GET gated:15").await;
-    reply.assert_error("ERR overloaded:", "max_waiting_per_group");
+    reply.assert_error("OVERLOADED overloaded:", "max_waiting_per_group");
     assert_eq!(client.call("GET rows:15").await, Reply::bulk("old"));
     drop(blocked);
     assert_eq!(

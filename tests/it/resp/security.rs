@@ -173,7 +173,7 @@ async fn all_keys_are_authorized_before_any_is_started(f: &Fixture) {
 async fn commands_are_limited_to_16_kib_before_authentication(f: &Fixture) {
     let mut client = f.connect().await;
     client.send(b"*2\r\n$4\r\nAUTH\r\n$16385\r\n").await;
-    client.reply().await.assert_error("ERR", "");
+    client.reply().await.assert_error("PROTOCOL", "");
     client.assert_closed().await;
 
     let text = "x".repeat(32 << 10);

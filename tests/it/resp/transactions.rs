@@ -25,7 +25,7 @@ pub(super) async fn exec_returns_the_replies_of_the_queued_commands(f: &Fixture)
         Reply::Integer(1),
     ];
     assert_eq!(succeeded, expected);
-    failed.assert_error("ERR bad-statement:", "");
+    failed.assert_error("BADSTATEMENT bad-statement:", "");
 
     assert_eq!(client.pipeline(&["MULTI", "EXEC"]).await, [ok(), array([])]);
     for command in ["EXEC", "DISCARD"] {
@@ -52,8 +52,8 @@ pub(super) async fn a_rejected_command_aborts_the_transaction(f: &Fixture) {
         ("NOSUCH", "ERR unknown command"),
         ("GET", "ERR wrong number of arguments"),
         ("SET scores:Tom 1", "ERR gcache is read-through"),
-        ("GET typo:Tom", "ERR no-such-group:"),
-        ("GET Tom", "ERR bad-key:"),
+        ("GET typo:Tom", "NOSUCHGROUP no-such-group:"),
+        ("GET Tom", "BADKEY bad-key:"),
     ] {
         let commands = ["MULTI", "DEL scores:key-71", command, "PING", "EXEC"];
         let replies = client.pipeline(&commands).await;
@@ -97,7 +97,7 @@ async fn open_transactions_count_against_max_unread_and_time_out() {
     let replies = first.pipeline(&["MULTI", &echo]).await;
     assert_eq!(replies[1], Reply::simple("QUEUED"));
     let replies = second.pipeline(&["MULTI", &echo, "EXEC"]).await;
-    replies[1].assert_error("ERR overloaded:", "frontend.max_unread");
+    replies[1].assert_error("OVERLOADED overloaded:", "frontend.max_unread");
     replies[2].assert_error("EXECABORT", "");
     assert_eq!(first.call("DISCARD").await, ok());
     f.until_metric("gcache_frontend_unread_bytes", &[], 0.0)
@@ -107,7 +107,7 @@ async fn open_transactions_count_against_max_unread_and_time_out() {
     let (mut idle, mut open) = (f.connect().await, f.connect().await);
     assert_eq!(open.call("MULTI").await, ok());
     let reply = open.reply().await;
-    reply.assert_error("ERR Protocol error:", "frontend.idle_timeout");
+    reply.assert_error("PROTOCOL Protocol error:", "frontend.idle_timeout");
     open.assert_closed().await;
     assert_usable(&mut idle).await;
 }

@@ -10,7 +10,7 @@ use crate::testkit::http::{Answer, Connection, request};
 use crate::testkit::resp::{Client, Reply, encode};
 
 /// The RESP errors that faults explain.
-const UNAVAILABLE: [&str; 3] = ["TRYAGAIN", "LOADING", "ERR overloaded:"];
+const UNAVAILABLE: [&str; 3] = ["TRYAGAIN", "LOADING", "OVERLOADED overloaded:"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Protocol {

@@ -100,7 +100,10 @@ async fn deletes_are_acknowledged_over_both_protocols(cluster: &Cluster) {
 async fn an_unknown_group_is_a_named_error(cluster: &Cluster) {
     let args = format!("{} --group typo --keys 9 {OPEN_LOOP}", url(cluster));
     let ended = run(cluster.folder(), &args).await;
-    for line in ["statuses   400 40\n", "errors     ERR no-such-group 40\n"] {
+    for line in [
+        "statuses   400 40\n",
+        "errors     NOSUCHGROUP no-such-group 40\n",
+    ] {
         assert!(ended.stdout.contains(line), "{ended:?}");
     }
 }

@@ -116,12 +116,13 @@ fn observe(reply: &Reply, increase: impl Fn(&str, &str) -> f64) -> KeyResult {
 }
 
 fn assert_reply(command: &str, reply: &Reply, expected: &Expected, context: &str) {
+    let own_prefix = expected.content.replace('-', "").to_ascii_uppercase();
     let prefix = match (expected.status, expected.content) {
         (200 | 204, _) | (_, "no-such-key" | "not-cached") => None,
         (401, _) => Some("NOAUTH"),
         (403, _) => Some("NOPERM"),
         (503 | 504, _) => Some("TRYAGAIN"),
-        _ => Some("ERR"),
+        _ => Some(own_prefix.as_str()),
     };
     if let Some(prefix) = prefix {
         let prefix = format!("{prefix} {}: ", expected.content);

@@ -10,7 +10,7 @@ use crate::testkit::resp::{self, Reply, encode_all};
 use crate::testkit::wait::PATIENCE;
 
 /// The errors that overload and faults explain.
-const UNAVAILABLE: [&str; 3] = ["TRYAGAIN", "LOADING", "ERR overloaded:"];
+const UNAVAILABLE: [&str; 3] = ["TRYAGAIN", "LOADING", "OVERLOADED overloaded:"];
 
 impl Client {
     /// Reads with `GET` or `MGET`.

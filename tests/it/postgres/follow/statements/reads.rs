@@ -163,7 +163,7 @@ async fn invalid_requests_are_explained_and_relative_dates_are_not_cached() {
         .await
         .call("DEL shop:names")
         .await;
-    refusal.assert_error("ERR", "gcache group reset");
+    refusal.assert_error("BADKEY", "gcache group reset");
 }
 
 #[tokio::test]
