@@ -169,6 +169,8 @@ pub mod net;
 
 pub mod shutdown;
 
+mod sock_diag;
+
 mod task;
 
 pub mod telemetry;

@@ -52,7 +52,7 @@ pub(crate) use self::frontend_tls::FrontendTls;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 use self::peer_authentication::PeerAuthentication;
-pub(crate) use self::peer_authentication::{belongs_to_other_user, is_own_user};
+pub(crate) use self::peer_authentication::{belongs_to_other_user, is_own_user, is_trusted_user};
 pub(crate) use self::server_proof::{MAX_PROOF_BYTES, ProofError, ProofRequest};
 use self::source::Source;
 pub(crate) use self::source::{pem_error, pem_text, read_variable};

@@ -4,20 +4,18 @@
 //! The kernel reports root as the owner of a socket that its process has closed. Such a socket has no inode, so it
 //! counts as having no owner.
 
-use std::io::{self, Read};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::sync::LazyLock;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use nix::libc::{AF_INET, AF_INET6, AF_NETLINK, IPPROTO_TCP, NETLINK_SOCK_DIAG, NLM_F_REQUEST};
 use nix::unistd::geteuid;
 use parking_lot::Mutex;
 use procfs::net::{TcpNetEntry, TcpState};
-use socket2::{Socket, Type};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::Port;
+use crate::sock_diag::{self, SocketId, SocketInfo};
 use crate::task::spawn_blocking;
 
 const ROOT: u32 = 0;
@@ -25,45 +23,17 @@ const ROOT: u32 = 0;
 /// The minimum interval between logged rejections.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The message type of a `sock_diag(7)` request and of its successful response.
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-
-/// The size of `nlmsghdr` and `inet_diag_req_v2`.
-const REQUEST_BYTES: u32 = 72;
-
-/// The offsets of `idiag_state`, `idiag_uid` and `idiag_inode` in a response, which ends after the last.
-const STATE_OFFSET: usize = 17;
-const UID_OFFSET: usize = 80;
-const INODE_OFFSET: usize = 84;
-const RESPONSE_BYTES: usize = 88;
-
 /// Decides which local users may connect to the gRPC and Raft ports without mTLS.
 #[derive(Default)]
 pub(super) struct PeerAuthentication {
     last_logged: Mutex<Option<Instant>>,
 }
 
-/// What the kernel reports about a TCP socket.
-struct SocketEntry {
-    state: Option<TcpState>,
-    /// `None` if no process has it open: it has been closed, or not been accepted yet.
-    owner: Option<u32>,
-}
-
 /// Finds the socket with a local and a remote address, or else a listener for that local address.
-type Lookup = fn(SocketAddr, SocketAddr) -> io::Result<Option<SocketEntry>>;
+type Lookup = fn(SocketAddr, SocketAddr) -> io::Result<Option<SocketInfo>>;
 
 /// Finds the owner of one end of the connection between a client and a server.
 type Search = fn(Lookup, SocketAddr, SocketAddr) -> io::Result<Option<u32>>;
-
-/// Some kernels lack `sock_diag`. The alternative, `/proc/net/tcp`, lists every connection of the machine.
-static HAS_SOCK_DIAG: LazyLock<bool> = LazyLock::new(|| {
-    let probe = || {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        query_sock_diag(listener.local_addr()?, (Ipv4Addr::UNSPECIFIED, 0).into())
-    };
-    probe().is_ok()
-});
 
 impl PeerAuthentication {
     /// Whether the client of `stream` is root or the user of this process. Logs a rejection, at a limited rate.
@@ -72,7 +42,7 @@ impl PeerAuthentication {
             return false;
         };
         let reason = match find(client_owner, client, server).await {
-            Ok(Some(user)) if is_trusted(user) => return true,
+            Ok(Some(user)) if is_trusted_user(user) => return true,
             Ok(Some(user)) => format!("user {user} is neither root nor the user of this process"),
             // The client has disconnected.
             Ok(None) => return false,
@@ -98,7 +68,7 @@ pub(crate) async fn is_own_user(client: SocketAddr, server: SocketAddr) -> bool 
     }
     let owner = find(client_owner, client, server).await;
     let owner = owner.inspect_err(|error| tracing::debug!(%error, "failed to identify a client"));
-    matches!(owner, Ok(Some(user)) if is_trusted(user))
+    matches!(owner, Ok(Some(user)) if is_trusted_user(user))
 }
 
 /// Fails if an outgoing connection leads over loopback to a user other than root, that of this process and `others`.
@@ -108,7 +78,7 @@ pub(super) async fn check_server(stream: &TcpStream, others: &[u32]) -> io::Resu
         return Ok(());
     }
     match find(server_owner, client, server).await? {
-        Some(user) if !is_trusted(user) && !others.contains(&user) => Err(io::Error::new(
+        Some(user) if !is_trusted_user(user) && !others.contains(&user) => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             format!(
                 "the port belongs to user {user}, which is neither root nor the user of this process \
@@ -124,7 +94,8 @@ pub(super) async fn check_server(stream: &TcpStream, others: &[u32]) -> io::Resu
     }
 }
 
-fn is_trusted(user: u32) -> bool {
+/// Whether it is root or the user of this process.
+pub(crate) fn is_trusted_user(user: u32) -> bool {
     user == ROOT || user == geteuid().as_raw()
 }
 
@@ -153,7 +124,8 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 
 async fn find(search: Search, client: SocketAddr, server: SocketAddr) -> io::Result<Option<u32>> {
     let (client, server) = (canonical(client), canonical(server));
-    if *HAS_SOCK_DIAG {
+    // The alternative, `/proc/net/tcp`, lists every connection of the machine.
+    if *sock_diag::IS_SUPPORTED {
         return search(by_sock_diag, client, server);
     }
     let owner = spawn_blocking(move || search(by_proc, client, server)).await;
@@ -184,63 +156,16 @@ fn server_owner(lookup: Lookup, client: SocketAddr, server: SocketAddr) -> io::R
     Ok(socket.owner.or(listener.filter(|_| is_queued)))
 }
 
-fn by_sock_diag(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketEntry>> {
-    let response = match query_sock_diag(local, remote) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        response => response?,
-    };
-    Ok(Some(SocketEntry {
-        state: TcpState::from_u8(response[STATE_OFFSET]),
-        owner: (word(&response, INODE_OFFSET) != 0).then(|| word(&response, UID_OFFSET)),
-    }))
-}
-
-/// Looks up one TCP socket. It does not block, because the kernel responds during the send.
-fn query_sock_diag(local: SocketAddr, remote: SocketAddr) -> io::Result<[u8; RESPONSE_BYTES]> {
-    let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
-    let octets = |address: SocketAddr| match address.ip() {
-        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
-        IpAddr::V6(ip) => ip.octets(),
-    };
-    let request: [&[u8]; 12] = [
-        &REQUEST_BYTES.to_ne_bytes(),
-        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
-        &(NLM_F_REQUEST as u16).to_ne_bytes(),
-        &[0; 8], // sequence number and port ID
-        &[family as u8, IPPROTO_TCP as u8, 0, 0],
-        &[0xff; 4], // any state
-        &local.port().to_be_bytes(),
-        &remote.port().to_be_bytes(),
-        &octets(local),
-        &octets(remote),
-        &[0; 4],    // any interface
-        &[0xff; 8], // no cookie
-    ];
-    let mut socket = Socket::new(
-        AF_NETLINK.into(),
-        Type::DGRAM,
-        Some(NETLINK_SOCK_DIAG.into()),
-    )?;
-    socket.set_nonblocking(true)?;
-    socket.send(&request.concat())?;
-    let mut response = [0; RESPONSE_BYTES];
-    let length = socket.read(&mut response)?;
-    if response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && length == RESPONSE_BYTES {
-        return Ok(response);
+fn by_sock_diag(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketInfo>> {
+    match (SocketId { local, remote }).query() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        socket => socket.map(Some),
     }
-    // `nlmsgerr` begins with the negated error number.
-    Err(io::Error::from_raw_os_error(
-        word(&response, 16).cast_signed().wrapping_neg(),
-    ))
 }
 
-fn word(response: &[u8; RESPONSE_BYTES], offset: usize) -> u32 {
-    u32::from_ne_bytes(std::array::from_fn(|index| response[offset + index]))
-}
-
-/// As [`by_sock_diag`], but blocks.
-fn by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketEntry>> {
-    let search = || -> io::Result<Option<SocketEntry>> {
+/// As [`by_sock_diag`], but blocks, and finds only the state and the owner.
+fn by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketInfo>> {
+    let search = || -> io::Result<Option<SocketInfo>> {
         let mut sockets = procfs::net::tcp().map_err(io::Error::other)?;
         // The second file is missing if IPv6 is disabled.
         sockets.extend(procfs::net::tcp6().unwrap_or_default());
@@ -254,9 +179,10 @@ fn by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketEnt
         };
         let socket = sockets.iter().find(is_connection);
         let socket = socket.or_else(|| sockets.iter().find(is_listener));
-        Ok(socket.map(|it| SocketEntry {
+        Ok(socket.map(|it| SocketInfo {
             state: Some(it.state.clone()),
             owner: (it.inode != 0).then_some(it.uid),
+            ..SocketInfo::default()
         }))
     };
     // A row is not read atomically, so a socket that is being closed can appear as root's, but only once.
@@ -268,14 +194,14 @@ fn by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketEnt
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Shutdown, TcpStream};
+    use std::net::{Shutdown, TcpListener, TcpStream};
 
     use super::*;
 
     /// The result of `search`, on which both kinds of lookup must agree.
     fn owner(search: Search, client: SocketAddr, server: SocketAddr) -> Option<u32> {
         let owner = search(by_proc, client, server).unwrap();
-        if *HAS_SOCK_DIAG {
+        if *sock_diag::IS_SUPPORTED {
             assert_eq!(search(by_sock_diag, client, server).unwrap(), owner);
         }
         owner

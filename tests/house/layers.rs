@@ -53,6 +53,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "file",
             "net",
             "security",
+            "sock_diag",
         ],
     ),
     ("role", &["node", "frontend", "proxy", "loadgen"]),
@@ -67,7 +68,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
 ];
 
 /// Adapters that any adapter may use, each with the reason: it wraps one thing that all adapters do.
-const FOUNDATIONS: [(&str, &str); 8] = [
+const FOUNDATIONS: [(&str, &str); 9] = [
     (
         "aws",
         "every AWS client finds its region and credentials the same way",
@@ -80,6 +81,7 @@ const FOUNDATIONS: [(&str, &str); 8] = [
     ),
     ("net", "every socket binds to the process's own address"),
     ("shutdown", "every task ends with the same token"),
+    ("sock_diag", "only the kernel knows a socket's state"),
     ("task", "type-erased futures keep the build short"),
     ("metrics", "every component registers its own"),
 ];
