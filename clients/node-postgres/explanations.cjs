@@ -81,6 +81,18 @@ exports.EXPLANATIONS = {
     "its {0} is less than {1}",
     "raise that timeout for the application's role"
   ],
+  "security-label": [
+    "its role {0} has a security label, so an extension may mask its rows",
+    "none; the database answers the reads of such a role"
+  ],
+  "prepared-statements": [
+    "it has more prepared statements than gcache proxy can track",
+    "deallocate those that it no longer uses, or lower the size of the driver's statement cache"
+  ],
+  "reserved-name": [
+    "it has prepared a statement whose name starts with _gcache_proxy",
+    "use another name"
+  ],
   "denied-check": [
     "the database has denied the session check",
     "let the application's role read the system catalogs and pg_locks, and execute the system information functions"

@@ -35,6 +35,7 @@ pub(super) async fn watch(worker: Arc<Worker>) {
         set_problem(&worker.state, expected.as_ref().err());
         let is_available = expected.is_ok();
         worker.state.shared.lock().set_expected(expected.ok());
+        worker.state.shared.lock().prepared.sweep();
         let ddl_pause = worker.state.shared.lock().ddl_pause.take();
         if let Some(pause) = ddl_pause {
             tracing::info!(
@@ -128,8 +129,7 @@ pub(super) async fn offer(worker: Arc<Worker>, read: Arc<Read>, lookup: Lookup, 
             return;
         };
         if reply.status.is_some() {
-            let now = worker.state.context().now;
-            worker.state.shared.lock().shape(&read).set_matched(now);
+            worker.state.shared.lock().shape(&read).is_matched = true;
             return;
         }
         if attempt > 0 {

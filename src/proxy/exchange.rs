@@ -7,8 +7,8 @@ use super::statement::{Read, Statement};
 use super::tracker::{Purpose, Request, Tracker};
 use super::wire::{self, BINARY, Description};
 
-/// The name of the proxy's temporary statement, portal and savepoint.
-const NAME: &[u8] = b"_gcache_proxy";
+/// The name of the proxy's temporary statement, portal and savepoint. Those of its other statements start with it.
+pub(super) const NAME: &[u8] = b"_gcache_proxy";
 
 /// The prepared statement of the full check.
 pub(super) const CHECK_NAME: &str = "_gcache_proxy_check";
@@ -185,6 +185,8 @@ pub(super) struct Replies {
     /// The first row of each query.
     rows: Vec<(Purpose, Vec<u8>)>,
     pub(super) error: Option<(Purpose, Vec<u8>)>,
+    /// The request whose reply has been discarded for its size.
+    pub(super) oversized: Option<Purpose>,
     pub(super) has_savepoint: bool,
     /// Whether the read's analysis has raised a notice, which a hit would omit.
     pub(super) has_notice: bool,

@@ -21,6 +21,7 @@ pub(crate) mod fuzz;
 mod listener;
 mod lookup;
 mod metrics;
+mod prepared;
 mod presumed;
 mod queries;
 mod relay;

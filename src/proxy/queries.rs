@@ -1,10 +1,12 @@
 //! The queries with which the proxy asks PostgreSQL about a client's session, and their results. Pure.
 //!
-//! They run in that session, so each name is qualified. The client can replace a prepared statement with SQL's
-//! `PREPARE`. Whatever protects other roles' data is therefore also established by a newly parsed query.
+//! They run in that session, so each name and operator is qualified. The client can replace a prepared check with SQL's
+//! `PREPARE`, which the newly parsed [`PREPARED`] reveals.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::expected::{Cause, Expected};
 use super::values::array_text;
@@ -33,9 +35,19 @@ pub(super) const RESTRICTED: &str = "SELECT ARRAY(SELECT oid FROM pg_catalog.pg_
     INTERSECT (SELECT oprcode::pg_catalog.oid FROM pg_catalog.pg_operator \
     UNION ALL SELECT castfunc FROM pg_catalog.pg_cast) ORDER BY 1)";
 
-/// The current names of the relations in `$1`, and whether the role may read all their rows, call the functions in `$2`
-/// and use the schemas in `$3`.
-const PRIVILEGES: &str = "$1::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, NOT EXISTS (\
+/// The names of the statements that SQL's `PREPARE` has created.
+pub(super) const PREPARED: &str =
+    "SELECT ARRAY(SELECT name FROM pg_catalog.pg_prepared_statement() WHERE from_sql)";
+
+/// What another session can change about this one: its settings, by a reload, the schemas of its `search_path`, and
+/// whether its role has a security label. Extensions mask the rows of such a role.
+const STATE: &str = "pg_catalog.pg_conf_load_time(), pg_catalog.current_schemas(false)::pg_catalog.text, \
+    EXISTS (SELECT FROM pg_catalog.pg_shseclabel \
+    WHERE classoid OPERATOR(pg_catalog.=) 'pg_catalog.pg_authid'::pg_catalog.regclass::pg_catalog.oid \
+    AND pg_catalog.pg_get_userbyid(objoid) OPERATOR(pg_catalog.=) ANY (ARRAY[current_user, session_user]))";
+
+/// Whether the role may read all rows of the relations in `$1`, call the functions in `$2` and use the schemas in `$3`.
+const PRIVILEGES: &str = "NOT EXISTS (\
     SELECT FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2::pg_catalog.oid[]), \
     pg_catalog.unnest($3::pg_catalog.oid[])) AS used (r, f, s) \
     WHERE NOT pg_catalog.has_table_privilege(r, 'SELECT'::pg_catalog.text) OR pg_catalog.row_security_active(r) \
@@ -95,7 +107,21 @@ pub(super) fn check_identity(
     }
 }
 
-/// The second column of [`PRIVILEGES`] for these relations, functions and schemas.
+/// An expression that changes when one of these relations is renamed, dropped or hidden, or a view is replaced.
+fn version(oids: &str, may_have_views: bool) -> String {
+    let names = format!("{oids}::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text");
+    if !may_have_views {
+        return names;
+    }
+    // The subquery hides the value from the planner, so that a prepared check keeps one plan.
+    format!(
+        "pg_catalog.concat({names}, (SELECT pg_catalog.sum(xmin::pg_catalog.text::pg_catalog.int8) \
+         FROM pg_catalog.pg_rewrite WHERE ev_class OPERATOR(pg_catalog.=) \
+         ANY ((SELECT {oids}::pg_catalog.oid[])::pg_catalog.oid[])))"
+    )
+}
+
+/// [`PRIVILEGES`] for these relations, functions and schemas.
 fn privilege_condition([relations, functions, schemas]: &[Vec<u32>; 3]) -> Option<String> {
     let call = |name: &str, oid: &u32, rest: &str| {
         format!("pg_catalog.{name}('{oid}'::pg_catalog.oid{rest})")
@@ -131,6 +157,18 @@ pub(super) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
     oids(*row(body)?.first()?)
 }
 
+/// Takes the row of [`PREPARED`].
+pub(super) fn names(body: &[u8]) -> Option<Vec<&[u8]>> {
+    let (_, names) = Reader((*row(body)?.first()?)?).elements()?;
+    names.into_iter().collect()
+}
+
+/// A hash of the [`STATE`] in the row of a full or short check.
+pub(super) fn state(body: &[u8]) -> Option<u64> {
+    let mix = |seed, value: &Option<&[u8]>| xxh3_64_with_seed(value.unwrap_or_default(), seed);
+    Some(row(body)?.get(2..5)?.iter().fold(0, mix))
+}
+
 /// What the statements of one shape use.
 #[derive(Debug, Default)]
 pub(super) struct Objects {
@@ -138,8 +176,9 @@ pub(super) struct Objects {
     pub(super) arguments: [String; 3],
     /// The same privileges as one condition, which is cheaper to run. `None` if it would be too long.
     condition: Option<String>,
-    /// The relations' names when they were resolved.
-    names: String,
+    /// The relations' [`version`] when they were resolved.
+    version: String,
+    has_views: bool,
     /// The user-defined types whose binary format is their text.
     pub(super) text_types: Vec<u32>,
     /// Whether it may call a set-returning function, whose tables are unknown.
@@ -165,6 +204,7 @@ impl Objects {
                 &format!(" OPERATOR(pg_catalog.{}) ", operator.trim()),
             )
         });
+        let query = query.replace("VERSION", &version("oids", true));
         let names = tokenize(sql).into_iter().filter_map(|it| match it.kind {
             Kind::Symbol => Some(it.text.to_owned()),
             _ => it.identifier(),
@@ -188,7 +228,7 @@ impl Objects {
             functions,
             schemas,
             text_types,
-            names,
+            version,
             has_views,
             may_read_others,
             is_current,
@@ -210,7 +250,8 @@ impl Objects {
         Some(Self {
             arguments: lists.each_ref().map(|it| oids_text(it)),
             condition: privilege_condition(&lists),
-            names: text(names)?.to_owned(),
+            version: text(version)?.to_owned(),
+            has_views: is_true(has_views),
             text_types: oids(text_types)?,
             may_read_others: is_true(may_read_others),
             expires_at: now + lifetime,
@@ -223,27 +264,27 @@ impl Objects {
 pub(super) enum Access {
     Allowed,
     Denied,
-    /// A relation has been renamed, dropped or hidden.
+    /// A relation has been renamed, dropped, hidden or redefined.
     Outdated,
 }
 
 impl Access {
     pub(super) fn query() -> String {
-        format!("SELECT {PRIVILEGES}")
+        format!("SELECT {}, {PRIVILEGES}", version("$1", true))
     }
 
     /// Takes the row of [`Self::query`] or of a check.
     pub(super) fn parse(body: &[u8], objects: &Objects) -> Self {
         match row(body).as_deref() {
-            Some([names, ..]) if text(*names) != Some(&objects.names) => Self::Outdated,
+            Some([version, ..]) if text(*version) != Some(&objects.version) => Self::Outdated,
             Some([_, is_allowed, ..]) if is_true(*is_allowed) => Self::Allowed,
             _ => Self::Denied,
         }
     }
 }
 
-/// A check of only what another session can change: one shape's relations and privileges, and the WAL position. That
-/// includes this session's transaction ID, because a replaced view or a new policy can make a matched read write.
+/// A check of only what another session can change: one shape's relations and privileges, the [`STATE`] and the WAL
+/// position.
 pub(super) struct ShortCheck;
 
 impl ShortCheck {
@@ -253,9 +294,8 @@ impl ShortCheck {
 
     pub(super) fn query(objects: &Objects, has_token: bool) -> String {
         format!(
-            "SELECT '{}'::pg_catalog.oid[]::pg_catalog.regclass[]::pg_catalog.text, \
-             pg_catalog.pg_current_xact_id_if_assigned() IS NULL AND {}{}",
-            objects.arguments[0],
+            "SELECT {}, {}, {STATE}{}",
+            version(&format!("'{}'", objects.arguments[0]), objects.has_views),
             objects.condition.as_deref().unwrap_or("false"),
             if has_token {
                 ", pg_catalog.pg_current_wal_insert_lsn()"
@@ -267,9 +307,9 @@ impl ShortCheck {
 
     /// The argument of `AFTER`. A primary keeps the timeline of its session's last full check.
     pub(super) fn parse(body: &[u8], timeline: Option<&str>) -> Option<String> {
-        match (&row(body)?[..], timeline) {
-            ([_, _, Some(position)], Some(timeline)) => after(timeline, position),
-            ([_, _], _) => Some(NOW.to_owned()),
+        match (row(body)?.get(5..)?, timeline) {
+            ([Some(position)], Some(timeline)) => after(timeline, position),
+            ([], _) => Some(NOW.to_owned()),
             _ => None,
         }
     }
@@ -282,8 +322,6 @@ pub(super) struct Check<'a> {
     pub(super) has_written: bool,
     /// Why the session differs from gcache's, apart from its settings.
     pub(super) cause: Option<Cause>,
-    /// The names of the statements that SQL's `PREPARE` has created, if they were requested.
-    pub(super) prepared: Row<'a>,
     /// The values of [`Expected::names`], as a binary array.
     pub(super) settings: &'a [u8],
     pub(super) timeline: Option<&'a str>,
@@ -292,15 +330,13 @@ pub(super) struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
-    /// Takes the [arguments](Objects::arguments) of a statement's objects, and whether to list [`Self::prepared`].
-    /// That is a subquery, so that no value gets its own plan. Some services deny the token's functions.
+    /// Takes the [arguments](Objects::arguments) of a statement's objects. Some services deny the token's functions.
     pub(super) fn query(expected: &Expected, has_token: bool) -> String {
         format!(
-            "SELECT {PRIVILEGES}, current_user, pg_catalog.pg_current_xact_id_if_assigned(), \
-             pg_catalog.pg_is_in_recovery(), pg_catalog.current_schemas(false)::pg_catalog.text, \
-             pg_catalog.pg_my_temp_schema(), CASE WHEN (SELECT $4::pg_catalog.bool) \
-             THEN ARRAY(SELECT name FROM pg_catalog.pg_prepared_statement() WHERE from_sql) END, \
+            "{}, {STATE}, current_user, pg_catalog.pg_current_xact_id_if_assigned(), \
+             pg_catalog.pg_is_in_recovery(), pg_catalog.pg_my_temp_schema(), \
              ARRAY(SELECT pg_catalog.current_setting(pg_catalog.unnest('{{{}}}'::pg_catalog.text[]), true)){}",
+            Access::query(),
             expected.names().join(","),
             if has_token { TOKEN } else { "" }
         )
@@ -310,12 +346,13 @@ impl<'a> Check<'a> {
         let [
             _,
             _,
+            _,
+            schemas,
+            has_label,
             role,
             xid,
             is_replica,
-            schemas,
             temporary,
-            prepared,
             settings,
             ref token @ ..,
         ] = row(body)?[..]
@@ -324,6 +361,8 @@ impl<'a> Check<'a> {
         };
         let cause = if is_true(is_replica) {
             Some(("replica", Vec::new()))
+        } else if is_true(has_label) {
+            Some(("security-label", vec![text(role)?.to_owned()]))
         } else if text(schemas)? != expected.schemas {
             Some(("search-path", vec![expected.schemas.clone()]))
         } else {
@@ -340,10 +379,6 @@ impl<'a> Check<'a> {
             role: text(role)?,
             has_written: xid.is_some(),
             cause,
-            prepared: match prepared {
-                Some(names) => Reader(names).elements()?.1,
-                None => Vec::new(),
-            },
             settings: settings?,
             timeline,
             after,

@@ -5,6 +5,7 @@
 mod ddl;
 mod held_read;
 mod replies;
+mod requests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::presumed;
 use super::shared::{Decision, Shared};
 use super::startup::Login;
 use super::statement::{Read, Statement};
-use super::tracker::{Effect, Request, Tracker, statement_name};
+use super::tracker::{Effect, Tracker};
 use super::verify::Comparison;
 use super::wire::{self, HEADER_BYTES, Reader};
 use crate::statements::usage::Outcome;
@@ -88,6 +89,15 @@ enum BatchWait {
     Expired,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    Client,
+    /// It is a row, which also goes to any comparison.
+    ClientAndComparison,
+    /// It is too long a reply to one of the proxy's own requests.
+    Nowhere,
+}
+
 pub(super) struct Relay {
     tracker: Tracker,
     session: Session,
@@ -95,12 +105,14 @@ pub(super) struct Relay {
     server: Input,
     to_server: Vec<u8>,
     to_client: Vec<u8>,
+    /// The proxy's own messages to the client, until the end of the server's message that is being forwarded.
+    deferred: Vec<u8>,
     pub(super) actions: Vec<Action>,
     held: Option<Box<HeldRead>>,
     timer: Option<Timer>,
     comparison: Option<Box<Comparison>>,
-    /// Whether the server's message that is being forwarded is a row.
-    is_in_row: bool,
+    /// Where the rest of the server's current message goes.
+    destination: Destination,
     /// The `RowDescription` of the last hit, for as long as the check's portal stands in for its own.
     portal_description: Option<Vec<u8>>,
     /// The effect of the client's unnamed portal, from its `Bind` to the next `Execute`.
@@ -108,6 +120,7 @@ pub(super) struct Relay {
     batch_wait: BatchWait,
     statements: u32,
     ddl: Ddl,
+    pub(super) is_logged_in: bool,
     /// Whether the proxy's own replies can no longer be told from the client's.
     pub(super) is_broken: bool,
 }
@@ -121,7 +134,7 @@ fn consume(buffer: &mut Vec<u8>, count: usize) {
 }
 
 impl Relay {
-    /// Starts after the startup message, which is the first output for the server.
+    /// Starts once the server has the startup message.
     pub(super) fn new(login: Login, startup_message: Vec<u8>) -> Self {
         let mut tracker = Tracker::new();
         if !login.is_cacheable {
@@ -134,16 +147,18 @@ impl Relay {
             server: Input::default(),
             to_server: startup_message,
             to_client: Vec::new(),
+            deferred: Vec::new(),
             actions: Vec::new(),
             held: None,
             timer: None,
             comparison: None,
-            is_in_row: false,
+            destination: Destination::Client,
             portal_description: None,
             bound: Effect::Unknown,
             batch_wait: BatchWait::None,
             statements: 0,
             ddl: Ddl::default(),
+            is_logged_in: false,
             is_broken: false,
         }
     }
@@ -196,10 +211,25 @@ impl Relay {
             && is_complete(&self.server)
     }
 
+    /// The buffer for the proxy's own messages to the client. An idle server can be in the middle of a notification.
+    fn own_output(&mut self) -> &mut Vec<u8> {
+        if self.server.remaining > 0 && self.destination != Destination::Nowhere {
+            &mut self.deferred
+        } else {
+            &mut self.to_client
+        }
+    }
+
+    /// Ends the session with an error, which the client does not get in the middle of another message.
+    pub(super) fn fail(&mut self, code: &str, message: &str) {
+        wire::write_error(self.own_output(), "FATAL", code, message);
+        self.end();
+    }
+
     /// Ends the session as the server does when it shuts down.
     pub(super) fn terminate(&mut self) {
         let message = "terminating connection because gcache proxy is shutting down";
-        wire::write_error(&mut self.to_client, "FATAL", "57P01", message);
+        self.fail("57P01", message);
         wire::write(&mut self.to_server, b'X', &[]);
     }
 
@@ -344,12 +374,10 @@ impl Relay {
                 (None, Outcome::Write)
             }
         };
-        let effect = match &read {
-            Some(read) if outcome != Outcome::Write => {
-                context.shared.lock().shape(read).effect(context.now)
-            }
-            _ if is_begin => Effect::Begin,
-            _ => Effect::Unknown,
+        let effect = if is_begin {
+            Effect::Begin
+        } else {
+            Effect::Unknown
         };
         self.start_timer(read, outcome, context);
         let is_query = input[0] == b'Q';
@@ -373,7 +401,7 @@ impl Relay {
         // Where comments differ, equal reads have other keys, so gcache is only asked more often.
         let key = || xxh3_64(bytes) ^ xxh3_64(read.sql.as_bytes());
         let is_new = !self.session.has_check() && self.statements < LASTING_STATEMENTS;
-        if !context.shared.lock().pays(read, is_new, context.now) {
+        if !context.shared.lock().pays(read, is_new) {
             return Some(Outcome::Direct);
         }
         let Some(read) = &presumed::confirm(read, context.shared) else {
@@ -406,52 +434,6 @@ impl Relay {
             is_first: matches!(decision, Decision::Offer { is_first: true }),
         });
         Some(Outcome::Unmatched)
-    }
-
-    /// Registers a message of the client's. `body` may be only its start.
-    fn track(&mut self, kind: u8, body: &[u8], is_whole: bool, context: Context<'_>) {
-        let mut reader = Reader(body);
-        let request = match (kind, body) {
-            (b'P', _) => {
-                let name: Box<[u8]> = statement_name(reader.string().unwrap_or(body)).into();
-                let text = reader
-                    .string()
-                    .zip(reader.list(Reader::u32))
-                    .filter(|_| is_whole);
-                let statement = text.map(|(sql, types)| {
-                    if name.is_empty() {
-                        presumed::classify(sql, types, context.shared, context.now)
-                    } else {
-                        Statement::classify(sql, types, context.now)
-                    }
-                });
-                Request::Parse(name, statement.unwrap_or(Statement::Other))
-            }
-            (b'B', _) => Request::Bind {
-                is_unnamed: body.starts_with(&[0]),
-            },
-            (b'D', _) => Request::Describe {
-                is_unnamed_portal: body == b"P\0",
-            },
-            (b'E', _) => {
-                let bound = std::mem::replace(&mut self.bound, Effect::Unknown);
-                let is_unnamed = body.starts_with(&[0]);
-                self.tracker
-                    .execute(if is_unnamed { bound } else { Effect::Unknown });
-                Request::Execute
-            }
-            (b'C', [b'S', name @ .., _]) => Request::Close(Some(statement_name(name).into())),
-            (b'C', _) => Request::Close(None),
-            (b'S', _) => Request::Sync,
-            (b'Q', _) => Request::Query,
-            (b'F', _) => {
-                self.tracker.execute(Effect::Unknown);
-                Request::FunctionCall
-            }
-            (b'c' | b'f', _) => Request::CopyEnd,
-            _ => return,
-        };
-        self.tracker.send(request, None);
     }
 
     /// Must precede the statement's first message.

@@ -1,6 +1,7 @@
 -- Finds what a statement needs privileges for. It over-approximates from the statement's names and operators ($1),
 -- because the planner omits the checks of subqueries that an argument makes unreachable. $2 has gcache's schemas, and
--- $3 the user-defined types of the parameters and columns. The caller qualifies each operator with its schema.
+-- $3 the user-defined types of the parameters and columns. The caller qualifies each operator with its schema, and
+-- replaces the column in capitals with the expression that each check repeats.
 WITH RECURSIVE used (class, oid) AS (
   SELECT c.tableoid, c.oid FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relname = ANY ($1::pg_catalog.name[]) AND c.relkind = ANY ('{r,p,v,m,f}'::pg_catalog."char"[])
@@ -33,7 +34,7 @@ SELECT
   ARRAY(
     SELECT t.oid FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid = t.typsend::pg_catalog.oid
     WHERE t.oid = ANY ($3::pg_catalog.oid[]) AND (t.typtype = 'e' OR t.typtype = 'b' AND p.prosrc = 'textsend')),
-  oids::pg_catalog.regclass[]::pg_catalog.text,
+  VERSION,
   EXISTS (SELECT FROM pg_catalog.pg_rewrite WHERE ev_class = ANY (oids)),
   EXISTS (SELECT FROM functions WHERE may_read_tables),
   -- Whether the session finds these names in the current catalog, as gcache does.

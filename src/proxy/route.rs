@@ -30,9 +30,6 @@ const MAX_MEAN_RATIO: u32 = 4;
 /// A trial of gcache has this many reads, because the first are slowed by cold caches.
 const TRIAL_LOOKUPS: u32 = 4;
 
-/// The executions after which a statement counts as frequent.
-const FREQUENT: usize = 16;
-
 /// More consecutive declines than these skip the statement, whatever its arguments.
 const TOLERATED_DECLINES: u32 = 3;
 
@@ -111,10 +108,6 @@ impl Route {
     pub(super) fn record_execution(&mut self, time: Duration) -> bool {
         self.executions.add(time);
         self.executions.count == 1 && time >= SLOW
-    }
-
-    pub(super) fn is_frequent(&self) -> bool {
-        self.executions.count >= FREQUENT
     }
 
     /// Zero without enough evidence.

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use super::expected::{Cause, Expected};
 use super::lookup::Skip;
+use super::prepared::PreparedReads;
 use super::presumed::PresumedShapes;
 use super::queries::Objects;
 use super::route::{FIRST_HIT_TIME, Price, Route, Samples};
 use super::statement::Read;
-use super::tracker::Effect;
 use crate::statements::learning::literals::reported_sql;
 use crate::statements::usage::{OTHER, Outcome, Outcomes, Tally};
 
@@ -39,9 +39,6 @@ const MAX_PAUSE: Duration = Duration::from_secs(8);
 
 /// The interval between offers of a statement that gcache does not have.
 pub(super) const OFFER_INTERVAL: Duration = Duration::from_secs(8);
-
-/// How long a match vouches for the reads of its shape that are relayed.
-const HARMLESS_FOR: Duration = Duration::from_secs(30);
 
 /// Where a read goes.
 #[derive(Debug)]
@@ -71,9 +68,8 @@ pub(super) struct ShapeState {
     pub(super) route: Route,
     /// Without values.
     pub(super) sql: String,
-    is_matched: bool,
-    /// Until when a match shows that its reads have no effects. DDL can give a view or policy some.
-    harmless_until: Duration,
+    /// Whether gcache has the statement.
+    pub(super) is_matched: bool,
     offered_at: Option<Duration>,
     pub(super) paused_until: Duration,
     pub(super) has_logged_mismatch: bool,
@@ -82,19 +78,6 @@ pub(super) struct ShapeState {
 }
 
 impl ShapeState {
-    /// gcache has the statement.
-    pub(super) fn set_matched(&mut self, now: Duration) {
-        (self.is_matched, self.harmless_until) = (true, now + HARMLESS_FOR);
-    }
-
-    pub(super) fn effect(&self, now: Duration) -> Effect {
-        if now < self.harmless_until {
-            Effect::None
-        } else {
-            Effect::Unknown
-        }
-    }
-
     fn may_offer(&self, now: Duration) -> bool {
         self.offered_at.is_none_or(|it| now >= it + OFFER_INTERVAL)
     }
@@ -126,9 +109,8 @@ pub(super) struct Shared {
     shapes: HashMap<Arc<str>, ShapeState, RandomState>,
     shape_bytes: usize,
     pub(super) presumed: PresumedShapes,
+    pub(super) prepared: PreparedReads,
     hits: Samples,
-    /// Until when cheap reads are offered too. Each hit extends it.
-    offers_until: Duration,
     /// A hit takes at least two such round trips, whose time is known even if no lookup hits.
     pub(super) short_checks: Samples,
     /// Set when the database has denied a check, perhaps because of the functions of its WAL token.
@@ -168,7 +150,6 @@ impl Shared {
     fn forget_objects(&mut self) {
         for shape in self.shapes.values_mut() {
             shape.permissions.clear();
-            shape.harmless_until = Duration::ZERO;
         }
     }
 
@@ -205,6 +186,10 @@ impl Shared {
         }
     }
 
+    pub(super) fn is_matched(&self, read: &Read) -> bool {
+        self.shapes.get(&read.shape).is_some_and(|it| it.is_matched)
+    }
+
     pub(super) fn shape(&mut self, read: &Read) -> &mut ShapeState {
         if !self.shapes.contains_key(&read.shape) {
             let size = |shape: &str, state: &ShapeState| shape.len() + state.sql.len();
@@ -231,24 +216,14 @@ impl Shared {
     }
 
     /// Whether a read is worth a lookup or an offer.
-    pub(super) fn pays(&mut self, read: &Read, is_new_connection: bool, now: Duration) -> bool {
+    pub(super) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
         let measured = || Price::Measured {
             typical: (self.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
                 .max(2 * self.short_checks.mean),
             setup: SETUP_TIME * u32::from(is_new_connection),
         };
         let price = self.threshold.map_or_else(measured, Price::Fixed);
-        let has_hits = now < self.offers_until;
-        let shape = self.shape(read);
-        // Until gcache has matched it, a cheap read causes a full check for the next lookup on its connection.
-        let is_offered = has_hits
-            && shape.route.is_frequent()
-            && shape.effect(now) != Effect::None
-            && shape.may_offer(now);
-        if is_offered && shape.is_matched {
-            shape.offered_at = Some(now);
-        }
-        is_offered || shape.route.pays(price)
+        self.shape(read).route.pays(price)
     }
 
     /// Decides for a read that [pays](Self::pays). `key` computes the hash of its arguments.
@@ -284,15 +259,9 @@ impl Shared {
         now: Duration,
     ) {
         if outcome == Outcome::Hit {
-            (self.pause, self.offers_until) = (Duration::ZERO, now + OFFER_INTERVAL);
+            self.pause = Duration::ZERO;
         }
         let shape = self.shape(read);
-        if matches!(
-            outcome,
-            Outcome::Hit | Outcome::Miss | Outcome::Invalidated | Outcome::Declined
-        ) {
-            shape.set_matched(now);
-        }
         shape.route.record(key, outcome, skip, now);
     }
 
@@ -386,19 +355,5 @@ impl Usage {
             .iter()
             .map(|entries| format!("[{entries}]"))
             .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_relayed_read_is_harmless_only_after_a_recent_match() {
-        let (mut shape, now) = (ShapeState::default(), Duration::from_secs(5));
-        assert_eq!(shape.effect(now), Effect::Unknown);
-        shape.set_matched(now);
-        assert_eq!(shape.effect(now + HARMLESS_FOR / 2), Effect::None);
-        assert_eq!(shape.effect(now + HARMLESS_FOR), Effect::Unknown);
     }
 }

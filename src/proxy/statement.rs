@@ -4,6 +4,7 @@
 //! session may be served.
 
 use std::borrow::Cow;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +20,9 @@ const UNKNOWN: u32 = 705;
 
 /// With one of these words, a query writes, locks rows or has several statements.
 const EFFECTS: [&str; 6] = [";", "into", "insert", "update", "delete", "merge"];
+
+/// About the memory that a connection needs for a prepared statement, apart from its text.
+pub(super) const ENTRY_BYTES: usize = 192;
 
 /// What a client's SQL is to the proxy.
 #[derive(Clone, Debug)]
@@ -39,6 +43,14 @@ pub(super) enum Statement {
 /// A `SELECT` that gcache may have.
 #[derive(Debug)]
 pub(super) struct Read {
+    pub(super) source: Arc<Source>,
+    /// When the server last analyzed the text, in milliseconds of the proxy's clock.
+    parsed_at_ms: AtomicU64,
+}
+
+/// The part of a [`Read`] that connections can share.
+#[derive(Debug)]
+pub(super) struct Source {
     /// The client's text.
     pub(super) sql: Box<str>,
     /// The declared types of its parameters.
@@ -49,8 +61,6 @@ pub(super) struct Read {
     pub(super) shape: Arc<str>,
     /// Whether its shape is only [a guess](super::presumed), and its casts are missing.
     pub(super) is_presumed: bool,
-    /// When the server last analyzed the text, in milliseconds of the proxy's clock.
-    parsed_at_ms: AtomicU64,
 }
 
 impl Statement {
@@ -93,14 +103,14 @@ impl Statement {
             Some(Cow::Owned(typed)) => Some(typed.into()),
             None => return Some(Self::UnsupportedRead),
         };
-        Some(Self::Read(Arc::new(Read {
+        let source = Arc::new(Source {
             sql: sql.into(),
             types,
             typed,
             shape: shape.into(),
             is_presumed: false,
-            parsed_at_ms: as_millis(now).into(),
-        })))
+        });
+        Some(Self::Read(Arc::new(Read::new(source, now))))
     }
 
     fn as_command(sql: &str) -> Self {
@@ -136,27 +146,52 @@ impl Statement {
     /// The memory that remembering it takes.
     pub(super) fn size(&self) -> usize {
         let text = match self {
-            Self::Read(read) => {
-                read.sql.len() + read.text().len() + read.shape.len() + 4 * read.types.len()
-            }
+            Self::Read(read) => read.source.size(),
             Self::Deallocate(name) => name.len(),
             Self::CreateTemporary(Some(name)) | Self::DropTable(name) => name.len(),
             _ => 0,
         };
-        text + size_of::<[Read; 2]>()
+        text + ENTRY_BYTES
+    }
+}
+
+impl Deref for Read {
+    type Target = Source;
+
+    fn deref(&self) -> &Source {
+        &self.source
+    }
+}
+
+impl Source {
+    /// Whether a `Parse` with this text and these types would yield it.
+    pub(super) fn is(&self, sql: &[u8], types: &[u32]) -> bool {
+        self.sql.as_bytes() == sql && self.types == types
+    }
+
+    pub(super) fn size(&self) -> usize {
+        let texts = self.sql.len() + self.typed.as_deref().map_or(0, str::len) + self.shape.len();
+        texts + 4 * self.types.len() + size_of::<[Self; 2]>()
     }
 }
 
 impl Read {
-    pub(super) fn presumed(sql: &str, types: Vec<u32>, shape: Arc<str>, now: Duration) -> Self {
+    pub(super) fn new(source: Arc<Source>, now: Duration) -> Self {
         Self {
+            source,
+            parsed_at_ms: as_millis(now).into(),
+        }
+    }
+
+    pub(super) fn presumed(sql: &str, types: Vec<u32>, shape: Arc<str>, now: Duration) -> Self {
+        let source = Source {
             sql: sql.into(),
             types,
             typed: None,
             shape,
             is_presumed: true,
-            parsed_at_ms: as_millis(now).into(),
-        }
+        };
+        Self::new(Arc::new(source), now)
     }
 
     /// The text for gcache, in which each parameter has the type that the server gives it.

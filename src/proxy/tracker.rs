@@ -55,6 +55,7 @@ pub(super) enum Purpose {
     Identity,
     Resolve,
     Restricted,
+    Prepared,
     Privileges,
     Check,
     ShortCheck,
@@ -65,8 +66,7 @@ pub(super) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     Begin,
-    /// gcache has the statement, so it only reads.
-    None,
+    /// Even a read can change a setting or write, through a view that another session has just replaced.
     Unknown,
 }
 
@@ -93,6 +93,8 @@ pub(super) struct Tracker {
     has_effects: bool,
     /// Whether the session's settings, role or statements may differ from those of its last full check.
     pub(super) may_have_changed: bool,
+    /// Whether a statement has exceeded the memory limit, until that is reported.
+    pub(super) is_full: bool,
     is_lost: bool,
 }
 
@@ -116,6 +118,7 @@ impl Tracker {
             has_begun: false,
             has_effects: true,
             may_have_changed: true,
+            is_full: false,
             is_lost: false,
         }
     }
@@ -164,7 +167,7 @@ impl Tracker {
     pub(super) fn execute(&mut self, effect: Effect) {
         self.has_begun |= effect == Effect::Begin;
         self.has_effects |= effect != Effect::Begin;
-        self.may_have_changed |= effect != Effect::None;
+        self.may_have_changed = true;
     }
 
     pub(super) fn has_named_statements(&self) -> bool {
@@ -205,7 +208,8 @@ impl Tracker {
 
     /// Registers a request as it is sent. `purpose` is `None` for the client's.
     pub(super) fn send(&mut self, mut request: Request, purpose: Option<Purpose>) {
-        if self.pending.len() == MAX_PENDING {
+        // The reply to a request of the proxy's must not reach the client.
+        if self.pending.len() >= MAX_PENDING && self.pending[0].1.is_none() {
             self.lose();
         }
         self.is_skipping &= !matches!(request, Request::Sync);
@@ -293,6 +297,8 @@ impl Tracker {
                 if is_kept && bytes <= MAX_STATEMENT_BYTES {
                     self.statements.insert(name, statement);
                     self.statement_bytes = bytes;
+                } else {
+                    self.is_full |= is_kept;
                 }
             }
             Some((Request::Close(Some(name)), _)) => self.forget(&name),

@@ -5,6 +5,7 @@
 
 mod check;
 mod request;
+mod result;
 mod slots;
 
 use std::sync::Arc;
@@ -15,18 +16,15 @@ use super::{Context, Relay};
 use crate::proxy::batch::{Batch, Encoding};
 use crate::proxy::exchange::{Replies, Sender};
 use crate::proxy::expected::{Cause, Expected, Settings};
-use crate::proxy::lookup::{Lookup, Reply, Skip};
+use crate::proxy::lookup::{Lookup, Skip};
+use crate::proxy::prepared;
 use crate::proxy::queries::{self, Objects};
 use crate::proxy::shared::Shared;
 use crate::proxy::startup::Login;
 use crate::proxy::statement::Read;
-use crate::proxy::tracker::{Effect, FAILED, IDLE, Purpose};
-use crate::proxy::verify::Comparison;
+use crate::proxy::tracker::{Effect, FAILED, Purpose};
 use crate::proxy::wire;
 use crate::statements::usage::Outcome;
-
-/// A hit restarts an idle timeout of which it has used more than one part in this many.
-const IDLE_SHARE: u32 = 100;
 
 /// After the database has denied a check, checks take no WAL token for this long.
 const TOKEN_RETRY: Duration = Duration::from_mins(10);
@@ -49,8 +47,9 @@ pub(super) struct Session {
     check: Option<(u64, bool)>,
     slots: Slots,
     lookups: u32,
-    /// The time, role and WAL timeline of the last full check that it has passed.
+    /// The time, role, WAL timeline and [state](queries::state) of the last full check that it has passed.
     checked_at: Duration,
+    state: Option<u64>,
     role: String,
     timeline: Option<String>,
     /// With the hash of their values.
@@ -221,12 +220,7 @@ impl Relay {
             }
             Next::Release(outcome) => {
                 self.start_timer(Some(Arc::clone(&held.read)), outcome, context);
-                let is_declined = outcome == Outcome::Declined;
-                self.bound = if is_declined {
-                    Effect::None
-                } else {
-                    Effect::Unknown
-                };
+                self.bound = Effect::Unknown;
                 self.tracker.execute(self.bound);
                 for message in wire::messages(&held.batch.bytes) {
                     self.track(message.kind, message.body, true, context);
@@ -234,8 +228,9 @@ impl Relay {
                 self.to_server.extend_from_slice(&held.batch.bytes);
             }
             Next::Answer(replies) => {
-                self.to_client.extend_from_slice(&replies);
-                wire::write(&mut self.to_client, b'Z', &[&[self.tracker.status]]);
+                let (status, output) = (self.tracker.status, self.own_output());
+                output.extend_from_slice(&replies);
+                wire::write(output, b'Z', &[&[status]]);
             }
         }
     }
@@ -324,6 +319,13 @@ impl Relay {
         if held.is_cancelled {
             return self.send_abort();
         }
+        if let Some(purpose) = replies.oversized {
+            let cause = match purpose {
+                Purpose::Prepared => prepared::TOO_MANY,
+                _ => "denied-check",
+            };
+            return self.fail_check(vec![(cause, Vec::new())], context);
+        }
         let row = |purpose| replies.row(purpose).unwrap_or_default();
         match held.phase {
             Phase::Identity => match queries::check_identity(
@@ -338,24 +340,25 @@ impl Relay {
                 }
                 Err(cause) => self.fail_check(vec![(cause, Vec::new())], context),
             },
-            Phase::Objects => {
-                let (mut shared, row) = (context.shared.lock(), row(Purpose::Resolve));
-                let Some(objects) =
-                    Objects::parse(row, &held.expected, &shared.restricted, held.sent_at)
-                else {
-                    drop(shared);
-                    return decline(held, Outcome::Unmatched, context);
-                };
-                let permission = shared.shape(&held.read).permission(&self.session.user);
-                (permission.objects, permission.verified_until) =
-                    (Some(Arc::new(objects)), Duration::ZERO);
-                held.objects.clone_from(&permission.objects);
-                drop(shared);
-                self.send_check(held, context)
-            }
+            Phase::Objects => self.resolve(held, row(Purpose::Resolve), context),
             Phase::Check => self.judge(held, &replies, context),
             _ => Next::Release(Outcome::Session),
         }
+    }
+
+    /// Takes the row with the objects of a new shape.
+    fn resolve(&mut self, held: &mut HeldRead, row: &[u8], context: Context<'_>) -> Next {
+        let mut shared = context.shared.lock();
+        let Some(objects) = Objects::parse(row, &held.expected, &shared.restricted, held.sent_at)
+        else {
+            drop(shared);
+            return decline(held, Outcome::Unmatched, context);
+        };
+        let permission = shared.shape(&held.read).permission(&self.session.user);
+        (permission.objects, permission.verified_until) = (Some(Arc::new(objects)), Duration::ZERO);
+        held.objects.clone_from(&permission.objects);
+        drop(shared);
+        self.send_check(held, context)
     }
 
     fn handle_error(
@@ -396,71 +399,6 @@ impl Relay {
         sender.recover();
         sender.sync();
         Next::Wait(Phase::Recovery)
-    }
-
-    /// Takes gcache's reply, or `None` if there was none in time.
-    pub(in crate::proxy) fn complete_lookup(
-        &mut self,
-        reply: Option<&Reply>,
-        context: Context<'_>,
-    ) {
-        if let Some(mut held) = self.held.take() {
-            let next = match reply {
-                Some(reply) => self.serve(&mut held, reply, context),
-                None => Next::Release(Outcome::Unavailable),
-            };
-            self.apply(held, next, context);
-            self.resume(context);
-        }
-    }
-
-    fn serve(&mut self, held: &mut HeldRead, reply: &Reply, context: Context<'_>) -> Next {
-        let Phase::Result { encoding, lookup } = &mut held.phase else {
-            return Next::Release(Outcome::Unavailable);
-        };
-        let (outcome, now, is_in_transaction) =
-            (reply.outcome(), context.now, self.tracker.status != IDLE);
-        let replies = reply
-            .result()
-            .map(|it| held.batch.replies(it, encoding, is_in_transaction));
-        if let Some(None) = replies {
-            return decline(held, Outcome::Arguments, context);
-        }
-        let (mut shared, waited) = (context.shared.lock(), now.saturating_sub(held.answered_at));
-        shared.record_lookup(&held.read, held.key, outcome, reply.skip(), now);
-        let Some(replies) = replies.flatten() else {
-            return Next::Release(outcome);
-        };
-        if outcome == Outcome::Hit && held.is_sample {
-            shared.record_hit_time(&held.read, now.saturating_sub(held.sent_at));
-        }
-        if let Some(lookup) = lookup.take() {
-            self.comparison = Some(Box::new(Comparison::new(
-                &held.read, *lookup, reply, &replies,
-            )));
-            return Next::Release(if outcome == Outcome::Hit {
-                Outcome::VerifiedHit
-            } else {
-                outcome
-            });
-        }
-        let time = if outcome == Outcome::Hit {
-            Duration::ZERO
-        } else {
-            waited
-        };
-        shared.count(Some(&held.read), outcome, time);
-        drop(shared);
-        if is_in_transaction && held.batch.keeps_portal() {
-            self.portal_description = Some(held.batch.portal_description(encoding));
-        }
-        let settings = self.session.settings.as_ref();
-        let idle_timeout =
-            settings.and_then(|(_, it)| it.idle_timeouts[usize::from(is_in_transaction)]);
-        if idle_timeout.is_some_and(|(_, it)| waited > it / IDLE_SHARE) {
-            self.sender().sync();
-        }
-        Next::Answer(replies)
     }
 }
 

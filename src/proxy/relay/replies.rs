@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use super::{Action, Context, MAX_INSPECTED_BYTES, Relay, consume};
-use crate::proxy::presumed;
+use super::{Action, Context, Destination, MAX_INSPECTED_BYTES, Relay, consume};
 use crate::proxy::startup::write_authentication;
 use crate::proxy::statement::Statement;
 use crate::proxy::tracker::{IDLE, Purpose, Request};
 use crate::proxy::wire::{self, HEADER_BYTES, Reader};
+use crate::proxy::{prepared, presumed};
 use crate::sql_lexer::{Kind, tokenize};
 use crate::statements::usage::Outcome;
 
 /// The limit of a reply to one of the proxy's own requests. An error can quote a whole statement.
 const MAX_OWN_REPLY_BYTES: usize = 4 * MAX_INSPECTED_BYTES;
+
+const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
 
 /// A slower execution gets its exact shape, so that a similar but cheap statement cannot hide it.
 const CONFIRMED_TIME: Duration = Duration::from_millis(5);
@@ -51,11 +53,17 @@ impl Relay {
         let mut rest = input;
         while !self.is_broken {
             let (part, after) = rest.split_at(self.server.remaining.min(rest.len()));
-            self.to_client.extend_from_slice(part);
-            if let Some(comparison) = self.comparison.as_mut().filter(|_| self.is_in_row) {
+            if self.destination != Destination::Nowhere {
+                self.to_client.extend_from_slice(part);
+            }
+            let is_row = self.destination == Destination::ClientAndComparison;
+            if let Some(comparison) = self.comparison.as_mut().filter(|_| is_row) {
                 comparison.add(part);
             }
             (self.server.remaining, rest) = (self.server.remaining - part.len(), after);
+            if self.server.remaining == 0 && !self.deferred.is_empty() {
+                self.to_client.extend(std::mem::take(&mut self.deferred));
+            }
             let Some((kind, length)) = wire::header(rest) else {
                 break;
             };
@@ -63,11 +71,21 @@ impl Relay {
             let is_inspected =
                 purpose.is_some() || b"CKRSZ".contains(&kind) || self.is_substituted(kind);
             if !is_inspected || length > MAX_OWN_REPLY_BYTES {
-                if is_inspected {
-                    self.lose_track();
+                self.destination = match (purpose, kind) {
+                    (Some(_), _) => Destination::Nowhere,
+                    (None, b'D') => Destination::ClientAndComparison,
+                    (None, _) => Destination::Client,
+                };
+                if let Some(purpose) = purpose {
+                    self.discard(purpose, kind);
+                } else {
+                    // The settings whose names matter have short values.
+                    if is_inspected && kind != b'S' {
+                        self.lose_track();
+                    }
+                    self.observe(kind, &[], context);
                 }
-                self.observe(kind, &[], context);
-                (self.server.remaining, self.is_in_row) = (length, kind == b'D');
+                self.server.remaining = length;
             } else if let Some(message) = wire::take_message(&mut rest) {
                 match purpose {
                     Some(purpose) => self.keep(purpose, kind, message.body),
@@ -93,6 +111,22 @@ impl Relay {
     fn lose_track(&mut self) {
         self.is_broken |= self.held.is_some() && !self.is_looking_up();
         self.tracker.lose();
+    }
+
+    /// Takes the start of too long a reply to one of the proxy's own requests.
+    fn discard(&mut self, purpose: Purpose, kind: u8) {
+        if let Some(held) = &mut self.held {
+            held.replies.oversized = Some(purpose);
+        }
+        let mut error = Vec::new();
+        let message = "PostgreSQL's error message is too long for gcache proxy";
+        wire::write_error(&mut error, "ERROR", PROGRAM_LIMIT_EXCEEDED, message);
+        let body = if kind == b'E' {
+            &error[HEADER_BYTES..]
+        } else {
+            &[]
+        };
+        self.keep(purpose, kind, body);
     }
 
     /// Takes a reply to one of the proxy's own requests.
@@ -182,6 +216,10 @@ impl Relay {
     }
 
     fn observe_ready(&mut self, context: Context<'_>) {
+        self.is_logged_in = true;
+        if std::mem::take(&mut self.tracker.is_full) {
+            (context.shared.lock()).count_bypass(&[(prepared::TOO_MANY, Vec::new())]);
+        }
         let is_idle = self.tracker.status == IDLE;
         if is_idle {
             (self.session.is_transaction_relayed, self.portal_description) = (false, None);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{HeldRead, Next, Phase, decline};
-use crate::proxy::exchange::Replies;
+use crate::proxy::exchange::{self, Replies};
 use crate::proxy::expected::{Cause, Expected, Settings};
 use crate::proxy::lookup::Lookup;
-use crate::proxy::queries::{Access, Check, Objects, ShortCheck, restricted_functions};
+use crate::proxy::queries::{self, Access, Check, Objects, ShortCheck, restricted_functions};
 use crate::proxy::relay::{Action, Context, Relay};
 use crate::proxy::tracker::{IDLE, Purpose, statement_name};
 use crate::proxy::wire::Description;
@@ -45,7 +45,8 @@ impl Relay {
         };
         let is_allowed =
             (held.objects.as_ref()).is_some_and(|it| Access::parse(row, it) == Access::Allowed);
-        let after = ShortCheck::parse(row, self.session.timeline.as_deref());
+        let after = ShortCheck::parse(row, self.session.timeline.as_deref())
+            .filter(|_| queries::state(row) == self.session.state);
         match after.zip(self.session.settings.as_ref()) {
             Some((after, (_, settings))) if is_allowed && !self.tracker.may_have_changed => {
                 if held.is_sample {
@@ -71,6 +72,12 @@ impl Relay {
             self.session.check = None;
             return self.fail_check(vec![("denied-check", Vec::new())], context);
         };
+        let prepared = (replies.row(Purpose::Prepared)).map_or(Some(Vec::new()), queries::names);
+        let is_reserved = |name: &&[u8]| name.starts_with(exchange::NAME);
+        let Some(prepared) = prepared.filter(|it| !it.iter().any(is_reserved)) else {
+            self.session.forget_check();
+            return self.fail_check(vec![("reserved-name", Vec::new())], context);
+        };
         let is_in_transaction = self.tracker.status != IDLE;
         if is_in_transaction && (check.has_written || !settings.is_read_committed) {
             self.session.is_transaction_relayed = true;
@@ -83,19 +90,14 @@ impl Relay {
         }
         let session = &mut self.session;
         (session.failed_checks, session.checked_at) = (0, held.sent_at);
+        session.state = queries::state(row);
         session.timeline = check.timeline.map(str::to_owned);
         check.role.clone_into(&mut session.role);
         self.tracker.may_have_changed = replies.has_new_parameter;
         // SQL has reused these names.
-        check
-            .prepared
-            .iter()
-            .flatten()
-            .for_each(|it| self.tracker.forget(it));
-        if check
-            .prepared
-            .contains(&held.batch.statement.as_deref().map(statement_name))
-        {
+        prepared.iter().for_each(|it| self.tracker.forget(it));
+        let name = held.batch.statement.as_deref().map(statement_name);
+        if name.is_some_and(|it| prepared.contains(&it)) {
             self.tracker.may_have_changed = true;
             return Next::Release(Outcome::Arguments);
         }

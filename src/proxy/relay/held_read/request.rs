@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::slots::MAX_TWIN_BYTES;
 use super::{HeldRead, Next, Phase};
 use crate::proxy::exchange::{CHECK_NAME, Sender};
-use crate::proxy::queries::{Access, Check, RESTRICTED, ShortCheck};
+use crate::proxy::queries::{Access, Check, PREPARED, RESTRICTED, ShortCheck};
 use crate::proxy::relay::{Context, Relay};
 use crate::proxy::tracker::Purpose;
 
@@ -25,6 +25,8 @@ struct Plan {
     check: Prepared,
     is_short: bool,
     needs_restricted: bool,
+    /// Whether SQL may have replaced a statement of the client's or of the proxy's.
+    needs_prepared: bool,
     /// Whether the role's privileges are due for a query that the client cannot forge.
     needs_privileges: bool,
 }
@@ -37,15 +39,8 @@ impl Relay {
             || plan.needs_privileges
             || plan.check.text.is_some()
             || new_twin.is_some());
-        let [relations, functions, schemas] = (held.objects.as_ref())
+        let arguments = (held.objects.as_ref())
             .map_or(["{}"; 3], |it| it.arguments.each_ref().map(String::as_str));
-        let lists_prepared = self.tracker.may_have_changed && self.tracker.has_named_statements();
-        let arguments = [
-            relations,
-            functions,
-            schemas,
-            if lists_prepared { "t" } else { "f" },
-        ];
         let (purpose, check_arguments) = if plan.is_short {
             (Purpose::ShortCheck, &[][..])
         } else {
@@ -69,10 +64,13 @@ impl Relay {
                 sender.run(Purpose::Restricted, RESTRICTED, &[]);
             }
             if plan.needs_privileges {
-                sender.run(Purpose::Privileges, &Access::query(), &arguments[..3]);
+                sender.run(Purpose::Privileges, &Access::query(), &arguments);
             }
             if let Some(text) = &plan.check.text {
                 sender.prepare(purpose, &plan.check.name, text);
+            }
+            if plan.needs_prepared {
+                sender.run(Purpose::Prepared, PREPARED, &[]);
             }
             sender.check(
                 purpose,
@@ -113,9 +111,10 @@ impl Relay {
             },
             is_short: false,
             needs_restricted,
+            needs_prepared: self.tracker.may_have_changed
+                && (!needs_parse || self.tracker.has_named_statements()),
             needs_privileges: held.objects.is_some() && !is_verified,
         };
-        // A reload of the server's configuration can also change a setting.
         let is_unchanged = !needs_parse
             && !self.tracker.may_have_changed
             && now < session.checked_at + held.expected.max_staleness;
