@@ -1,4 +1,4 @@
-//! Runs one client's connection: its startup, and then the I/O of its [`Relay`].
+//! Runs the I/O of one client's [`Relay`].
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -10,32 +10,36 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::lookup::Reply;
 use super::relay::{Action, Relay};
 use super::sessions::{Registration, Signal};
-use super::startup::{Packet, packet_length};
-use super::{Worker, background, wire};
+use super::{Worker, background, silence};
 use crate::origin::Duplex;
+use crate::sock_diag::{self, SocketId};
 use crate::task::boxed;
-
-/// The time for a client's startup message, and for the delivery of a cancel request.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// If a held read does not end within this time of a cancel request, the server is probably waiting for a lock.
-const HELD_CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long the start of a read's batch waits for its `Sync`, which the client may never send.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// A client can ask for GSSAPI encryption and for TLS.
-const MAX_STARTUP_PACKETS: usize = 3;
+/// How long a connection lasts without traffic once its client has closed its direction.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// With this error, libpq and other drivers try the next host of their connection string.
-const CANNOT_CONNECT_NOW: &str = "57P03";
+pub(super) const CANNOT_CONNECT_NOW: &str = "57P03";
+pub(super) const PROTOCOL_VIOLATION: &str = "08P01";
+const CONNECTION_FAILURE: &str = "08006";
+
+pub(super) const LOGIN_TIMED_OUT: &str =
+    "gcache proxy cannot connect to PostgreSQL: the login has timed out";
+
+const SILENT: &str = "gcache proxy has lost its connection to PostgreSQL, which does not respond; \
+    the outcome of the last statement is unknown";
+
+const UNEXPECTED_REPLY: &str = "gcache proxy has received an unexpected message from PostgreSQL";
 
 const READ_BYTES: usize = 64 << 10;
 
@@ -44,110 +48,65 @@ thread_local! {
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// Serves a client until either side closes the connection.
-pub(super) async fn serve(mut client: Box<dyn Duplex>, worker: Arc<Worker>) -> io::Result<()> {
-    let state = &worker.state;
-    let packet = timeout(STARTUP_TIMEOUT, read_startup(&mut client)).await??;
-    let login = match Packet::parse(&packet[4..]) {
-        Packet::Startup(login) => login,
-        Packet::Cancel(key) => {
-            return timeout(STARTUP_TIMEOUT, boxed(cancel(key, &packet, &worker))).await?;
-        }
-        Packet::Encryption => return Ok(()),
-    };
-    if state.sessions.is_draining() {
-        return refuse(&mut client, "gcache proxy is shutting down").await;
-    }
-    let started_at = Instant::now();
-    let connected = boxed(state.upstream.connect(None)).await;
-    state.set_upstream_problem(connected.as_ref().err());
-    let (server, address) = match connected {
-        Ok(connected) => connected,
-        Err(reason) => {
-            return refuse(
-                &mut client,
-                &format!("gcache proxy cannot connect to PostgreSQL: {reason}"),
-            )
-            .await;
-        }
-    };
-    state.shared.lock().record_round_trip(started_at.elapsed());
+/// A connection to the server.
+pub(super) struct Link {
+    pub(super) stream: Box<dyn Duplex>,
+    pub(super) socket: SocketId,
+}
+
+/// Relays until either side closes the connection.
+pub(super) async fn run(
+    relay: Relay,
+    client: &mut Box<dyn Duplex>,
+    mut server: Link,
+    worker: &Arc<Worker>,
+    login_deadline: Instant,
+) {
     let mut connection = Connection {
-        relay: Relay::new(login, packet),
+        relay,
         client: Peer::new(client),
-        server: Peer::new(server),
-        registration: state.sessions.register(address),
-        worker: &worker,
+        server: Peer::new(&mut server.stream),
+        socket: server.socket,
+        registration: worker.state.sessions.register(server.socket.remote.ip()),
+        worker,
         lookup: None,
         batch_timer: None,
+        login_timer: Some(Box::pin(sleep_until(login_deadline))),
+        close_timer: None,
+        delivery: None,
         cancel_reply: None,
         is_draining: false,
     };
     poll_fn(|cx| connection.poll(cx)).await;
-    Ok(())
-}
-
-async fn refuse(client: &mut Box<dyn Duplex>, message: &str) -> io::Result<()> {
-    let mut error = Vec::new();
-    wire::write_error(&mut error, "FATAL", CANNOT_CONNECT_NOW, message);
-    client.write_all(&error).await
-}
-
-/// Declines encryption, and returns the first other packet with its length.
-async fn read_startup(client: &mut Box<dyn Duplex>) -> io::Result<Vec<u8>> {
-    for _ in 0..MAX_STARTUP_PACKETS {
-        let start = client.read_u32().await?.to_be_bytes();
-        let mut packet = start.to_vec();
-        packet.resize(packet_length(start).ok_or(io::ErrorKind::InvalidData)?, 0);
-        client.read_exact(&mut packet[4..]).await?;
-        if Packet::parse(&packet[4..]) != Packet::Encryption {
-            return Ok(packet);
-        }
-        client.write_all(b"N").await?;
-    }
-    Err(io::ErrorKind::InvalidData.into())
-}
-
-/// Returns once the cancellation has taken effect, which a client may wait for before its next statement.
-async fn cancel(key: &[u8], packet: &[u8], worker: &Worker) -> io::Result<()> {
-    let (address, reply) = worker.state.sessions.cancel(key).unzip();
-    // A request that the server got after the held read had ended could cancel the client's next statement.
-    if let Some(reply) = reply
-        && timeout(HELD_CANCEL_TIMEOUT, reply).await == Ok(Ok(false))
-    {
-        return Ok(());
-    }
-    let (mut server, _) = worker
-        .state
-        .upstream
-        .connect(address)
-        .await
-        .map_err(io::Error::other)?;
-    server.write_all(packet).await?;
-    server.flush().await?;
-    server.read_u8().await.map(drop)
 }
 
 /// One of the two sockets.
-struct Peer {
-    stream: Box<dyn Duplex>,
+struct Peer<'a> {
+    stream: &'a mut Box<dyn Duplex>,
     has_ended: bool,
     /// Whether a write has failed. The peer's last messages can still be read.
     is_gone: bool,
     /// TLS can keep bytes that a write has accepted.
     needs_flush: bool,
     is_shut_down: bool,
+    /// Whether the kernel has given up on the peer.
+    is_silent: bool,
 }
 
-impl Peer {
-    fn new(stream: Box<dyn Duplex>) -> Self {
+impl<'a> Peer<'a> {
+    fn new(stream: &'a mut Box<dyn Duplex>) -> Self {
         Self {
             stream,
             has_ended: false,
             is_gone: false,
             needs_flush: false,
             is_shut_down: false,
+            is_silent: false,
         }
+    }
+
+    fn note_end<T>(&mut self, result: io::Result<T>) {
+        self.is_silent |= result.is_err_and(|it| silence::is_silence(it.kind()));
     }
 
     /// Passes any input to `receive`. Returns whether anything has happened.
@@ -158,7 +117,10 @@ impl Peer {
                 match Pin::new(&mut self.stream).poll_read(cx, &mut input) {
                     Poll::Pending => return false,
                     Poll::Ready(Ok(())) if !input.filled().is_empty() => receive(input.filled()),
-                    Poll::Ready(_) => self.has_ended = true,
+                    Poll::Ready(result) => {
+                        self.has_ended = true;
+                        self.note_end(result);
+                    }
                 }
                 true
             })
@@ -170,7 +132,10 @@ impl Peer {
         if !output.is_empty() && !self.is_gone {
             match Pin::new(&mut self.stream).poll_write(cx, output) {
                 Poll::Ready(Ok(written @ 1..)) => (count, self.needs_flush) = (written, true),
-                Poll::Ready(_) => self.is_gone = true,
+                Poll::Ready(result) => {
+                    self.is_gone = true;
+                    self.note_end(result);
+                }
                 Poll::Pending => {}
             }
         }
@@ -183,12 +148,18 @@ impl Peer {
 
 struct Connection<'a> {
     relay: Relay,
-    client: Peer,
-    server: Peer,
+    client: Peer<'a>,
+    server: Peer<'a>,
+    /// That of the server.
+    socket: SocketId,
     registration: Registration<'a>,
     worker: &'a Arc<Worker>,
     lookup: Option<BoxFuture<'a, Option<Reply>>>,
     batch_timer: Option<Pin<Box<Sleep>>>,
+    login_timer: Option<Pin<Box<Sleep>>>,
+    close_timer: Option<Pin<Box<Sleep>>>,
+    /// Runs from a write to the server until [`silence::is_delivered`] returns.
+    delivery: Option<BoxFuture<'static, bool>>,
     /// Waits for the end of a cancelled read.
     cancel_reply: Option<oneshot::Sender<bool>>,
     is_draining: bool,
@@ -202,6 +173,10 @@ impl Connection<'_> {
             let mut has_progress = self.transfer(cx);
             has_progress |= self.limit_batch_wait(cx);
             has_progress |= self.act(cx);
+            if let Some((code, message)) = self.failure(cx) {
+                self.relay.fail(code, message);
+                (self.server.has_ended, self.server.is_gone, has_progress) = (true, true, true);
+            }
             let relay = &mut self.relay;
             if let Some(reply) = self.cancel_reply.take_if(|_| !relay.is_holding()) {
                 // The read may have gone to the database instead.
@@ -215,7 +190,7 @@ impl Connection<'_> {
                 relay.end();
             }
             let is_delivered = self.server.has_ended && relay.client_output().is_empty();
-            if is_delivered || self.client.is_gone || relay.is_broken {
+            if is_delivered || self.client.is_gone {
                 return Poll::Ready(());
             }
             // The server still answers the requests of a client that has closed only its own direction.
@@ -228,10 +203,40 @@ impl Connection<'_> {
                     .poll_shutdown(cx)
                     .is_ready();
             }
-            if !has_progress {
+            if has_progress {
+                self.close_timer = None;
+            } else if self.server.is_shut_down {
+                let timer =
+                    (self.close_timer).get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
+                return timer.as_mut().poll(cx);
+            } else {
                 return Poll::Pending;
             }
         }
+    }
+
+    /// The SQLSTATE and the message with which the proxy must end the session.
+    fn failure(&mut self, cx: &mut task::Context<'_>) -> Option<(&'static str, &'static str)> {
+        if std::mem::take(&mut self.server.is_silent) {
+            return Some((CONNECTION_FAILURE, SILENT));
+        }
+        if self.server.has_ended {
+            return None;
+        }
+        if self.relay.is_broken {
+            return Some((PROTOCOL_VIOLATION, UNEXPECTED_REPLY));
+        }
+        if self.relay.is_logged_in {
+            self.login_timer = None;
+        }
+        if (self.login_timer.as_mut()).is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
+            return Some((CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT));
+        }
+        let Poll::Ready(is_delivered) = self.delivery.as_mut()?.poll_unpin(cx) else {
+            return None;
+        };
+        self.delivery = None;
+        (!is_delivered).then_some((CONNECTION_FAILURE, SILENT))
     }
 
     fn receive_signals(&mut self, cx: &mut task::Context<'_>) {
@@ -255,6 +260,9 @@ impl Connection<'_> {
             && (self.server).read(cx, |data| relay.receive_from_server(data, state.context()));
         let to_server = self.server.write(cx, relay.server_output());
         relay.sent_to_server(to_server);
+        if to_server > 0 && self.delivery.is_none() && *sock_diag::IS_SUPPORTED {
+            self.delivery = Some(boxed(silence::is_delivered(self.socket)));
+        }
         let to_client = self.client.write(cx, relay.client_output());
         relay.sent_to_client(to_client);
         has_read || to_server + to_client > 0

@@ -128,8 +128,7 @@ fn relayed(mut input: &[u8]) {
         is_cacheable: true,
         ..Login::default()
     };
-    let (mut relay, mut requests, mut replies) =
-        (Relay::new(login, Vec::new()), Vec::new(), Vec::new());
+    let (mut relay, mut requests, mut replies) = (Relay::new(login), Vec::new(), Vec::new());
     while !input.is_empty() {
         let (side, length) = (take::<1>(&mut input), take::<1>(&mut input) as usize);
         let segment = input

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::{Worker, connection};
+use super::Worker;
+use super::limits::Limits;
+use super::login::{self, Client, Owner};
 use crate::origin::Duplex;
 
-/// Far above any server's `max_connections`. Further clients wait in the kernel's backlog.
-const MAX_CONNECTIONS: usize = 16_384;
-
-/// The pause at that limit, and after an error such as a lack of file descriptors.
+/// The pause after an error, such as a lack of memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A socket at the path that libpq derives from a directory and a port. The file is removed when this is dropped.
@@ -56,32 +56,46 @@ enum Accepted {
 }
 
 impl Accepted {
-    fn register(self) -> io::Result<Box<dyn Duplex>> {
-        Ok(match self {
+    fn register(self) -> io::Result<Client> {
+        let (stream, owner): (Box<dyn Duplex>, _) = match self {
             Self::Tcp(stream) => {
                 stream.set_nodelay(true)?;
-                Box::new(TcpStream::from_std(stream)?)
+                let owner = Owner::OfSocket(stream.peer_addr()?);
+                (Box::new(TcpStream::from_std(stream)?), owner)
             }
-            Self::Unix(stream) => Box::new(UnixStream::from_std(stream)?),
-        })
+            Self::Unix(stream) => {
+                let stream = UnixStream::from_std(stream)?;
+                let owner = Owner::User(stream.peer_cred()?.uid());
+                (Box::new(stream), owner)
+            }
+        };
+        Ok(Client { stream, owner })
     }
 }
 
 /// Never returns. Dropping it closes the sockets.
-pub(super) async fn accept(tcp: TcpListener, unix: Option<UnixSocket>, workers: Vec<Arc<Worker>>) {
+///
+/// Further clients wait in the kernel's backlog only until a surplus connection has got its error.
+pub(super) async fn accept(
+    tcp: TcpListener,
+    unix: Option<UnixSocket>,
+    workers: Vec<Arc<Worker>>,
+    limits: Limits,
+) {
+    let permits = Arc::new(Semaphore::new(limits.sessions + limits.surplus));
     let mut is_failing = false;
     loop {
-        let total: usize = workers.iter().map(|it| it.clients.len()).sum();
-        let accepted = if total < MAX_CONNECTIONS {
-            next(&tcp, unix.as_ref()).await
-        } else {
-            Err(io::Error::other("too many connections"))
-        };
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let accepted = next(&tcp, unix.as_ref()).await;
         match (accepted, workers.iter().min_by_key(|it| it.clients.len())) {
             (Ok(accepted), Some(worker)) => {
                 is_failing = false;
                 let own = Arc::clone(worker);
-                let serve = async move { connection::serve(accepted.register()?, own).await };
+                let is_crowded = permits.available_permits() < limits.surplus;
+                let serve = async move {
+                    let _permit = permit;
+                    login::serve(accepted.register()?, own, is_crowded).await
+                };
                 let task = worker.clients.track_future(async move {
                     if let Err(error) = serve.await {
                         tracing::debug!(%error, "a connection has ended before its startup");

@@ -7,8 +7,8 @@
 //! |---|---|
 //! | Formats | `wire`, `startup`, `statement`, `batch`, `values`, `lookup` |
 //! | A connection's state machine | `relay`, `tracker`, `exchange`, `queries`, `expected`, `verify` |
-//! | What is looked up | `shared`, `route`, `presumed` |
-//! | I/O | `listener`, `connection`, `sessions`, `cache`, `background`, `metrics` |
+//! | What is looked up | `shared`, `route`, `presumed`, `prepared` |
+//! | I/O | `listener`, `limits`, `login`, `connection`, `silence`, `sessions`, `cache`, `background`, `metrics` |
 
 mod background;
 mod batch;
@@ -18,7 +18,9 @@ mod exchange;
 mod expected;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod limits;
 mod listener;
+mod login;
 mod lookup;
 mod metrics;
 mod prepared;
@@ -28,6 +30,7 @@ mod relay;
 mod route;
 mod sessions;
 mod shared;
+mod silence;
 mod startup;
 mod statement;
 mod tracker;
@@ -36,16 +39,19 @@ mod verify;
 mod wire;
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
 use self::cache::Cache;
 pub(crate) use self::cache::CacheOptions;
+use self::limits::Limits;
 pub(crate) use self::listener::UnixSocket;
 use self::lookup::{Lookup, Reply};
 use self::metrics::Metrics;
@@ -54,7 +60,7 @@ use self::sessions::Sessions;
 use self::shared::Shared;
 use crate::admin::{Probe, Readiness};
 use crate::metrics::Registry;
-use crate::net::Cores;
+use crate::net::{Cores, open_file_limit};
 use crate::origin::Upstream;
 use crate::shutdown::Shutdown;
 
@@ -82,6 +88,10 @@ pub(crate) struct Proxy {
 
 /// What all threads share.
 struct State {
+    /// Where the proxy listens.
+    address: SocketAddr,
+    limits: Limits,
+    session_permits: Semaphore,
     upstream: Upstream,
     cache: Arc<CacheOptions>,
     is_verifying: bool,
@@ -100,6 +110,27 @@ impl State {
             now: self.started_at.elapsed(),
             is_verifying: self.is_verifying,
         }
+    }
+
+    fn readiness(&self) -> Readiness {
+        let mut readiness = Readiness::default();
+        let is_open = !self.sessions.is_draining();
+        readiness.check(
+            "port",
+            is_open
+                .then_some(None)
+                .ok_or_else(|| "shutting down".to_owned()),
+        );
+        for (name, problem) in [
+            ("cache", &self.cache_problem),
+            ("upstream", &self.upstream_problem),
+        ] {
+            match problem.lock().clone() {
+                Some(problem) => readiness.warn(name, problem),
+                None => readiness.check(name, Ok(None)),
+            }
+        }
+        readiness
     }
 
     fn set_upstream_problem(&self, problem: Option<&String>) {
@@ -140,9 +171,28 @@ impl Worker {
     }
 }
 
+/// Takes the number of threads that connect to gcache.
+fn limits(threads: usize) -> Limits {
+    let file_limit = open_file_limit();
+    let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+    let limits = Limits::new(file_limit.saturating_sub(open_files), threads);
+    if limits.lacks_files() {
+        tracing::info!(
+            file_limit,
+            max_clients = limits.sessions,
+            "the open file limit (ulimit -n) restricts the number of clients"
+        );
+    }
+    limits
+}
+
 /// Starts accepting clients. Their tasks end with `context.cores`.
 pub(crate) fn spawn(context: ProxyContext) -> Proxy {
+    let limits = limits(context.cores.count() + 1);
     let state = Arc::new(State {
+        address: (context.listener.local_addr()).unwrap_or((Ipv4Addr::LOCALHOST, 0).into()),
+        limits,
+        session_permits: Semaphore::new(limits.sessions),
         upstream: context.upstream,
         cache: Arc::clone(&context.cache),
         is_verifying: context.is_verifying,
@@ -157,7 +207,7 @@ pub(crate) fn spawn(context: ProxyContext) -> Proxy {
     let worker = |shutdown| {
         Arc::new(Worker {
             state: Arc::clone(&state),
-            cache: Cache::new(Arc::clone(&context.cache)),
+            cache: Cache::new(Arc::clone(&context.cache)).limited_to(limits.lookups),
             shutdown,
             clients: TaskTracker::new(),
         })
@@ -172,28 +222,9 @@ pub(crate) fn spawn(context: ProxyContext) -> Proxy {
         "gcache watcher",
         background::watch(worker(shutdown.clone())),
     );
-    let accept = listener::accept(context.listener, context.socket, workers.clone());
+    let accept = listener::accept(context.listener, context.socket, workers.clone(), limits);
     shutdown.spawn_critical_loop("PostgreSQL port", accept);
-    let ready = Arc::new(move || {
-        let mut readiness = Readiness::default();
-        let is_open = !state.sessions.is_draining();
-        readiness.check(
-            "port",
-            is_open
-                .then_some(None)
-                .ok_or_else(|| "shutting down".to_owned()),
-        );
-        for (name, problem) in [
-            ("cache", &state.cache_problem),
-            ("upstream", &state.upstream_problem),
-        ] {
-            match problem.lock().clone() {
-                Some(problem) => readiness.warn(name, problem),
-                None => readiness.check(name, Ok(None)),
-            }
-        }
-        readiness
-    });
+    let ready = Arc::new(move || state.readiness());
     Proxy { workers, ready }
 }
 

@@ -135,7 +135,7 @@ fn consume(buffer: &mut Vec<u8>, count: usize) {
 
 impl Relay {
     /// Starts once the server has the startup message.
-    pub(super) fn new(login: Login, startup_message: Vec<u8>) -> Self {
+    pub(super) fn new(login: Login) -> Self {
         let mut tracker = Tracker::new();
         if !login.is_cacheable {
             tracker.lose();
@@ -145,7 +145,7 @@ impl Relay {
             session: Session::new(login),
             client: Input::default(),
             server: Input::default(),
-            to_server: startup_message,
+            to_server: Vec::new(),
             to_client: Vec::new(),
             deferred: Vec::new(),
             actions: Vec::new(),

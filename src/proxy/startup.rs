@@ -1,4 +1,4 @@
-//! Interprets a client's first packets, and adapts the server's offer of SASL mechanisms. Pure.
+//! Interprets the first messages of a connection, and adapts the server's offer of SASL mechanisms. Pure.
 
 use super::wire::{self, Reader};
 
@@ -9,6 +9,7 @@ const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 
+const AUTHENTICATION_OK: [u8; 4] = [0; 4];
 const AUTHENTICATION_SASL: [u8; 4] = 10_u32.to_be_bytes();
 
 /// A packet that precedes authentication.
@@ -64,6 +65,48 @@ impl<'a> Packet<'a> {
         }
         Self::Startup(login)
     }
+}
+
+/// The server's reply to a startup message.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Offer {
+    /// The login has succeeded without a credential.
+    Unchallenged,
+    Scram,
+    ScramWithBinding,
+    /// Another method, or an error.
+    Other,
+}
+
+/// Takes the server's first messages. `None` if they are incomplete.
+pub(super) fn offer(input: &[u8]) -> Option<Offer> {
+    let message = wire::messages(input).find(|it| !matches!(it.kind, b'v' | b'N'))?;
+    let mechanisms = (message.body.strip_prefix(&AUTHENTICATION_SASL))
+        .filter(|_| message.kind == b'R')
+        .unwrap_or_default();
+    let has = |name: &[u8]| mechanisms.split(|it| *it == 0).any(|it| it == name);
+    Some(
+        if (message.kind, message.body) == (b'R', &AUTHENTICATION_OK[..]) {
+            Offer::Unchallenged
+        } else if has(b"SCRAM-SHA-256-PLUS") {
+            Offer::ScramWithBinding
+        } else if has(b"SCRAM-SHA-256") {
+            Offer::Scram
+        } else {
+            Offer::Other
+        },
+    )
+}
+
+/// Whether `input` starts with a `SASLInitialResponse` with SCRAM's flag `y`: the client supports channel binding, but
+/// was not offered it.
+pub(super) fn announces_binding(input: &[u8]) -> bool {
+    wire::messages(input).next().is_some_and(|message| {
+        let mut reader = Reader(message.body);
+        message.kind == b'p'
+            && reader.string() == Some(b"SCRAM-SHA-256")
+            && (reader.value().flatten()).is_some_and(|it| it.starts_with(b"y,"))
+    })
 }
 
 /// Appends an authentication request without the mechanisms that bind to the server's TLS channel. The client has no

@@ -1,6 +1,7 @@
 //! A socket that holds its connection permit until the server has closed its end.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub(super) struct Socket {
     /// `None` only during drop.
     stream: Option<Box<dyn Stream>>,
     permit: Arc<Permit>,
+    /// `None` for a Unix socket.
+    pub(super) local_address: Option<SocketAddr>,
 }
 
 impl Socket {
@@ -43,28 +46,30 @@ impl Socket {
         permit: Arc<Permit>,
     ) -> io::Result<Self> {
         let connecting = async {
-            let stream: Box<dyn Stream> = match (&endpoint.host, endpoint.address) {
-                (_, Some(address)) => {
-                    let stream = TcpStream::connect((address, endpoint.port)).await?;
-                    set_tcp_options(&stream, config)?;
-                    Box::new(stream)
-                }
+            let stream = match (&endpoint.host, endpoint.address) {
+                (_, Some(address)) => TcpStream::connect((address, endpoint.port)).await?,
                 (Host::Tcp(name), None) => {
-                    let stream = TcpStream::connect((name.as_str(), endpoint.port)).await?;
-                    set_tcp_options(&stream, config)?;
-                    Box::new(stream)
+                    TcpStream::connect((name.as_str(), endpoint.port)).await?
                 }
-                (Host::Unix(dir), None) => Box::new(unix(dir, endpoint.port).await?),
+                (Host::Unix(dir), None) => {
+                    let stream: Box<dyn Stream> = Box::new(unix(dir, endpoint.port).await?);
+                    return Ok((stream, None));
+                }
             };
-            io::Result::Ok(stream)
+            set_tcp_options(&stream, config)?;
+            let local_address = stream.local_addr()?;
+            let stream: Box<dyn Stream> = Box::new(stream);
+            io::Result::Ok((stream, Some(local_address)))
         };
         let connected = match config.get_connect_timeout() {
             Some(limit) => timeout(*limit, connecting).await?,
             None => connecting.await,
         };
+        let (stream, local_address) = connected?;
         Ok(Self {
-            stream: Some(connected?),
+            stream: Some(stream),
             permit,
+            local_address,
         })
     }
 
@@ -73,6 +78,7 @@ impl Socket {
         Self {
             stream: Some(Box::new(stream)),
             permit: Arc::new(super::permits::Permits::new(1).take().await),
+            local_address: None,
         }
     }
 

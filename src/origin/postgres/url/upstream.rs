@@ -12,7 +12,7 @@ use super::tls::DefaultFiles;
 use super::{Address, Root, SslMode, interpret, parts};
 
 /// Parameters that the proxy cannot honor, with the reason.
-const REFUSED: [(&str, &str); 3] = [
+const REFUSED: [(&str, &str); 4] = [
     (
         "password passfile",
         "each client logs in with its own password; remove it",
@@ -22,13 +22,17 @@ const REFUSED: [(&str, &str); 3] = [
         "every client could log in with the proxy's certificate; use password authentication",
     ),
     (
-        "options channel_binding target_session_attrs",
+        "channel_binding",
+        "a client cannot bind its login to the proxy's TLS connection; remove it",
+    ),
+    (
+        "options target_session_attrs",
         "it applies to a login; move it to the application's connection string",
     ),
 ];
 
 /// Whether this host name or address is the machine's own.
-pub(in crate::origin::postgres) fn is_loopback(host: &str) -> bool {
+fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
 }
@@ -52,6 +56,9 @@ pub(in crate::origin::postgres) fn parse(text: &str) -> Result<Address, String> 
         ("sslmode", (!is_local).then(|| b"verify-full".to_vec())),
         // A server that is running a long statement does not read the rest of its client's pipeline.
         ("tcp_user_timeout", Some(b"0".to_vec())),
+        // A silent server ends a connection without outstanding data after 45 s.
+        ("keepalives_idle", Some(b"15".to_vec())),
+        ("keepalives_count", Some(b"6".to_vec())),
         ("connect_timeout", Some(b"10".to_vec())),
     ];
     for (name, value) in hosts.into_iter().chain(defaults) {

@@ -1,6 +1,7 @@
 //! Opens a socket to one server, negotiates TLS and authenticates. Every connection to PostgreSQL starts here.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -186,6 +187,10 @@ async fn request_tls(socket: &mut Socket) -> io::Result<bool> {
 }
 
 impl Channel {
+    pub(super) fn local_address(&self) -> Option<SocketAddr> {
+        self.socket.local_address
+    }
+
     /// Performs the TLS handshake, if there is one.
     pub(super) async fn into_transport(self) -> io::Result<Transport> {
         if self.is_encrypted {
