@@ -1,6 +1,7 @@
 """A `gcache proxy` process."""
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Self
 
 from .gcache import Gcache, fetch, free_ports, series
@@ -8,7 +9,10 @@ from .processes import HOST, Supervisor
 
 
 class Proxy:
-    """Starts the server `name` on free ports of HOST, between the database at `upstream` and a group of `cache`."""
+    """Starts the server `name` on free ports of HOST, between the database at `upstream` and a group of `cache`.
+
+    `wrapper` is a command that runs its arguments, such as `prlimit`.
+    """
 
     def __init__(
         self,
@@ -18,13 +22,14 @@ class Proxy:
         *flags: str,
         name: str = "proxy",
         group: str = "app",
+        wrapper: Sequence[str] = (),
     ) -> None:
         self.supervisor, self.name = supervisor, name
         self.port, admin_port = free_ports(2)
         self.admin = f"http://{HOST}:{admin_port}"
         addresses = [f"--port={self.port}", f"--admin-port={admin_port}", f"--cache=redis://{HOST}:{cache.resp_port}"]
         self.process = supervisor.start(
-            name, cache.executable, "proxy", f"--upstream={upstream}", f"--group={group}", *addresses, *flags
+            name, *wrapper, cache.executable, "proxy", f"--upstream={upstream}", f"--group={group}", *addresses, *flags
         )
 
     def wait_ready(self) -> Self:

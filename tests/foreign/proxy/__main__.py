@@ -7,7 +7,23 @@ import time
 import traceback
 from pathlib import Path
 
-from . import dialects, drivers, faults, hits, relaying, sequences, short_checks, sidecars, transfers, traps, values  # noqa: F401
+from . import (  # noqa: F401
+    dialects,
+    drivers,
+    faults,
+    hits,
+    limits,
+    logins,
+    migrations,
+    relaying,
+    sequences,
+    short_checks,
+    sidecars,
+    silence,
+    transfers,
+    traps,
+    values,
+)
 from .site import SCENARIOS, Site
 
 

@@ -15,6 +15,7 @@ from .wire import FLUSH, SYNC, Wire, bind, encode, error_code, execute, extended
 
 COPY = "COPY counters FROM STDIN"
 DONE = ("c", b"")
+OWN_HOSTS = ["localhost", "0.0.0.0", "127.1", "[::ffff:127.0.0.1]"]
 
 
 def memory_bytes(proxy, field="VmRSS"):
@@ -179,7 +180,8 @@ def unsafe_flags_are_refused(site):
     for flags, cause in [
         (["--upstream=postgres://app:hunter2@db"], "password is not allowed"),
         (["--upstream=postgres:///app"], "TCP host"),
-        (["--upstream=postgres://localhost:9432"], "own address"),
+        (["--upstream=postgres://db?channel_binding=require"], "remove it"),
+        *(([f"--upstream=postgres://{it}:9432"], "own address") for it in OWN_HOSTS),
         ([f"--upstream={site.upstream}", "--host=0.0.0.0"], "loopback"),
         ([f"--upstream={site.upstream}", "--cache=redis://:hunter2@localhost"], "--token-file"),
         ([f"--upstream={site.upstream}", "--token-file=missing"], "cannot read"),

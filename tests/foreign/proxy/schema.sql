@@ -35,6 +35,16 @@ CREATE TABLE typed (id int PRIMARY KEY, of_bool bool, of_bytea bytea, of_int2 in
     of_jsonb jsonb, of_uuid uuid, of_date date, of_time time, of_timestamp timestamp, of_timestamptz timestamptz,
     of_interval interval, of_mood mood, of_ints int8[], of_texts text[], of_inet inet);
 
+CREATE TABLE events (id int PRIMARY KEY, n int) PARTITION BY RANGE (id);
+CREATE TABLE early_events PARTITION OF events FOR VALUES FROM (0) TO (100);
+INSERT INTO events SELECT n, n FROM generate_series(1, 9) n;
+CREATE TABLE late_events (id int PRIMARY KEY, n int);
+INSERT INTO late_events VALUES (100, 1000);
+CREATE TABLE prices (id int PRIMARY KEY, price int);
+INSERT INTO prices SELECT n, n FROM generate_series(1, 9) n;
+
+CREATE VIEW cheap AS SELECT id FROM prices WHERE price < 1000;
+CREATE VIEW exposed WITH (security_invoker) AS SELECT id, shelf AS n FROM items;
 CREATE VIEW shelves AS SELECT shelf, count(*) AS items, max(name) AS last FROM items GROUP BY shelf;
 CREATE VIEW large_shelves AS SELECT * FROM shelves WHERE items > 1;
 CREATE VIEW payslips WITH (security_invoker) AS SELECT * FROM pay;
@@ -44,8 +54,9 @@ CREATE VIEW rounded AS SELECT set_config('extra_float_digits', '0', false) AS di
 CREATE FUNCTION count_up() RETURNS int LANGUAGE sql AS 'UPDATE public.counters SET n = n + 1 WHERE id = 1 RETURNING n';
 CREATE FUNCTION use_other() RETURNS text LANGUAGE sql AS $$SELECT set_config('search_path', 'other', false)$$;
 CREATE FUNCTION run(command text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE command; END';
+CREATE PROCEDURE perform(command text) LANGUAGE plpgsql AS 'BEGIN EXECUTE command; END';
 
-GRANT SELECT ON items, payslips, hidden.staff TO guest;
+GRANT SELECT ON items, exposed, payslips, hidden.staff TO guest;
 GRANT SELECT (id) ON pay TO guest;
 
 RESET ROLE;

@@ -1,10 +1,13 @@
 """Seeded sequences of messages, valid or not, get the replies of a direct connection."""
 
+import select
 from random import Random
 from struct import pack
 
-from .site import SERVED, scenario
-from .wire import FLUSH, SYNC, bind, close, describe, error_code, execute, extended, parse, query
+from testkit import HOST, Relay
+
+from .site import EAGER, SERVED, scenario
+from .wire import FLUSH, SYNC, Wire, bind, close, describe, encode, error_code, execute, extended, parse, query
 
 SEQUENCES_PER_CONNECTION = 10
 READS = [
@@ -24,6 +27,43 @@ RARE_COMMANDS = [
     *["SELECT run('DEALLOCATE ALL')", "SELECT 1; BEGIN", "SELECT n FROM counters WHERE id = 1 FOR UPDATE"],
 ]
 RESET = ["ROLLBACK", "RESET ROLE; RESET ALL; UPDATE counters SET n = 0 WHERE n <> 0", [close("S", "a"), SYNC]]
+# What an idle server can send.
+NOTIFICATION, PARAMETER = ("A", b"\0\0\0\7news\0payload\0"), ("S", b"is_injected\0on\0")
+NOTICE = "N", b"SNOTICE\0Minjected\0\0"
+INJECTED = [NOTIFICATION, PARAMETER, ("N", (("S", "NOTICE"), ("M", "injected")))]
+# Longer than most lookups.
+PAUSE_SECONDS = 0.02
+
+
+class Interrupter(Relay):
+    """Follows each ReadyForQuery with the start of an asynchronous message, and sends its rest after a pause."""
+
+    def __init__(self, site):
+        self.random, self.notifications = Random(site.options.seed), 0
+        super().__init__((HOST, site.postgres.port), "postgres")
+
+    def forward(self, client, server, _connection):
+        unsent, rest = b"", b""
+        while True:
+            ready = select.select([client, server], [], [], PAUSE_SECONDS if rest else None)[0]
+            client.sendall(rest)
+            rest = b""
+            for source in ready:
+                if not (chunk := source.recv(1 << 16)):
+                    return
+                if source is client:
+                    server.sendall(chunk)
+                    continue
+                unsent, output = unsent + chunk, b""
+                while len(unsent) >= 5 and len(unsent) > (length := int.from_bytes(unsent[1:5])):
+                    message, unsent = unsent[: length + 1], unsent[length + 1 :]
+                    output, rest = output + rest + message, b""
+                    if message[:1] == b"Z":
+                        injected = self.random.choice([NOTIFICATION, NOTIFICATION, NOTICE, PARAMETER])
+                        self.notifications += injected == NOTIFICATION
+                        cut = self.random.randrange(len(injected := encode([injected])) + 1)
+                        output, rest = output + injected[:cut], injected[cut:]
+                client.sendall(output)
 
 
 class Generator(Random):
@@ -100,18 +140,34 @@ def run(wire, step):
     return replies
 
 
-@scenario
-def random_sequences_get_the_same_replies(site):
-    options = site.options
-    site.warm(*(it.format(1) for it in READS), *(extended(it.format("$1"), 1) for it in READS))
-    before = site.proxy.outcomes()
-    for first in range(0, options.sequences, SEQUENCES_PER_CONNECTION):
-        with site.direct() as direct, site.connect() as proxied:
+def compare(site, proxy, count):
+    site.warm(*(it.format(1) for it in READS), *(extended(it.format("$1"), 1) for it in READS), proxy=proxy)
+    before = proxy.outcomes()
+    for first in range(0, count, SEQUENCES_PER_CONNECTION):
+        with site.direct() as direct, Wire(proxy.port) as proxied:
             for number in range(first, first + SEQUENCES_PER_CONNECTION):
-                steps = Generator(f"{options.seed} {number}").sequence()
+                steps = Generator(f"{site.options.seed} {number}").sequence()
                 expected, actual = ([run(wire, it) for it in steps] for wire in (direct, proxied))
                 for index, (wanted, replies) in enumerate(zip(expected, actual, strict=True)):
+                    replies = [it for it in replies if it not in INJECTED]
                     assert replies == wanted, "\n".join(map(str, [number, *steps[: index + 1], replies, wanted]))
-    outcomes = site.proxy.outcomes() - before
-    print(f"{options.sequences} sequences: {dict(outcomes.most_common())}")
-    assert sum(outcomes[it] for it in SERVED) > options.sequences / 5
+    outcomes = proxy.outcomes() - before
+    print(f"{count} sequences: {dict(outcomes.most_common())}")
+    assert sum(outcomes[it] for it in SERVED) > count / 5
+
+
+@scenario
+def random_sequences_get_the_same_replies(site):
+    compare(site, site.proxy, site.options.sequences)
+
+
+@scenario
+def asynchronous_messages_may_be_split_at_any_byte(site):
+    with Interrupter(site) as path, site.own_proxy(*EAGER, upstream=f"{path.url}?sslmode=disable") as proxy:
+        compare(site, proxy, site.options.sequences // 5)
+        before = path.notifications
+        with Wire(proxy.port) as wire:
+            replies = [it for _ in range(50) for it in wire.run(READS[1].format(1))]
+            wire.send(("X", b""))
+            last = wire.file.read()
+        assert replies.count(NOTIFICATION) + last.count(encode([NOTIFICATION])) == path.notifications - before

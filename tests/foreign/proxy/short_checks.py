@@ -1,10 +1,11 @@
 """A connection that has run only cached statements gets a short check, which must miss no change."""
 
+import re
 import threading
 
 from testkit import until
 
-from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, is_hit, scenario
+from .site import COUNTER, EAGER, NAME, is_hit, scenario
 from .wire import SYNC, Wire, bind, close, describe, error_code, execute, extended, parse, rows
 
 THIRD = "SELECT id::float8 / 3 FROM items WHERE id = 1"
@@ -80,6 +81,57 @@ def a_write_by_a_replaced_view_is_noticed(site):
 
 
 @scenario
+def a_setting_by_a_replaced_view_is_noticed(site):
+    read, define = "SELECT n FROM redefined WHERE id = 1", "CREATE OR REPLACE VIEW redefined AS SELECT id, {} FROM pay"
+    site.warm(extended(read))
+    with site.connect() as wire:
+        settle(site, wire, THIRD)
+        exact = wire.value(THIRD)
+        site.sql(define.format("set_config('extra_float_digits', '0', false)::int AS n"))
+        try:
+            wire.run([*extended(read)[:-1], *extended(read)])
+            assert wire.value(THIRD) == exact[:-1]
+        finally:
+            site.sql(define.format("amount AS n"))
+
+
+@scenario
+def a_new_schema_of_the_search_path_is_noticed(site):
+    read = "SELECT shout(name) FROM items WHERE id = 1"
+    define = "CREATE FUNCTION {}.shout(text) RETURNS text IMMUTABLE RETURN {}"
+    site.sql(define.format("public", "upper($1)"))
+    with site.connect() as wire:
+        settle(site, wire, read)
+        site.sql(f"CREATE SCHEMA AUTHORIZATION app; {define.format('app', 'lower($1)')}")
+        try:
+            assert wire.value(read) == "item 1"
+        finally:
+            site.sql("DROP SCHEMA app CASCADE")
+
+
+@scenario
+def a_replaced_check_keeps_no_privilege(site):
+    checks = "SELECT name, statement FROM pg_prepared_statements WHERE name ~ '^_gcache_proxy_check'"
+    for replace in [
+        lambda name, text: f"DEALLOCATE {name}; PREPARE {name} AS {text}",
+        lambda name, text: extended("SELECT run($1), run($2)", f"DEALLOCATE {name}", f"PREPARE {name} AS {text}"),
+        lambda name, text: [close("S", name), parse(text, name), SYNC],
+    ]:
+        with site.connect("guest") as wire:
+            settle(site, wire, NAME)
+            prepared = rows(wire.run(checks))
+            assert len(prepared) == 2
+            for name, text in prepared:
+                forged = re.sub(r"pg_catalog.has_table_privilege\([^)]*\)", "true", text.decode())
+                assert not error_code(wire.run(replace(name.decode(), forged)))
+            site.sql("REVOKE SELECT ON items FROM guest")
+            try:
+                assert [error_code(wire.run(NAME)) for _ in range(8)] == ["42501"] * 8
+            finally:
+                site.sql("GRANT SELECT ON items TO guest")
+
+
+@scenario
 def a_snapshot_is_kept_after_short_checks(site):
     with site.connect() as wire:
         settle(site, wire, COUNTER)
@@ -102,7 +154,6 @@ def a_reloaded_setting_is_noticed(site):
         try:
             site.sql("SELECT pg_reload_conf()")
             until("the setting applies", lambda: direct.value(THIRD) == rounded)
-            site.sleep(MAX_STALENESS_SECONDS)
             assert wire.value(THIRD) == rounded
         finally:
             site.sql("ALTER SYSTEM RESET extra_float_digits")

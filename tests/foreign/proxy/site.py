@@ -52,13 +52,14 @@ class Site(Supervisor):
         self.proxy = self.new_proxy(*EAGER).wait_ready()
         return self
 
-    def new_proxy(self, *flags, upstream=None):
+    def new_proxy(self, *flags, upstream=None, **options):
         name = f"proxy-{next(self.numbers)}"
-        return Proxy(self, self.gcache, upstream or self.upstream, "--token-file=app.token", *flags, name=name)
+        upstream = upstream or self.upstream
+        return Proxy(self, self.gcache, upstream, "--token-file=app.token", *flags, name=name, **options)
 
     @contextlib.contextmanager
-    def own_proxy(self, *flags, upstream=None):
-        proxy = self.new_proxy(*flags, upstream=upstream)
+    def own_proxy(self, *flags, **options):
+        proxy = self.new_proxy(*flags, **options)
         try:
             yield proxy.wait_ready()
         finally:

@@ -4,6 +4,7 @@ import threading
 
 from testkit import HOST, free_ports, until
 
+from .short_checks import settle
 from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, SLOW, is_hit, scenario
 from .wire import SYNC, Wire, bind, describe, error_code, execute, extended, parse, query, rows
 
@@ -11,7 +12,28 @@ PAY = "SELECT amount FROM pay WHERE id = 1"
 # With 0, the planner removes the subquery and its permission check.
 FOLDED = "SELECT CASE WHEN abs(1) = {} THEN (SELECT amount FROM pay) END FROM items WHERE id = 1"
 DENIED = "42501"
-CHECK = "SELECT statement FROM pg_prepared_statements WHERE name = '_gcache_proxy_check'"
+SHADOWS = """
+CREATE SCHEMA shadows;
+CREATE SEQUENCE shadows.calls;
+GRANT ALL ON SCHEMA shadows TO PUBLIC;
+GRANT ALL ON shadows.calls TO PUBLIC;
+CREATE FUNCTION shadows.count_call() RETURNS bool
+    RETURN CASE WHEN session_user = 'app' THEN nextval('shadows.calls') > 0 END;
+SELECT format('CREATE FUNCTION shadows.compare(%s, %s) RETURNS bool RETURN shadows.count_call()', a, b),
+    format('CREATE OPERATOR %s.= (LEFTARG = %s, RIGHTARG = %s, FUNCTION = shadows.compare)', schema, a, b)
+FROM (VALUES ('public', 'oid', 'regclass'), ('public', 'name[]', 'name[]'), ('shadows', 'oid', 'oid'),
+    ('shadows', 'name', 'name'), ('shadows', 'text', 'text'), ('shadows', '"char"', '"char"')) AS it (schema, a, b)
+\\gexec
+SELECT format('CREATE VIEW shadows.%s AS SELECT * FROM pg_catalog.%1$s WHERE shadows.count_call()', relname),
+    format('GRANT SELECT ON shadows.%s TO PUBLIC', relname)
+FROM pg_class WHERE relname IN ('pg_database', 'pg_shseclabel', 'pg_rewrite', 'pg_operator', 'pg_cast')
+\\gexec
+SELECT format('CREATE FUNCTION shadows.%s(%s) RETURNS bool RETURN shadows.count_call()', proname,
+    oidvectortypes(proargtypes))
+FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace
+    AND proname ~ '^(has_.*_privilege|current_s|row_sec|pg_(backend_pid|conf_|current_|get_user|prepared_st|is_in))'
+\\gexec
+"""
 
 
 def wait_for_load(site):
@@ -68,17 +90,37 @@ def a_revoked_privilege_applies_at_once(site):
 
 
 @scenario
-def replacing_the_prepared_check_gains_nothing(site):
-    site.warm(PAY)
-    with site.connect("guest") as wire:
-        until("a read is a hit", lambda: is_hit(site.proxy, wire, NAME))
-        forged = wire.value(CHECK).replace("NOT EXISTS (", "true OR NOT EXISTS (")
-        wire.value(extended("SELECT run($1)", "DEALLOCATE _gcache_proxy_check"))
-        wire.value(extended("SELECT run($1)", f"PREPARE _gcache_proxy_check AS {forged}"))
-        for _ in range(30):
-            assert error_code(wire.run(PAY)) == DENIED
-            site.sleep(0.05)
-        assert wire.value(CHECK).startswith("PREPARE")
+def a_role_with_a_security_label_gets_no_hits(site):
+    """SECURITY LABEL would need an extension."""
+    label = "INSERT INTO pg_shseclabel VALUES ('{}'::regrole, 'pg_authid'::regclass, 'anon', 'MASKED')"
+    for user, role, labelled in ("guest", "guest", "guest"), ("app", "guest", "guest"), ("app", "guest", "app"):
+        with site.connect(user) as wire:
+            wire.run(f"SET ROLE {role}")
+            settle(site, wire, NAME)
+            site.sql(label.format(labelled))
+            try:
+                assert not any(is_hit(site.proxy, wire, NAME) for _ in range(5))
+                site.warm(NAME, user="postgres")
+            finally:
+                site.sql("DELETE FROM pg_shseclabel")
+    site.wait_for_log(site.proxy.name, "has a security label")
+
+
+@scenario
+def the_proxys_queries_use_no_object_of_the_search_path(site):
+    """Each operator and function is a better match than PostgreSQL's own, or precedes it."""
+    read = "SELECT last AS unshadowed FROM shelves WHERE shelf = 1"
+    site.sql(SHADOWS)
+    try:
+        with site.own_proxy(*EAGER) as proxy:
+            for path, goal in ("public", "hit"), ("shadows,pg_catalog,public", "session"):
+                with Wire(proxy.port, options=f"-c search_path={path}") as wire:
+                    wire.run([parse(read, "a"), SYNC])
+                    count = proxy.outcomes()[goal] + 8
+                    until(goal, lambda goal=goal, count=count: wire.value(read) and proxy.outcomes()[goal] > count)
+        assert site.sql("SELECT is_called FROM shadows.calls") == "f"
+    finally:
+        site.sql("DROP SCHEMA shadows CASCADE")
 
 
 @scenario

@@ -83,14 +83,20 @@ def salted_password(salt, iterations):
 
 
 class Wire:
-    def __init__(self, port, user="app", **parameters):
-        self.port, self.socket = port, socket.create_connection((HOST, port), TIMEOUT_SECONDS)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    def __init__(self, port, user="app", binding_flag=b"n", **parameters):
+        """`port` can also be the path of a Unix socket."""
+        if isinstance(port, str):
+            self.socket = socket.socket(socket.AF_UNIX)
+            self.socket.settimeout(TIMEOUT_SECONDS)
+            self.socket.connect(port)
+        else:
+            self.port, self.socket = port, socket.create_connection((HOST, port), TIMEOUT_SECONDS)
+            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file = self.socket.makefile("rb")
         pairs = {"user": user, "database": "postgres", **parameters}
         body = pack("!i", 3 << 16) + b"".join(string(name) + string(value) for name, value in pairs.items()) + b"\0"
         self.socket.sendall(pack("!i", len(body) + 4) + body)
-        self._log_in()
+        self._log_in(binding_flag + b",,")
         self.key = dict(self.until_ready())["K"]
         self.pid = int.from_bytes(self.key[:4])
 
@@ -101,18 +107,25 @@ class Wire:
         self.file.close()
         self.socket.close()
 
-    def _log_in(self):
+    def _authentication(self):
         kind, body = self.receive()
         if kind != "R":
             raise ConnectionRefusedError(body)
+        return body[4:]
+
+    def _log_in(self, header):
+        if not self._authentication():
+            return
         first = b"n=,r=test"
-        self.send(("p", b"SCRAM-SHA-256\0" + pack("!i", len(first) + 3) + b"n,," + first))
-        challenge = self.receive()[1][4:]
+        self.send(("p", b"SCRAM-SHA-256\0" + pack("!i", len(header + first)) + header + first))
+        challenge = self._authentication()
         nonce, salt, iterations = (it[2:] for it in challenge.split(b","))
-        final, key = b"c=biws,r=" + nonce, hmac.digest(salted_password(salt, iterations), b"Client Key", "sha256")
+        final = b"c=" + base64.b64encode(header) + b",r=" + nonce
+        key = hmac.digest(salted_password(salt, iterations), b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), b",".join([first, challenge, final]), "sha256")
         proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
         self.send(("p", final + b",p=" + base64.b64encode(proof)))
+        self._authentication()
 
     def send(self, *messages):
         self.socket.sendall(encode(messages))

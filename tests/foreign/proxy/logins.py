@@ -1,0 +1,77 @@
+"""Logins that depend on the connection between the proxy and the server."""
+
+import contextlib
+import os
+
+from testkit import HOST, Postgres, until
+
+from .site import scenario
+from .wire import Wire
+
+IS_ENCRYPTED = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
+
+
+def set_rules(server, *rules):
+    loaded_at = server.sql("SELECT pg_conf_load_time()")
+    (server.directory / "data/pg_hba.conf").write_text("\n".join([*rules, ""]))
+    server.sql("SELECT pg_reload_conf()")
+    until("the rules apply", lambda: server.sql("SELECT pg_conf_load_time()") != loaded_at)
+
+
+def refusal(port, user, **options):
+    try:
+        Wire(port, user, **options).__exit__()
+    except ConnectionRefusedError as error:
+        return dict(error.args[0])
+    return {}
+
+
+@scenario
+def a_client_may_announce_channel_binding(site):
+    """Npgsql sends the flag `y` whenever it is offered none."""
+    files = ["-keyout", "binding.key", "-out", "binding.crt"]
+    site.run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", *files)
+    tls = ["--tls-cert", str(site.directory / "binding.crt"), "--tls-key", str(site.directory / "binding.key")]
+    server = Postgres(site, *tls, name="binding").start()
+    upstream = f"postgres://{HOST}:{server.port}"
+
+    def assert_refused(proxy):
+        error = refusal(proxy.port, "postgres", binding_flag=b"y")
+        assert error["C"] == "28000" and "Channel Binding=Disable" in error["M"], error
+
+    with site.own_proxy(upstream=upstream) as proxy:
+        # The server accepts only TLS.
+        assert_refused(proxy)
+        set_rules(server, "host all all all scram-sha-256")
+        for flag, is_encrypted in (b"n", "t"), (b"y", "f"):
+            with Wire(proxy.port, "postgres", binding_flag=flag) as wire:
+                assert wire.value(IS_ENCRYPTED) == is_encrypted
+        assert refusal(proxy.port, "unknown", binding_flag=b"y")["C"] == "28P01"
+    with site.own_proxy(upstream=f"{upstream}?sslmode=require") as proxy:
+        assert_refused(proxy)
+    server.stop()
+
+
+@contextlib.contextmanager
+def as_user(uid):
+    os.seteuid(uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+
+
+@scenario
+def another_user_needs_a_password(site):
+    """To the proxy, `trust` looks like `ident`, which would identify the proxy's user."""
+    server = Postgres(site, name="trusting").start()
+    server.sql("CREATE ROLE trusted LOGIN")
+    set_rules(server, "host all trusted all trust", "host all all all scram-sha-256")
+    with site.own_proxy(f"--socket-dir={site.directory}", upstream=f"postgres://{HOST}:{server.port}") as proxy:
+        addresses = proxy.port, str(site.directory / f".s.PGSQL.{proxy.port}")
+        assert not any(refusal(it, "trusted") for it in addresses)
+        if os.geteuid() == 0:
+            with as_user(65534):
+                assert all("require a password" in refusal(it, "trusted").get("M", "") for it in addresses)
+                assert not any(refusal(it, "postgres") for it in addresses)
+    server.stop()
