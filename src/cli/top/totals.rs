@@ -1,4 +1,4 @@
-//! What each group has saved the database since the processes started, and why its entries were removed. Pure.
+//! Each group's reads and loads since the processes started, and why its entries were removed. Pure.
 
 use serde::Serialize;
 
@@ -13,7 +13,7 @@ pub(super) struct Totals {
     pub(super) loads: f64,
     /// Statements that gcache has sent on its own account, and keys that it has reloaded to check them.
     pub(super) probes: f64,
-    /// Negative if gcache has caused more work than it saved; `None` without reads.
+    /// Compares counts: negative if the loads and probes outnumber the reads, and `None` without reads.
     pub(super) saved_ratio: Option<f64>,
     pub(super) groups: Vec<GroupTotals>,
 }

@@ -227,16 +227,16 @@ fn text(report: &Value) -> String {
     }
     let [reads, hits, loads, checks, probes] = ["reads", "hits", "loads", "checks", "own_queries"]
         .map(|field| report[field].as_u64().unwrap_or_default());
-    let verb = if report["is_prediction"] == true {
-        "would have been"
+    let (were, ran) = if report["is_prediction"] == true {
+        ("would have been", "would have run")
     } else {
-        "were"
+        ("were", "ran")
     };
     let others = reads.saturating_sub(hits).saturating_sub(loads);
     let mut text = format!(
-        "In the last {minutes} minutes, {hits} of {reads} reads {verb} hits in group {group}.\n\
-         The database ran {loads} loads, {others} other reads, {checks} checks by the clients, and {probes} probes by \
-         gcache.\nIt also decodes its WAL for gcache. To see whether its load has fallen, compare its CPU with and \
+        "In the last {minutes} minutes, {hits} of {reads} reads {were} hits in group {group}.\n\
+         The database {ran} {loads} loads, {others} other reads, {checks} checks by the clients, and {probes} probes \
+         by gcache.\nIt also decodes its WAL for gcache. To see whether its load has fallen, compare its CPU with and \
          without gcache.\n"
     );
     if report["is_warming_up"] == true {
