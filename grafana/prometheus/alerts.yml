@@ -269,7 +269,7 @@ groups:
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "Group {{ $labels.group }} is behind the database: its values may be staler than max_staleness"
+          summary: "Group {{ $labels.group }} is behind the database by more than max_staleness"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesbehind'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheChangesRetainWal

@@ -32,7 +32,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, cluster: c, group: g }
             exp_annotations:
-              summary: "Group g is behind the database: its values may be staler than max_staleness"
+              summary: "Group g is behind the database by more than max_staleness"
               runbook_url: https://gcache.example/docs/runbooks.md#gcachechangesbehind
               dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
   - name: GcacheUnmatchedReadsRose
