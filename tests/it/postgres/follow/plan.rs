@@ -357,12 +357,8 @@ async fn each_table_or_publication_error_has_sql_that_solves_it() {
 
     postgres.sql("drop publication gcache");
     let found = errors(&cluster, &own("users", "email")).await;
-    assert_found(
-        &found,
-        &["\"gcache\" does not exist", "is not in the publication"],
-    );
-    run_remedies(&postgres, &found);
-    assert_found(&errors(&cluster, &own("users", "email")).await, &[]);
+    assert_found(&found, &["\"gcache\" does not exist; run the script"]);
+    assert!(!found[0].contains("CREATE PUBLICATION"), "{found:?}");
 }
 
 #[tokio::test]

@@ -214,11 +214,13 @@ impl Missing {
     /// One message for each problem, with the SQL that solves it.
     pub(super) fn problems(&self, server: &Server) -> Vec<String> {
         let mut problems = self.errors.clone();
-        if problems.is_empty() {
-            let name = identifier(&server.publication_name);
-            problems.extend(self.create_publication.iter().map(|create| {
-                with_remedy(&format!("the publication {name} does not exist"), create)
-            }));
+        if problems.is_empty() && self.create_publication.is_some() {
+            // A publication that is created by hand would have no guard.
+            problems.push(format!(
+                "the publication {} does not exist; run the script of `gcache changes sql`",
+                identifier(&server.publication_name)
+            ));
+        } else if problems.is_empty() {
             problems.extend(self.steps.iter().map(|step| step.message(&self.costs)));
         }
         let mut seen = BTreeSet::new();
