@@ -1,4 +1,4 @@
-"""From `gcache setup` to hits with the options that it prints, and then through a rolling deployment."""
+"""From `gcache setup` to hits with the options that it prints, and then through a rolling deployment and a REVOKE."""
 
 import contextlib
 import json
@@ -23,7 +23,7 @@ RELEASES = [
     ("ALTER price SET DEFAULT 0", "name, price", True),
     ("DROP remark", "name, price", True),
 ]
-UNDEFINED_COLUMN = "42703"
+UNDEFINED_COLUMN, INSUFFICIENT_PRIVILEGE = "42703", "42501"
 # The printed lines of each language, and a program around them that prints the hook's options.
 PRINTED = {
     "django": (
@@ -64,6 +64,20 @@ def seconds_until_hit(release, previous=None, previous_works=True):
     return round(time.monotonic() - started_at, 1)
 
 
+def check_revoke(release):
+    """From its commit on, neither gcache nor the hook's store answers what the database denies."""
+    app = release.app
+    stored = app.count("store_hits")
+    until("a read is a hit in the store", lambda: app.sql(release.text, 1) and app.count("store_hits") > stored)
+    release.database.execute("REVOKE SELECT ON items FROM app")
+    # Long enough for the statement to be analyzed again.
+    for _ in range(30):
+        app.sql(release.text, 1, error=INSUFFICIENT_PRIVILEGE)
+        with app.context("GET"):
+            app.sql(release.text, 1, error=INSUFFICIENT_PRIVILEGE)
+        time.sleep(0.1)
+
+
 def printed_options(site, language, stack, lines):
     """Runs the printed lines unedited, in a shell that has run the printed `export`."""
     pattern, program = PRINTED[language]
@@ -95,3 +109,4 @@ def check(site, language, stack):
             previous, release = release, Release(apps[0], database, columns)
             seconds.append(seconds_until_hit(release, previous, previous_works))
         print(f"seconds until the first hit, and until one after each migration: {seconds}")
+        check_revoke(release)
