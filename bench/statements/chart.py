@@ -56,12 +56,13 @@ def read_applications() -> dict[str, Shares]:
     return applications
 
 
-def draw_application(measured: Shares, y: int) -> list[str]:
-    """One line of SVG for each side. Bars start at zero."""
+def draw_application(measured: Shares, y: int, longest: float) -> list[str]:
+    """One line of SVG for each side. Bars start at zero, and the share `longest` has the full width."""
     rows: list[str] = []
     for side in filter(measured.__contains__, SIDES):
         (label, style), (share, *ends), top = SIDES[side], measured[side], y + len(rows) * ROW_HEIGHT
-        width, figure = BAR_WIDTH * share, f"{share:.0%}" + (f" ({min(ends):.0%} to {max(ends):.0%})" if ends else "")
+        width = BAR_WIDTH * share / longest
+        figure = f"{share:.0%}" + (f" ({min(ends):.0%} to {max(ends):.0%})" if ends else "")
         bar = f'<rect class="{style}" x="{BAR_X}" y="{top}" width="{width:.1f}" height="{BAR_HEIGHT}"/>'
         rows.append(text(LABEL_X, top + 13, label) + bar + text(BAR_X + width + 6, top + 13, figure))
     return rows
@@ -70,8 +71,9 @@ def draw_application(measured: Shares, y: int) -> list[str]:
 def draw(applications: dict[str, Shares]) -> str:
     title = "PostgreSQL's CPU per request of unmodified applications, relative to no cache"
     parts, y = [text(MARGIN, 26, title, "head")], TOP
+    longest = max(measured[side][0] for measured in applications.values() for side in SIDES.keys() & measured)
     for name, measured in applications.items():
-        rows = draw_application(measured, y)
+        rows = draw_application(measured, y, longest)
         parts += [text(MARGIN, y + 13, name, "head"), *rows]
         y += len(rows) * ROW_HEIGHT + MARGIN
     notes = [
