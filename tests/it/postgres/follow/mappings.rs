@@ -150,3 +150,29 @@ async fn a_lock_and_a_batch_with_too_many_keys_do_not_reset_the_group() {
     }
     assert_eq!(followed.generation("items").await, generation);
 }
+
+#[tokio::test]
+async fn a_mapping_whose_function_catches_all_errors_misses_no_key_during_a_lock() {
+    let function = "create function orders_of(int[]) returns setof int stable language plpgsql as $$ begin \
+        return query select order_id from items where product_id = any($1); exception when others then return; end $$";
+    let mapping = "order_id / (product_id - 2) * -1 FROM items WHERE product_id = ANY($1)";
+    let followed = Followed::start(Options {
+        sql: &format!("{TABLES} {function}"),
+        groups: &FAILING.replace(mapping, "orders_of($1)"),
+        ..Options::default()
+    })
+    .await;
+    followed.cached("items", "3", "ink").await;
+    let migration = followed.connect().await;
+    migration
+        .batch_execute("begin; reindex table items")
+        .await
+        .unwrap();
+    followed.sql("update products set name = 'toner' where id = 2");
+    // The lock outlasts the usual lock timeout of a mapping.
+    migration
+        .batch_execute("select pg_sleep(1); commit")
+        .await
+        .unwrap();
+    followed.cached("items", "3", "toner").await;
+}

@@ -75,9 +75,10 @@ pub(super) async fn analyze(
         relations: &relations,
     }
     .rules();
-    let rules = rules.map_err(Rejection::Invalid)?;
+    let mut rules = rules.map_err(Rejection::Invalid)?;
     let mut mapping_oids = Vec::new();
-    for mapping in &rules.mappings {
+    for mapping in &mut rules.mappings {
+        boxed(mapping.check_lock_handlers(session)).await?;
         let table = &entries[mapping.position].table;
         mapping_oids.push(check_mapping(session, mapping).await.map_err(|error| {
             let message = format!("the keys query of {table}: {}", error.message);

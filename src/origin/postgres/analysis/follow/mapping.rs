@@ -13,6 +13,7 @@ use crate::changes::reader::MappingFailure;
 use crate::hash::MAX_KEY_BYTES;
 use crate::keys::{KeyFormat, KeyType, joined};
 use crate::origin::postgres::analysis::key_column::KeyColumn;
+use crate::origin::postgres::analysis::validate::lock_handlers;
 use crate::origin::postgres::analysis::validate::sql_text::{
     has_locking_clause, replace_parameters,
 };
@@ -71,6 +72,8 @@ pub(super) struct Mapping {
     pub(super) parts: usize,
     /// The statement that returns the distinct keys, each as an array of its parts.
     pub(super) statement: String,
+    /// Zero for none.
+    lock_timeout: Duration,
 }
 
 impl Mapping {
@@ -126,7 +129,22 @@ impl Mapping {
             query,
             parts: key.len(),
             statement,
+            lock_timeout: LOCK_TIMEOUT,
         })
+    }
+
+    /// Removes the lock timeout if a function could catch it, and return too few keys.
+    pub(super) async fn check_lock_handlers(
+        &mut self,
+        session: Session<'_>,
+    ) -> Result<(), PgError> {
+        let names = lock_handlers::names(&self.query);
+        let parameters: [Parameter<'_>; 1] = [(&names, Type::TEXT_ARRAY)];
+        let handlers = session.rows(lock_handlers::QUERY, &parameters).await?;
+        if !handlers.is_empty() {
+            self.lock_timeout = Duration::ZERO;
+        }
+        Ok(())
     }
 
     /// Returns the keys for `inputs`, which are the text of the column's values.
@@ -144,9 +162,9 @@ impl Mapping {
             )
         })?;
         let parameters: [Parameter<'_>; 1] = [(&inputs, Type::TEXT_ARRAY)];
-        let rows =
-            session.application_rows_within(TIMEOUT, LOCK_TIMEOUT, &self.statement, &parameters);
-        let rows = rows.await?;
+        let rows = session
+            .application_rows_within(TIMEOUT, self.lock_timeout, &self.statement, &parameters)
+            .await?;
         let keys = rows.iter().map(|row| {
             let parts: Vec<&str> = row.try_get(0).ok()?;
             Some(match parts[..] {

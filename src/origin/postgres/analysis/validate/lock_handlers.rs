@@ -8,6 +8,14 @@ use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::sql_lexer::{Token, tokenize};
 
+/// Returns a row if the [`names`] of a statement, as `$1`, lead to such a function.
+pub(in crate::origin::postgres) const QUERY: &str = include_str!("lock_handlers.sql");
+
+pub(in crate::origin::postgres) fn names(statement: &str) -> Vec<String> {
+    let tokens = tokenize(statement);
+    tokens.iter().filter_map(Token::identifier).collect()
+}
+
 /// Returns a warning if `statement` can reach such a function. It must then run without a lock timeout.
 ///
 /// # Errors
@@ -16,14 +24,10 @@ pub(in crate::origin::postgres) async fn warning(
     connection: &Connection,
     statement: &str,
 ) -> Result<Option<String>, PgError> {
-    let names: Vec<String> = tokenize(statement)
-        .iter()
-        .filter_map(Token::identifier)
-        .collect();
+    let names = names(statement);
     let parameters: [Parameter<'_>; 1] = [(&names, Type::TEXT_ARRAY)];
     let begin = begin(connection, &[]);
-    let rows =
-        connection.catalog_rows_after(&begin, include_str!("lock_handlers.sql"), &parameters);
+    let rows = connection.catalog_rows_after(&begin, QUERY, &parameters);
     let reason = match rows.await.map_err(|error| statement_error(&error)) {
         Ok(rows) => rows.first().map(|row| {
             let function: &str = row.get(0);
