@@ -55,6 +55,10 @@ impl<'c> Walker<'c> {
         arguments: &[Categories],
     ) -> Result<Categories, Refusal> {
         let subject = format!("the function {}", spelling(name));
+        // The functions behind its operators convert a `time` implicitly.
+        if name.contains("timetz") {
+            return Err(format!("it uses the type {DATED_OFFSET}"));
+        }
         self.has_time_of_day |= name == "make_time";
         if name == "timezone" && self.has_time_of_day {
             return Err(format!(

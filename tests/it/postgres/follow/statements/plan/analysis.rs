@@ -229,6 +229,7 @@ async fn a_time_whose_offset_depends_on_the_date_is_refused() {
     let cases = [
         ("SELECT opens::timetz FROM shops", "timetz"),
         ("SELECT '09:00 Europe/Paris'::time with time zone", "timetz"),
+        ("SELECT timetz_larger(opens, opens) FROM shops", "timetz"),
         ("SELECT id FROM shops WHERE closes = $1", "timetz"),
         (
             "SELECT closes AT TIME ZONE 'Europe/Paris' FROM shops",
