@@ -86,8 +86,11 @@ fn added_columns(old: &GroupSource, current: &GroupSource) -> Option<String> {
     else {
         return None;
     };
-    let GroupValue::Columns(current) = current else {
-        return None;
+    let current = match (old, current) {
+        // Another single column replaces the value, and does not widen it.
+        (_, GroupValue::Row) | (GroupValue::Column(_), GroupValue::Column(_)) => return None,
+        (_, GroupValue::Column(name)) => std::slice::from_ref(name),
+        (_, GroupValue::Columns(names)) => names.as_slice(),
     };
     let old = match old {
         GroupValue::Row => return Some("serve all columns".to_owned()),

@@ -185,6 +185,11 @@ async fn a_rollback_keeps_the_current_token_and_adds_no_access() {
         (learning(""), shop(TOKEN, "", 1), "the table users"),
         (learning("learn_secrets = true"), learning(""), "secrets"),
         (learning(""), row("value = 'row'"), "a token that has been"),
+        (
+            row("columns = ['id', 'name']"),
+            row("value_column = 'id'"),
+            "the column \"name\"",
+        ),
         (row("value = 'row'"), row("columns = ['id']"), "all columns"),
     ] {
         let mut revisions = Vec::new();
