@@ -93,17 +93,33 @@ def a_revoked_privilege_applies_at_once(site):
 def a_role_with_a_security_label_gets_no_hits(site):
     """SECURITY LABEL would need an extension."""
     label = "INSERT INTO pg_shseclabel VALUES ('{}'::regrole, 'pg_authid'::regclass, 'anon', 'MASKED')"
-    for user, role, labelled in ("guest", "guest", "guest"), ("app", "guest", "guest"), ("app", "guest", "app"):
+    for user, labelled in ("guest", "guest"), ("visitor", "guest"), ("visitor", "visitor"):
         with site.connect(user) as wire:
-            wire.run(f"SET ROLE {role}")
+            assert not error_code(wire.run("SET ROLE guest"))
             settle(site, wire, NAME)
             site.sql(label.format(labelled))
             try:
                 assert not any(is_hit(site.proxy, wire, NAME) for _ in range(5))
-                site.warm(NAME, user="postgres")
+                site.warm(NAME)
             finally:
                 site.sql("DELETE FROM pg_shseclabel")
     site.wait_for_log(site.proxy.name, "has a security label")
+
+
+@scenario
+def a_table_with_a_security_label_gets_no_hits(site):
+    """Unlike SECURITY LABEL, an insert does not run the guard, so gcache notices it only at its next check."""
+    read = "SELECT max(price) FROM prices"
+    with site.connect() as wire:
+        for column in 0, 2:
+            site.warm(read)
+            site.sql(f"INSERT INTO pg_seclabel VALUES ('prices'::regclass, 'pg_class'::regclass, {column}, 'anon', '')")
+            try:
+                site.sleep(MAX_STALENESS_SECONDS)
+                site.warm(NAME)
+                assert not any(is_hit(site.proxy, wire, read) for _ in range(20))
+            finally:
+                site.sql("DELETE FROM pg_seclabel")
 
 
 @scenario
