@@ -41,7 +41,8 @@ const INVALID_STARTUP: &str = "gcache proxy has received no valid startup messag
     PostgreSQL's protocol without TLS";
 
 const CANNOT_BIND: &str = "gcache proxy cannot relay this SCRAM login over TLS, because the client \
-    announces channel binding; disable that in the client, as with Npgsql's Channel Binding=Disable";
+    announces channel binding, as Npgsql does; such a client needs a server on loopback that accepts connections \
+    without TLS, and sslmode=prefer or sslmode=disable in --upstream";
 
 const NEEDS_PASSWORD: &str = "gcache proxy relays a login without a password only for root and for its own \
     user, because PostgreSQL has identified only the proxy; require a password in pg_hba.conf";
@@ -74,6 +75,8 @@ impl Owner {
 enum Failure {
     /// The SQLSTATE and the message for the client.
     Refused(&'static str, String),
+    /// The body of the server's `ErrorResponse`.
+    Server(Vec<u8>),
     Client(io::Error),
 }
 
@@ -94,15 +97,16 @@ pub(super) async fn serve(
     worker: Arc<Worker>,
     is_crowded: bool,
 ) -> io::Result<()> {
+    let mut error = Vec::new();
     match run(&mut client, &worker, is_crowded).await {
-        Ok(()) => Ok(()),
-        Err(Failure::Client(error)) => Err(error),
+        Ok(()) => return Ok(()),
+        Err(Failure::Client(error)) => return Err(error),
+        Err(Failure::Server(body)) => wire::write(&mut error, b'E', &[&body]),
         Err(Failure::Refused(code, message)) => {
-            let mut error = Vec::new();
             wire::write_error(&mut error, "FATAL", code, &message);
-            client.stream.write_all(&error).await
         }
     }
+    client.stream.write_all(&error).await
 }
 
 async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Result<(), Failure> {
@@ -207,19 +211,37 @@ async fn start(
     relay.sent_to_client(relay.client_output().len());
     let response = read_until(client, |it| wire::messages(it).next().is_some()).await?;
     if startup::announces_binding(&response) {
-        let (address, refusal) = (link.socket.remote.ip(), || {
-            Failure::Refused(INVALID_AUTHORIZATION, CANNOT_BIND.to_owned())
-        });
-        drop(link);
-        let connected = state.upstream.connect_without_tls(address).await;
-        let (stream, socket) = connected.ok_or_else(refusal)?.map_err(cannot_connect)?;
-        link = Link { stream, socket };
-        if startup::offer(&greet(&mut link.stream, &packet).await?) != Some(Offer::Scram) {
-            return Err(refusal());
-        }
+        link = restart_without_tls(link, &packet, state).await?;
     }
     relay.receive_from_client(&response, state.context());
     Ok((relay, link))
+}
+
+/// Replaces `link` with a connection without TLS, on which the server has asked for SCRAM too.
+async fn restart_without_tls(
+    mut link: Link,
+    packet: &[u8],
+    state: &State,
+) -> Result<Link, Failure> {
+    let refusal = || Failure::Refused(INVALID_AUTHORIZATION, CANNOT_BIND.to_owned());
+    let address = link.socket.remote.ip();
+    // The backend counts against `max_connections` until it has closed its end.
+    if link.stream.shutdown().await.is_ok() {
+        let _end = read_until(&mut link.stream, |_| false).await;
+    }
+    drop(link);
+    let connected = state.upstream.connect_without_tls(address).await;
+    let (mut stream, socket) = connected.ok_or_else(refusal)?.map_err(cannot_connect)?;
+    let greeting = greet(&mut stream, packet).await?;
+    if startup::offer(&greeting) == Some(Offer::Scram) {
+        return Ok(Link { stream, socket });
+    }
+    // A driver retries or tries its next host only after some errors, such as one for too many connections.
+    let error = wire::messages(&greeting).find(|it| it.kind == b'E');
+    let code = Some(INVALID_AUTHORIZATION.as_bytes());
+    Err(error
+        .filter(|it| wire::error_field(it.body, b'C') != code)
+        .map_or_else(refusal, |it| Failure::Server(it.body.to_vec())))
 }
 
 /// Sends the startup message, and returns at least the replies up to the first request for authentication.

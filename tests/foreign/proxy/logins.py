@@ -2,11 +2,14 @@
 
 import contextlib
 import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from struct import pack
 
 from testkit import HOST, Postgres, until
 
 from .site import scenario
-from .wire import Wire
+from .wire import TIMEOUT_SECONDS, Wire, encode
 
 IS_ENCRYPTED = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
 
@@ -37,7 +40,7 @@ def a_client_may_announce_channel_binding(site):
 
     def assert_refused(proxy):
         error = refusal(proxy.port, "postgres", binding_flag=b"y")
-        assert error["C"] == "28000" and "Channel Binding=Disable" in error["M"], error
+        assert error["C"] == "28000" and "announces channel binding" in error["M"], error
 
     with site.own_proxy(upstream=upstream) as proxy:
         # The server accepts only TLS.
@@ -50,6 +53,24 @@ def a_client_may_announce_channel_binding(site):
     with site.own_proxy(upstream=f"{upstream}?sslmode=require") as proxy:
         assert_refused(proxy)
     server.stop()
+
+
+@scenario
+def the_second_login_keeps_the_servers_error(site):
+    """A driver retries after 53300, but not after 28000."""
+    offer, error = ("R", pack("!i", 10) + b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0"), ("E", b"SFATAL\0C53300\0Mfull\0\0")
+    with socket.create_server((HOST, 0)) as listener, ThreadPoolExecutor() as pool:
+        listener.settimeout(TIMEOUT_SECONDS)
+        with site.own_proxy(upstream=f"postgres://{HOST}:{listener.getsockname()[1]}") as proxy:
+            refused = pool.submit(refusal, proxy.port, "app", binding_flag=b"y")
+            for greeting in offer, error:
+                with listener.accept()[0] as server:
+                    if server.recv(1024) == pack("!ii", 8, 80877103):
+                        server.sendall(b"N")
+                        server.recv(1024)
+                    server.sendall(encode([greeting]))
+                    assert not server.recv(1024)
+            assert refused.result()["C"] == "53300"
 
 
 @contextlib.contextmanager
