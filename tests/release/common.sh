@@ -33,10 +33,15 @@ INSERT INTO users VALUES (1, 'first'), (2, 'second');
 SQL
 }
 
+# request CURL_ARGUMENT...: sends the token in REDISCLI_AUTH, if there is one, as redis-cli does.
+request() {
+    echo "Authorization:${REDISCLI_AUTH:+ Bearer $REDISCLI_AUTH}" | curl --noproxy '*' --silent --header @- "$@"
+}
+
 # expect_rows HTTP_PORT RESP_PORT: reads one row over each protocol, so that each causes a load.
 expect_rows() {
-    wait_until curl --noproxy '*' --fail --silent --show-error "127.0.0.1:$1/v1/users/1"
-    expect "row over HTTP" '{"id":1,"name":"first"}' "$(curl --noproxy '*' --silent "127.0.0.1:$1/v1/users/1")"
+    wait_until request --fail --show-error "127.0.0.1:$1/v1/users/1"
+    expect "row over HTTP" '{"id":1,"name":"first"}' "$(request "127.0.0.1:$1/v1/users/1")"
     expect "row over RESP" '{"id":2,"name":"second"}' "$(redis-cli -p "$2" GET users:2)"
 }
 
