@@ -140,6 +140,9 @@ async fn a_cache_with_default_rules_serves_no_stale_row_after_a_delete() {
     let own = folder.path().join("varnish").display().to_string();
     let args = [
         "-F",
+        // Under root, its workers would otherwise run as another user, which needs a token.
+        "-j",
+        "none",
         "-a",
         &listen,
         "-b",
