@@ -20,7 +20,7 @@ pub(super) fn check_column(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-const DATED_OFFSET: &str = "timetz, whose offset can depend on the current date";
+pub(super) const DATED_OFFSET: &str = "timetz, whose offset can depend on the current date";
 
 /// Whether the input and output of a built-in type read a catalog that is not watched.
 fn reads_catalog(name: &str) -> bool {
@@ -59,12 +59,7 @@ impl<'c> Walker<'c> {
         if name.contains("timetz") {
             return Err(format!("it uses the type {DATED_OFFSET}"));
         }
-        self.has_time_of_day |= name == "make_time";
-        if name == "timezone" && self.has_time_of_day {
-            return Err(format!(
-                "it may apply AT TIME ZONE to a time, which gives a {DATED_OFFSET}"
-            ));
-        }
+        self.time_uses += usize::from(name == "make_time");
         for routine in self.overloads(name, arguments.len()) {
             self.run(&subject, &routine.functions)?;
             if routine.is_built_in {
@@ -187,7 +182,7 @@ impl<'c> Walker<'c> {
             if part.name == "timetz" {
                 return Err(format!("it uses the type {DATED_OFFSET}"));
             }
-            self.has_time_of_day |= part.name == "time";
+            self.time_uses += usize::from(part.name == "time");
         }
         self.use_type(oid)
     }

@@ -7,7 +7,7 @@ use pg_query::protobuf::{
     TypeCast, WindowDef,
 };
 
-use super::calls::check_column;
+use super::calls::{DATED_OFFSET, check_column};
 use super::scope::{Operand, Scope};
 use super::types::{
     ANY, BOOLEAN, COMPOSITE, Categories, DATE, NUMBER, ROW, STRING, UNTYPED, VERBATIM, common,
@@ -57,7 +57,10 @@ impl Walker<'_> {
                 Some(Val::Ival(_) | Val::Fval(_)) => Ok(NUMBER | VERBATIM),
                 _ => Ok(UNTYPED),
             },
-            NodeEnum::ParamRef(_) => Ok(self.argument(node)),
+            NodeEnum::ParamRef(_) => {
+                self.note_inferred_type();
+                Ok(self.argument(node))
+            }
             NodeEnum::AArrayExpr(it) => {
                 // A cast of the array applies to each element, so they need no common type.
                 let mut elements = self.visit_all(&it.elements, scope)?;
@@ -101,6 +104,11 @@ impl Walker<'_> {
             }
             _ => Err("it has an unsupported expression, such as the XML or SQL/JSON syntax".into()),
         }
+    }
+
+    /// Records a parameter or a computed column, which can have the type of any earlier expression.
+    fn note_inferred_type(&mut self) {
+        self.time_uses += usize::from(self.time_uses > 0);
     }
 
     fn argument(&self, parameter: &NodeEnum) -> Categories {
@@ -224,6 +232,9 @@ impl Walker<'_> {
             .types
             .iter()
             .try_for_each(|oid| self.use_value(*oid))?;
+        if found.types.is_empty() || scope.column(&parts).is_none() {
+            self.note_inferred_type();
+        }
         let mut result = found.categories;
         if !found.is_column {
             check_column(name)?;
@@ -271,7 +282,15 @@ impl Walker<'_> {
         if let Some(window) = &call.over {
             self.window(window, scope)?;
         }
-        let mut arguments = self.visit_all(&call.args, scope)?;
+        let (leading, last) = call.args.split_at(call.args.len().saturating_sub(1));
+        let mut arguments = self.visit_all(leading, scope)?;
+        let time_uses = self.time_uses;
+        arguments.extend(self.visit_all(last, scope)?);
+        if name == "timezone" && self.time_uses > time_uses {
+            return Err(format!(
+                "it may apply AT TIME ZONE to a time, which gives a {DATED_OFFSET}"
+            ));
+        }
         let order = self.visit_all(&call.agg_order, scope)?;
         arguments.extend(order.iter().filter(|_| call.agg_within_group));
         self.visit_as(BOOLEAN, child(&call.agg_filter), scope)?;

@@ -172,8 +172,8 @@ struct Walker<'c> {
     names: BTreeSet<String>,
     functions: BTreeMap<u32, bool>,
     parses_dates: bool,
-    /// Whether an expression so far has the type `time`, which its category does not tell from a timestamp.
-    has_time_of_day: bool,
+    /// The number of expressions so far that may have the type `time`, which their category does not tell from a timestamp.
+    time_uses: usize,
     integer_lists: BTreeSet<usize>,
     text_lists: BTreeSet<usize>,
     /// The number of window functions and grouping sets so far.

@@ -251,6 +251,7 @@ async fn a_time_whose_offset_depends_on_the_date_is_refused() {
             "SELECT make_time(id, 0, 0) AT TIME ZONE 'CET' FROM shops",
             "timetz",
         ),
+        ("SELECT opens, at AT TIME ZONE $1 FROM shops", ""),
         (
             "SELECT (max(at) AT TIME ZONE 'CET')::time, min(opens) FROM shops",
             "",
