@@ -98,7 +98,7 @@ pub(super) enum GroupCommand {
     Rollback {
         /// Revision number
         number: u64,
-        /// Restore the revision even if it gives more access, such as a removed token, table or column
+        /// Restore the revision even if it gives more access, such as a removed group, token or column
         #[arg(long)]
         force: bool,
         #[command(flatten)]

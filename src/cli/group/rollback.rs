@@ -5,6 +5,7 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::statements::learning::Learning;
+use crate::topology::model::follow::OnBehind;
 use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
 
 pub(super) async fn rollback(
@@ -26,7 +27,8 @@ pub(super) async fn rollback(
     for (name, old) in revision.groups.iter() {
         let current = state.cache_groups().find(|group| group.name == *name);
         let current = current.map(|group| &group.definition);
-        risks.extend(added_access(old, current).map(|risk| format!("group {name} would {risk}")));
+        let risk = added_access(old, current).or_else(|| added_staleness(old, current?));
+        risks.extend(risk.map(|risk| format!("group {name} would {risk}")));
         let mut restored = GroupDefinition::clone(old);
         if let Some(current) = current.filter(|it| it.has_token() && old.statements().is_some()) {
             restored.tokens.clone_from(&current.tokens);
@@ -35,7 +37,7 @@ pub(super) async fn rollback(
     }
     if !risks.is_empty() && !is_forced {
         return Err(Failure::Failed(format!(
-            "revision {number} gives more access than the current one: {}; no changes applied: apply a groups file \
+            "revision {number} is less strict than the current one: {}; no changes applied: apply a groups file \
              instead, or pass --force",
             risks.join(", ")
         )));
@@ -52,7 +54,9 @@ fn added_access(old: &GroupDefinition, current: Option<&GroupDefinition>) -> Opt
     if old.has_token() && !has_token {
         return Some("accept a token that has been removed".to_owned());
     }
-    let current = current?;
+    let Some(current) = current else {
+        return Some("be served again".to_owned());
+    };
     if has_token {
         let Some((old, current)) = old.statements().zip(current.statements()) else {
             return Some("lose its token".to_owned());
@@ -67,6 +71,13 @@ fn added_access(old: &GroupDefinition, current: Option<&GroupDefinition>) -> Opt
         return added_learning(learning, current.learning().map_or(&nothing, |it| &**it));
     }
     added_columns(&old.source, &current.source)
+}
+
+/// `serve` was once the default, so a revision can have it without anyone's choice.
+fn added_staleness(old: &GroupDefinition, current: &GroupDefinition) -> Option<String> {
+    let [old, current] = [old, current].map(|it| it.follow.as_ref().map(|it| it.on_behind));
+    (old? == OnBehind::Serve && current? != OnBehind::Serve)
+        .then(|| "serve stale values while it is behind".to_owned())
 }
 
 fn added_learning(old: &Learning, current: &Learning) -> Option<String> {

@@ -101,7 +101,7 @@ async fn the_flag_of_loadgen_applies_only_to_the_temporary_groups_of_an_experime
     let ended = loadgen(&flags).await;
     assert_eq!(ended.code, Some(0), "{ended:#?}");
     // The experiment has removed its group again.
-    dev.json(&["group", "rollback", "2"]).await;
+    dev.json(&["group", "rollback", "2", "--force"]).await;
     for (group, is_enabled) in [("temporary", true), ("scores", false)] {
         let shown = dev.json(&["group", "show", group]).await;
         assert_eq!(shown["near_cache"], is_enabled, "{shown}");

@@ -76,7 +76,10 @@ async fn groups_come_from_the_log_and_are_served() {
     assert_eq!(pruned["groups"][1]["change"], "removed");
     served(&grown, 0, "/v1/scores/Tom", 404).await;
 
-    let back = grown.json(&["group", "rollback", "1"]).await;
+    let refused = grown.operate(&["group", "rollback", "1"]).await;
+    let risk = "group scores would be served again";
+    assert!(refused.stderr.contains(risk), "{refused:?}");
+    let back = grown.json(&["group", "rollback", "1", "--force"]).await;
     assert_eq!(
         (&back["revision"], &back["is_applied"]),
         (&json!(5), &json!(true))

@@ -184,6 +184,7 @@ async fn a_rollback_keeps_the_current_token_and_adds_no_access() {
         (shop(TOKEN, "", 2), shop(TOKEN, "", 1), "statement many"),
         (learning(""), shop(TOKEN, "", 1), "the table users"),
         (learning("learn_secrets = true"), learning(""), "secrets"),
+        (shop(TOKEN, "on_behind = 'serve'", 1), learning(""), "stale"),
         (learning(""), row("value = 'row'"), "a token that has been"),
         (
             row("columns = ['id', 'name']"),
