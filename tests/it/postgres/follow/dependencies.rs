@@ -239,6 +239,11 @@ const FUNCTIONS: &str = "create table t (id int primary key); insert into t valu
       as 'select v from prices where id = $1'; \
     create function dynamic(int) returns text stable language plpgsql \
       as $$ declare v text; begin execute 'select v from prices' into v; return v; end $$; \
+    create function direct(text, text) returns text language plpgsql as 'begin return dynamic(1); end'; \
+    create function \"Shop\".direct(int) returns text language sql as 'select v from \"Shop\".prices'; \
+    create function tenant(int) returns text language plpgsql set search_path = \"Shop\" as 'begin return direct($1); end'; \
+    create function switching(int) returns text language plpgsql \
+      as $$ begin perform set_config('search_path', '\"Shop\"', true); return v from prices; end $$; \
     create function pure(int) returns text stable language sql as 'with c as (select $1) select c::text from c'";
 
 #[tokio::test]
@@ -248,6 +253,8 @@ async fn the_tables_that_functions_read_must_be_listed() {
     let ignoring = format!("{by_id}, {{ table = 'prices', ignore = true }}");
     let groups = followed_query("direct", "direct(id)", "t", &both)
         + &followed_query("viewed", "viewed(id)", "t", &both)
+        // It calls neither namesake of `direct`.
+        + &followed_query("nested", "nested(coalesce(id, 0))", "t", &both)
         + &followed_query("ignoring", "deep(id)", "t", &ignoring)
         + &followed_query("pure", "pure(id)", "t", by_id);
     let followed = Followed::start(Options {
@@ -265,6 +272,9 @@ async fn the_tables_that_functions_read_must_be_listed() {
         ("viewed(id)", by_id, unlisted),
         ("deep(id)", by_id, unlisted),
         ("elsewhere(id)", &both, ".prices, which follow does not"),
+        ("tenant(id)", &both, ".prices, which follow does not"),
+        ("switching(id)", &both, "tables cannot be determined"),
+        ("direct('a', 'b')", &both, "tables cannot be determined"),
         ("dynamic(id)", &both, "tables cannot be determined"),
         (
             "query_to_xml('table prices', true, true, '')",
@@ -286,6 +296,7 @@ async fn the_tables_that_functions_read_must_be_listed() {
         followed.sql(&format!("update prices set v = '{value}'"));
         followed.cached("direct", "1", value).await;
         followed.cached("viewed", "1", value).await;
+        followed.cached("nested", "1", value).await;
     }
     // A migration leads both functions to a table that is not listed.
     followed.sql(

@@ -33,13 +33,12 @@ const IMPLIED_OPERATORS: [(&[&str], &[&str]); 6] = [
     (&["similar"], &["~", "!~"]),
 ];
 
-/// A name's kind in `dependencies.sql`, its schema and the name. The schema is empty for the search path, and `None` for
-/// every schema.
-type Mention = (&'static str, Option<String>, String);
+/// A name's kind in `dependencies.sql`, its schema, the name, and the number of arguments if it must fit. The schema is
+/// empty for the search path, and `None` for every schema.
+type Mention = (&'static str, Option<String>, String, Option<usize>);
 
 /// A function in SQL or a procedural language that a group can call.
 pub(super) struct Function {
-    pub(super) oid: u32,
     pub(super) name: String,
     pub(super) is_immutable: bool,
     /// Whether `references` is incomplete, because of its language or of dynamic SQL.
@@ -57,6 +56,8 @@ pub(super) struct Search {
     /// Whether a lock has left the search incomplete.
     pub(super) is_skipped: bool,
     pub(super) called: Vec<Function>,
+    /// The schemas that `called` add to the search path. A function's callees inherit its path.
+    pub(super) schemas: BTreeSet<String>,
     /// Whether it has objects that have not been examined.
     pub(super) is_pending: bool,
     /// Whether the group has a `follow` list, against which [`function_reads`](super::function_reads) checks `called`.
@@ -78,7 +79,8 @@ impl Search {
             Watched::Relation(oid) if !is_implied(definition, *oid) => Some(*oid),
             _ => None,
         });
-        let queries = definition.queries();
+        let (queries, has_list) = (definition.queries(), definition.derivation.is_none());
+        let mentioned = queries.iter().flat_map(|it| mentions(it, false, has_list));
         Self {
             relations: relations.collect(),
             watched,
@@ -86,9 +88,10 @@ impl Search {
             warnings: BTreeSet::new(),
             is_skipped: false,
             called: Vec::new(),
+            schemas: BTreeSet::new(),
             is_pending: true,
-            has_list: definition.derivation.is_none(),
-            mentioned: queries.iter().flat_map(|it| mentions(it, false)).collect(),
+            has_list,
+            mentioned: mentioned.collect(),
             functions,
         }
     }
@@ -106,7 +109,7 @@ impl Search {
     }
 
     fn input(&self, place: usize) -> Value {
-        let (kinds, schemas, names): (Vec<_>, Vec<_>, Vec<_>) =
+        let (kinds, schemas, names, arities): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
             self.mentioned.iter().cloned().collect();
         json!({
             "place": place,
@@ -114,6 +117,8 @@ impl Search {
             "kinds": kinds,
             "schemas": schemas,
             "names": names,
+            "arities": arities,
+            "path": self.schemas,
             "functions": self.functions,
         })
     }
@@ -136,7 +141,6 @@ impl Search {
         {
             let body: Option<&str> = row.get(4);
             let function = Function {
-                oid: row.get(1),
                 name: name.to_owned(),
                 is_immutable: row.get(3),
                 is_opaque: body.is_none_or(has_dynamic_sql),
@@ -146,8 +150,9 @@ impl Search {
                 self.warnings.extend(function_warning(&function));
             }
             self.called.push(function);
+            self.schemas.extend(row.get::<_, Vec<String>>(5));
             self.mentioned
-                .extend(mentions(body.unwrap_or_default(), true));
+                .extend(mentions(body.unwrap_or_default(), true, self.has_list));
             self.functions.push(row.get(1));
             self.is_pending = true;
         }
@@ -189,7 +194,7 @@ pub(super) async fn complete(
             match rows.await? {
                 Some(rows) => {
                     for row in &rows {
-                        window[row.get::<_, i64>(5) as usize].add(row);
+                        window[row.get::<_, i64>(6) as usize].add(row);
                     }
                 }
                 // Printing the body of an SQL function locks its tables. Bisect to find the searches that need it.
@@ -210,20 +215,22 @@ pub(super) async fn complete(
     Ok(())
 }
 
-/// The names in a query or a function body that may denote functions, operators or types.
-fn mentions(sql: &str, is_body: bool) -> Vec<Mention> {
-    // A function can set its own search path.
-    let function = |Name { schema, name }| {
-        (
-            "function",
-            Some(schema).filter(|it| !(is_body && it.is_empty())),
-            name,
-        )
-    };
-    let functions = References::parse(sql).functions.into_iter();
-    let mut found: Vec<Mention> = functions.map(function).collect();
-    let mut add = |kind, name: &str| found.push((kind, None, name.to_owned()));
-    let tokens = tokenize(sql);
+/// The names in a query or a function body that may denote functions, operators or types. With `is_exact`, a call
+/// matches only functions on the search path that take its number of arguments, because a surplus match can refuse the
+/// group.
+fn mentions(sql: &str, is_body: bool, is_exact: bool) -> Vec<Mention> {
+    let (tokens, mut found) = (tokenize(sql), Vec::new());
+    for Name { schema, name } in References::parse(sql).functions {
+        if is_exact {
+            let call = |count| ("function", Some(schema.clone()), name.clone(), Some(count));
+            found.extend(argument_counts(&tokens, &name).into_iter().map(call));
+        } else {
+            // A function can set its own search path.
+            let schema = Some(schema).filter(|it| !(is_body && it.is_empty()));
+            found.push(("function", schema, name, None));
+        }
+    }
+    let mut add = |kind, name: &str| found.push((kind, None, name.to_owned(), None));
     for (index, token) in tokens.iter().enumerate() {
         for (_, operators) in IMPLIED_OPERATORS.iter().filter(|(it, _)| token.is_any(it)) {
             operators.iter().for_each(|it| add("operator", it));
@@ -237,7 +244,8 @@ fn mentions(sql: &str, is_body: bool) -> Vec<Mention> {
             operators.for_each(|it| add("operator", it));
         } else if let Some(name) = token.identifier() {
             let (before, next) = (&tokens[..index], tokens.get(index + 1));
-            if before.last().is_some_and(|it| it.is(".")) {
+            let is_call = is_exact && next.is_some_and(|it| it.is("("));
+            if before.last().is_some_and(|it| it.is(".")) && !is_call {
                 add("field", &name);
             }
             if is_type_position(before, next) {
@@ -248,6 +256,26 @@ fn mentions(sql: &str, is_body: bool) -> Vec<Mention> {
         }
     }
     found
+}
+
+/// The numbers of arguments in the calls of `name`.
+fn argument_counts(tokens: &[Token<'_>], name: &str) -> BTreeSet<usize> {
+    let mut counts = BTreeSet::new();
+    for (index, pair) in tokens.windows(2).enumerate() {
+        if !pair[1].is("(") || pair[0].identifier().is_none_or(|it| it != name) {
+            continue;
+        }
+        let (mut depth, mut count) = (0, 0);
+        for token in &tokens[index + 2..] {
+            depth += i32::from(token.is_any(&["(", "["])) - i32::from(token.is_any(&[")", "]"]));
+            if depth < 0 {
+                break;
+            }
+            count = count.max(1) + usize::from(depth == 0 && token.is(","));
+        }
+        counts.insert(count);
+    }
+    counts
 }
 
 /// Whether a name between these tokens may be the type of a cast or of a column definition.
@@ -273,10 +301,13 @@ fn is_type_position(mut before: &[Token<'_>], next: Option<&Token<'_>>) -> bool 
     last.is("::") || last.is("as") && outside.nth(1).is_some_and(|it| it.is("cast")) || is_column
 }
 
+/// A change of the search path counts, because it hides which objects the names denote.
 fn has_dynamic_sql(body: &str) -> bool {
     tokenize(body).windows(2).any(|pair| {
         let is_block = pair[1].kind == Kind::Literal || pair[1].is("language");
-        pair[0].is("execute") || pair[0].is("do") && is_block
+        let sets_path = pair[1].is_any(&["search_path", "'search_path'"])
+            || pair[0].is_any(&["set", "local", "session"]) && pair[1].is("schema");
+        pair[0].is("execute") || pair[0].is("do") && is_block || sets_path
     })
 }
 

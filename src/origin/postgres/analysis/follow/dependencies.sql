@@ -2,24 +2,26 @@
 -- relations, from names with their kinds and schemas, and from functions. $1 is a JSON array of such inputs, because planning
 -- this query takes longer than running it.
 --
--- A NULL schema stands for every schema. OIDs below 16384 are built in.
+-- A NULL schema stands for every schema, and an empty one for the search path and the input's path. An arity is the number
+-- of a call's arguments, or NULL for any. OIDs below 16384 are built in.
 --
 -- Each row has a kind and an OID. The kind is 'enum', 'composite', 'function', 'role' if a relation has row-level security,
 -- or 'definition' for an operator, a cast, a domain, a range and, with the OID 0, the text search configurations.
--- A function also has its name, whether it is immutable, and its body if that is SQL or PL/pgSQL.
+-- A function also has its name, whether it is immutable, its body if that is SQL or PL/pgSQL, and the schemas that it
+-- adds to the search path.
 -- The last column is the input's place.
 --
 -- Under OR, use ARRAY(SELECT) instead of IN (SELECT). The planner can copy a hashed subplan into two filters, and one
 -- of them then keeps the first input's rows.
 SELECT found.*, input.place
 FROM pg_catalog.json_to_recordset($1::json)
-  AS input (place int8, relations oid[], kinds text[], schemas text[], names text[], functions oid[])
+  AS input (place int8, relations oid[], kinds text[], schemas text[], names text[], arities int8[], path text[], functions oid[])
 CROSS JOIN LATERAL (
 WITH RECURSIVE columns AS (
   SELECT attname, atttypid FROM pg_catalog.pg_attribute WHERE attrelid = ANY (input.relations) AND attnum > 0
 ), names AS (
-  SELECT kind, schema, name::name, kind = 'field' AND name::name = ANY (ARRAY(SELECT attname FROM columns)) AS is_column
-  FROM unnest(input.kinds, input.schemas, input.names) AS n (kind, schema, name)
+  SELECT kind, schema, name::name, arity, kind = 'field' AND name::name = ANY (ARRAY(SELECT attname FROM columns)) AS is_column
+  FROM unnest(input.kinds, input.schemas, input.names, input.arities) AS n (kind, schema, name, arity)
 ), expressions (class, oid, tree) AS (
   SELECT tableoid, oid, ev_action FROM pg_catalog.pg_rewrite WHERE ev_class = ANY (input.relations) AND ev_type = '1'
   UNION ALL
@@ -39,7 +41,10 @@ WITH RECURSIVE columns AS (
   CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_proc WHERE proname = t.name OFFSET 0) AS p
   JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace AND n.nspname <> 'pg_catalog'
   WHERE CASE t.kind
-    WHEN 'function' THEN t.schema IS NULL OR t.schema = n.nspname OR (t.schema = '' AND pg_catalog.pg_function_is_visible(p.oid))
+    WHEN 'function' THEN (t.schema IS NULL OR t.schema = n.nspname
+        OR t.schema = '' AND (pg_catalog.pg_function_is_visible(p.oid) OR n.nspname::text = ANY (input.path)))
+      -- The calls of aggregates and procedures have further arguments.
+      AND (t.arity IS NULL OR prokind <> 'f' OR t.arity >= pronargs - pronargdefaults AND (t.arity <= pronargs OR provariadic <> 0))
     WHEN 'field' THEN 1 BETWEEN pronargs - pronargdefaults AND pronargs AND (NOT t.is_column
       OR (SELECT typcategory = 'C' FROM pg_catalog.pg_type WHERE oid = proargtypes[0])) END
 ), named_types (oid) AS (
@@ -112,13 +117,13 @@ WITH RECURSIVE columns AS (
   FROM named_functions f JOIN pg_catalog.pg_aggregate ON aggfnoid::oid = f.oid
 )
 SELECT CASE t.typtype WHEN 'e' THEN 'enum' ELSE 'composite' END, CASE t.typtype WHEN 'e' THEN t.oid ELSE t.typrelid END,
-  NULL::text, NULL::bool, NULL::text
+  NULL::text, NULL::bool, NULL::text, NULL::text[]
 FROM types
 CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = types.oid AND typtype IN ('e', 'c') OFFSET 0) AS t
 UNION ALL
-SELECT 'definition', oid, NULL, NULL, NULL FROM own_definitions
+SELECT 'definition', oid, NULL, NULL, NULL, NULL FROM own_definitions
 UNION ALL
-SELECT 'definition', 0, NULL, NULL, NULL
+SELECT 'definition', 0, NULL, NULL, NULL, NULL
 WHERE EXISTS (SELECT FROM types WHERE oid IN ('pg_catalog.regconfig'::regtype, 'pg_catalog.regdictionary'::regtype))
   OR EXISTS (SELECT FROM (
     SELECT name FROM names
@@ -129,12 +134,20 @@ WHERE EXISTS (SELECT FROM types WHERE oid IN ('pg_catalog.regconfig'::regtype, '
   ) AS n WHERE name::text COLLATE "C" ~ '^(@@|.*to_ts(vector|query)|ts_(debug|headline|lexize|match_t.))$')
 UNION ALL
 -- A view reads its tables with its owner's policies.
-SELECT 'role', role, NULL, NULL, NULL
+SELECT 'role', role, NULL, NULL, NULL, NULL
 FROM (SELECT 0::oid UNION SELECT relowner FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relkind = 'v') AS r (role)
 WHERE EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relrowsecurity)
 UNION ALL
 SELECT 'function', p.oid, p.proname::text, p.provolatile = 'i',
-  CASE WHEN l.lanname IN ('sql', 'plpgsql') THEN coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) END
+  CASE WHEN l.lanname IN ('sql', 'plpgsql') THEN coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) END,
+  ARRAY(
+    SELECT coalesce(pg_catalog.replace(part[1], '""', '"'), pg_catalog.lower(part[2]))
+    FROM unnest(p.proconfig) AS setting,
+      pg_catalog.regexp_matches(pg_catalog.substr(setting, 13), '"((?:[^"]|"")*)"|([^", ]+)', 'g') AS part
+    WHERE pg_catalog.starts_with(setting, 'search_path=')
+    UNION ALL
+    -- This is what "$user" then stands for.
+    SELECT pg_catalog.pg_get_userbyid(p.proowner)::text COLLATE "C" WHERE p.prosecdef)
 FROM functions
 CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_proc WHERE oid = functions.oid OFFSET 0) AS p
 JOIN pg_catalog.pg_language l ON l.oid = p.prolang AND l.lanname NOT IN ('c', 'internal')

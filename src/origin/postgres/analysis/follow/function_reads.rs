@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postgres_types::Type;
 
 use super::catalog::Relations;
-use super::dependencies::{self, Function, MAX_CALL_DEPTH, Search};
+use super::dependencies::{self, MAX_CALL_DEPTH, Search};
 use super::error::Rejection;
 use super::rules::Definition;
 use super::session::{OnLock, Session};
@@ -33,7 +33,7 @@ pub(super) async fn check(
     // A view can call further functions.
     for round in 1..=MAX_CALL_DEPTH {
         let views;
-        (reads, views) = read_relations(session, &search.called).await?;
+        (reads, views) = read_relations(session, search).await?;
         if !search.add_views(views) || round == MAX_CALL_DEPTH {
             break;
         }
@@ -61,8 +61,9 @@ pub(super) async fn check(
 /// Returns the relations that the functions read, by function name, and the views among them.
 async fn read_relations(
     session: Session<'_>,
-    functions: &[Function],
+    search: &Search,
 ) -> Result<(BTreeMap<String, Vec<u32>>, BTreeSet<u32>), PgError> {
+    let functions = &search.called;
     let (mut places, mut schemas, mut names) = (Vec::new(), Vec::new(), Vec::new());
     for (place, function) in (0_i64..).zip(functions) {
         for table in &function.references.relations {
@@ -75,12 +76,12 @@ async fn read_relations(
     if places.is_empty() {
         return Ok((reads, views));
     }
-    let oids: Vec<u32> = functions.iter().map(|it| it.oid).collect();
+    let path: Vec<&str> = search.schemas.iter().map(String::as_str).collect();
     let parameters: [Parameter<'_>; 4] = [
         (&places, Type::INT8_ARRAY),
         (&schemas, Type::TEXT_ARRAY),
         (&names, Type::TEXT_ARRAY),
-        (&oids, Type::OID_ARRAY),
+        (&path, Type::TEXT_ARRAY),
     ];
     let rows = session.rows(include_str!("function_reads.sql"), &parameters);
     for row in rows.await? {

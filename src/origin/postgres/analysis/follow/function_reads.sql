@@ -2,21 +2,14 @@
 -- its schema and name. Views and policies lead to further relations. Each row has a place, a relation, and whether
 -- that is a view.
 --
--- An empty schema stands for the search path, and for that of any function in $4, which its callees inherit. OIDs below
--- 16384 are built in.
-WITH RECURSIVE own_path (schema) AS (
-  SELECT CASE WHEN part[1] = '$user' THEN pg_catalog.pg_get_userbyid(p.proowner)::text
-    ELSE coalesce(pg_catalog.replace(part[1], '""', '"'), pg_catalog.lower(part[2])) END
-  FROM pg_catalog.pg_proc p, unnest(p.proconfig) AS setting,
-    pg_catalog.regexp_matches(pg_catalog.substr(setting, 13), '"((?:[^"]|"")*)"|([^", ]+)', 'g') AS part
-  WHERE p.oid = ANY ($4) AND pg_catalog.starts_with(setting, 'search_path=')
-), reached (place, oid) AS (
+-- An empty schema stands for the search path and the schemas in $4. OIDs below 16384 are built in.
+WITH RECURSIVE reached (place, oid) AS (
   SELECT t.place, c.oid
   FROM unnest($1, $2, $3) AS t (place, schema, name)
   CROSS JOIN LATERAL (SELECT oid, relnamespace FROM pg_catalog.pg_class WHERE relname = t.name::name OFFSET 0) AS c
   JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   WHERE c.oid >= 16384 AND (n.nspname = t.schema::name
-    OR t.schema = '' AND (pg_catalog.pg_table_is_visible(c.oid) OR n.nspname::text = ANY (ARRAY(TABLE own_path))))
+    OR t.schema = '' AND (pg_catalog.pg_table_is_visible(c.oid) OR n.nspname::text = ANY ($4)))
   UNION
   SELECT r.place, d.refobjid FROM reached r
   CROSS JOIN LATERAL (SELECT relkind, relrowsecurity FROM pg_catalog.pg_class WHERE oid = r.oid OFFSET 0) AS c
