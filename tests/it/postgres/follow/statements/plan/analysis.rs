@@ -228,7 +228,7 @@ async fn a_time_whose_offset_depends_on_the_date_is_refused() {
     let f = start(1, sql, &group("shop", "", &STATEMENTS[..1])).await;
     let cases = [
         ("SELECT opens::timetz FROM shops", "timetz"),
-        ("SELECT '09:00 Europe/Paris'::time with time zone", "timetz"),
+        ("SELECT '09:00'::time with time zone", "timetz"),
         ("SELECT timetz_larger(opens, opens) FROM shops", "timetz"),
         ("SELECT id FROM shops WHERE closes = $1", "timetz"),
         (
