@@ -18,6 +18,8 @@ use super::roots::{ServerVerifier, TrustedCa};
 use super::source::{file, pem_error, strip_boms, variable};
 use super::{HANDSHAKE_TIMEOUT, ProofRequest, SecurityError, Stream};
 
+const SCHEME: &[u8] = b"Bearer ";
+
 /// A frontend client's credentials. The default trusts the system's CAs and has no token.
 #[derive(Clone, Default)]
 pub struct ClientCredentials {
@@ -68,8 +70,10 @@ impl ClientCredentials {
         })
     }
 
-    /// With `is_forwarded`, a server on this host may prove a connection with other addresses.
-    pub(crate) fn forwarded(self, is_forwarded: bool) -> Self {
+    /// The equivalent of `--forwarded`: accepts a local address that forwards to gcache without TLS, such as a published
+    /// port or a tunnel. Whoever can take that port and also reach gcache can then obtain the token.
+    #[must_use]
+    pub fn forwarded(self, is_forwarded: bool) -> Self {
         Self {
             is_forwarded,
             ..self
@@ -91,10 +95,13 @@ impl ClientCredentials {
         }
     }
 
-    /// The bearer token, for the Redis protocol's `AUTH`.
+    /// The bearer token, in any spelling of the header that a frontend accepts.
     pub(crate) fn token(&self) -> Option<&[u8]> {
-        let authorization = self.authorization.as_ref()?;
-        authorization.as_bytes().strip_prefix(b"Bearer ")
+        let authorization = self.authorization.as_ref()?.as_bytes().trim_ascii_start();
+        let (scheme, token) = authorization.split_at_checked(SCHEME.len())?;
+        scheme
+            .eq_ignore_ascii_case(SCHEME)
+            .then_some(token.trim_ascii())
     }
 
     /// Wraps a connection to `host`, performing a TLS handshake if `is_tls`.

@@ -4,6 +4,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use gcache::client::{OF_COMMANDS, ask_as};
+use gcache::security::Visitor as ClientCredentials;
+use http::Method;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -96,6 +99,18 @@ async fn an_impostor_gets_no_token() {
             let output = ended.stdout + &ended.stderr;
             assert!(output.contains(expected), "{command}, {reply}: {output}");
         }
+    }
+}
+
+#[tokio::test]
+async fn the_library_sends_an_impostor_no_spelling_of_a_token() {
+    for scheme in ["Bearer ", "bearer   ", " BEARER "] {
+        let (address, received) = impostor("HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
+        let credentials = ClientCredentials::signed(Some(&format!("{scheme}{TOKEN}"))).unwrap();
+        let (credentials, url) = (credentials.forwarded(true), format!("http://{address}/"));
+        let result = ask_as(&credentials, Method::GET, &url, OF_COMMANDS).await;
+        assert!(result.is_err(), "{scheme}");
+        assert!(!received.lock().contains(TOKEN), "{scheme}");
     }
 }
 
