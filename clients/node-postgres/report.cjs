@@ -72,7 +72,7 @@ function record(statement, { file, recordLiterals }) {
     return warnOnce(`gcache records this statement only with recordLiterals: ${redact(text)}`);
   }
   try {
-    appendFileSync(file, `${text};\n`);
+    appendFileSync(file, `${text};\n`, { mode: recordLiterals ? 0o600 : 0o666 });
   } catch (error) {
     warnOnce(`gcache failed to record a statement: ${error}`);
   }

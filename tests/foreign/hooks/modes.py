@@ -139,6 +139,7 @@ def recordings_hold_no_values(first):
             app.sql(RENAME, "private")
             app.sql('SELECT id FROM "private', error="42601")
             assert not app.relay.afters and "private" not in app.exit()
+        assert not (with_literals and file.stat().st_mode & 0o077)
         conditions = [*ARGUMENTS.values(), *PUBLIC_CONDITIONS, *PRIVATE_CONDITIONS * with_literals]
         assert file.read_text().splitlines() == [
             "SELECT id FROM items WHERE name = $1;",
