@@ -18,6 +18,8 @@ use crate::testkit::relay::{Mode, Relay};
 const TOKEN: &str = "ops-0123456789abcdef";
 const UNKNOWN: &str = "unknown-0123456789abcdef";
 const LOAD: &str = "loadgen --group scores --keys 1 --key-format key-{} --rate 1 --duration 100ms";
+/// The sample data has no such key. A refused read would be a 401.
+const SERVED: &str = "statuses   404 1\n";
 
 /// Each command that sends a token, with the scheme of its URL.
 const COMMANDS: [(&str, &str); 4] = [
@@ -137,7 +139,7 @@ async fn a_local_relay_gets_the_token_only_if_it_is_declared() {
         assert!(refused.stderr.contains("--forwarded"), "{refused:?}");
         for accepted in [&direct, &format!("{relayed} --forwarded")] {
             let ended = run(folder, TOKEN, accepted).await;
-            let is_served = command != LOAD || ended.stdout.contains("statuses   200 1\n");
+            let is_served = command != LOAD || ended.stdout.contains(SERVED);
             assert!(ended.code == Some(0) && is_served, "{accepted}: {ended:?}");
         }
     }
@@ -158,7 +160,7 @@ async fn a_server_that_needs_no_token_is_read_without_it() {
         };
         let direct = format!("{command} --url {scheme}://{server}");
         let ended = run(dev.folder.path(), UNKNOWN, &direct).await;
-        let is_served = command != LOAD || ended.stdout.contains("statuses   200 1\n");
+        let is_served = command != LOAD || ended.stdout.contains(SERVED);
         assert!(ended.code == Some(0) && is_served, "{direct}: {ended:?}");
     }
 }
