@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
+use super::login::{Client, Owner};
 use super::lookup::Reply;
 use super::relay::{Action, Relay};
 use super::sessions::{Registration, Signal};
@@ -25,7 +26,7 @@ use crate::task::boxed;
 /// How long the start of a read's batch waits for its `Sync`, which the client may never send.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How long a connection lasts without traffic once its client has closed its direction.
+/// How long a connection lasts without traffic once its client has closed its socket.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// With this error, libpq and other drivers try the next host of their connection string.
@@ -57,14 +58,15 @@ pub(super) struct Link {
 /// Relays until either side closes the connection.
 pub(super) async fn run(
     relay: Relay,
-    client: &mut Box<dyn Duplex>,
+    client: &mut Client,
     mut server: Link,
     worker: &Arc<Worker>,
     login_deadline: Instant,
 ) {
     let mut connection = Connection {
         relay,
-        client: Peer::new(client),
+        client: Peer::new(&mut client.stream),
+        owner: client.owner,
         server: Peer::new(&mut server.stream),
         socket: server.socket,
         registration: worker.state.sessions.register(server.socket.remote.ip()),
@@ -149,6 +151,7 @@ impl<'a> Peer<'a> {
 struct Connection<'a> {
     relay: Relay,
     client: Peer<'a>,
+    owner: Owner,
     server: Peer<'a>,
     /// That of the server.
     socket: SocketId,
@@ -202,16 +205,48 @@ impl Connection<'_> {
                 self.server.is_shut_down = Pin::new(&mut self.server.stream)
                     .poll_shutdown(cx)
                     .is_ready();
+                if self.server.is_shut_down {
+                    self.watch_delivery();
+                    has_progress = true;
+                }
             }
             if has_progress {
                 self.close_timer = None;
             } else if self.server.is_shut_down {
-                let timer =
-                    (self.close_timer).get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
-                return timer.as_mut().poll(cx);
+                return self.poll_abandoned(cx);
             } else {
                 return Poll::Pending;
             }
+        }
+    }
+
+    /// Ready once a client has closed its whole socket, and the server has been quiet for [`CLOSE_TIMEOUT`].
+    fn poll_abandoned(&mut self, cx: &mut task::Context<'_>) -> Poll<()> {
+        loop {
+            let timer = (self.close_timer).get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
+            task::ready!(timer.as_mut().poll(cx));
+            self.close_timer = None;
+            // TCP sends the same packet whether one direction is closed or both.
+            let is_open = match self.owner {
+                Owner::OfSocket(local) => {
+                    let remote = self.worker.state.address;
+                    (SocketId { local, remote }.query()).is_ok_and(|it| it.owner.is_some())
+                }
+                Owner::User(_) => {
+                    let written = Pin::new(&mut self.client.stream).poll_write(cx, &[]);
+                    !matches!(written, Poll::Ready(Err(_)))
+                }
+            };
+            if !is_open {
+                return Poll::Ready(());
+            }
+        }
+    }
+
+    /// Must follow each write to the server, and the shutdown of that direction.
+    fn watch_delivery(&mut self) {
+        if self.delivery.is_none() && *sock_diag::IS_SUPPORTED {
+            self.delivery = Some(boxed(silence::is_delivered(self.socket)));
         }
     }
 
@@ -260,11 +295,11 @@ impl Connection<'_> {
             && (self.server).read(cx, |data| relay.receive_from_server(data, state.context()));
         let to_server = self.server.write(cx, relay.server_output());
         relay.sent_to_server(to_server);
-        if to_server > 0 && self.delivery.is_none() && *sock_diag::IS_SUPPORTED {
-            self.delivery = Some(boxed(silence::is_delivered(self.socket)));
-        }
         let to_client = self.client.write(cx, relay.client_output());
         relay.sent_to_client(to_client);
+        if to_server > 0 {
+            self.watch_delivery();
+        }
         has_read || to_server + to_client > 0
     }
 

@@ -110,7 +110,7 @@ pub(super) async fn serve(
 }
 
 async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Result<(), Failure> {
-    let (state, owner, client) = (&*worker.state, client.owner, &mut client.stream);
+    let (state, stream) = (&*worker.state, &mut client.stream);
     let too_many = || {
         let message = format!(
             "too many connections to gcache proxy, whose limit is {}",
@@ -120,10 +120,10 @@ async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Res
     };
     let invalid = || Failure::Refused(PROTOCOL_VIOLATION, INVALID_STARTUP.to_owned());
     let packet = if is_crowded {
-        let packet = timeout(CROWDED_STARTUP_TIMEOUT, read_startup(client)).await;
+        let packet = timeout(CROWDED_STARTUP_TIMEOUT, read_startup(stream)).await;
         packet.map_err(|_| too_many())?
     } else {
-        let packet = timeout(STARTUP_TIMEOUT, read_startup(client)).await;
+        let packet = timeout(STARTUP_TIMEOUT, read_startup(stream)).await;
         packet.map_err(|_| invalid())?
     };
     let packet = packet?.ok_or_else(invalid)?;
@@ -141,7 +141,7 @@ async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Res
     }
     let _permit = (state.session_permits.try_acquire()).map_err(|_| too_many())?;
     let deadline = Instant::now() + LOGIN_TIMEOUT;
-    let started = timeout_at(deadline, boxed(start(client, owner, login, packet, state))).await;
+    let started = timeout_at(deadline, boxed(start(client, login, packet, state))).await;
     let (relay, link) =
         started.map_err(|_| Failure::Refused(CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT.to_owned()))??;
     connection::run(relay, client, link, worker, deadline).await;
@@ -186,12 +186,12 @@ async fn connect(state: &State) -> Result<Link, Failure> {
 /// A client that is offered no channel binding can report that in its SCRAM exchange, which a server with TLS takes for
 /// an attack. The proof covers that flag, so the login can succeed only on a connection without TLS.
 async fn start(
-    client: &mut Box<dyn Duplex>,
-    owner: Owner,
+    client: &mut Client,
     login: Login,
     packet: Vec<u8>,
     state: &State,
 ) -> Result<(Relay, Link), Failure> {
+    let (owner, client) = (client.owner, &mut client.stream);
     let (mut relay, mut link) = (Relay::new(login), connect(state).await?);
     let greeting = greet(&mut link.stream, &packet).await?;
     let offer = startup::offer(&greeting);

@@ -75,20 +75,30 @@ def a_silent_server_ends_each_wait_but_a_busy_one_does_not(site):
     with ThreadPoolExecutor(16) as pool, contextlib.ExitStack() as stack:
         enter = stack.enter_context
         path, frozen = enter(Path(site)), enter(socket.create_server((HOST, 0)))
-        silent, healthy = (enter(site.own_proxy(upstream=path.url)), enter(site.own_proxy()))
+        silent, healthy = (
+            enter(site.own_proxy(upstream=path.url)),
+            enter(site.own_proxy(f"--socket-dir={site.directory}")),
+        )
         stalled = enter(site.own_proxy(upstream=f"postgres://{HOST}:{frozen.getsockname()[1]}?sslmode=disable"))
         idle, reading, waiting, blocked, closing = (enter(Wire(silent.port)) for _ in range(5))
-        slow, pipelined, abandoned = (enter(Wire(healthy.port)) for _ in range(3))
+        slow, pipelined = (enter(Wire(healthy.port)) for _ in range(2))
+        addresses = healthy.port, str(site.directory / f".s.PGSQL.{healthy.port}")
+        abandoned, half_closed = ([enter(Wire(it)) for it in addresses] for _ in range(2))
         stack.callback(site.sql, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
 
         busy, endless = (query(f"SELECT pg_sleep({BUSY_SECONDS})"), query("SELECT pg_sleep(3600)"))
         answers = [pool.submit(exchange, slow, busy), pool.submit(exchange, pipelined, busy, *PIPELINE)]
         logins = [pool.submit(stall_login, frozen, stalled.port, it) for it in (b"", encode([("R", bytes(4))]))]
         failures = [pool.submit(exchange, waiting, endless), pool.submit(exchange, blocked, endless, *PIPELINE)]
-        abandoned.send(endless)
-        abandoned.socket.shutdown(socket.SHUT_RDWR)
+        for wire in abandoned:
+            wire.send(endless)
+            wire.__exit__()
+        for wire in half_closed:
+            wire.socket.settimeout(TIMEOUT_SECONDS)
+            wire.send(busy)
+            wire.socket.shutdown(socket.SHUT_WR)
         sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
-        until("the statements run", lambda: site.sql(sleeping) == "5")
+        until("the statements run", lambda: site.sql(sleeping) == "8")
         path.cut()
         failures += [pool.submit(exchange, idle), pool.submit(exchange, reading, *extended("SELECT 1"), SYNC)]
         closing.send(query("SELECT 1"))
@@ -98,4 +108,5 @@ def a_silent_server_ends_each_wait_but_a_busy_one_does_not(site):
         assert [error_code(it.result()) for it in failures] == ["08006"] * 4
         assert all(b"C57P03\0" in it.result() and b"timed out" in it.result() for it in logins)
         assert [rows(it.result()) for it in answers] == [[[b""]], [[b""], [b"%d" % (32 << 20)]]]
+        assert [rows(it.until_ready()) for it in half_closed] == [[[b""]]] * 2
         until("only two sessions remain", lambda: [it.metric("connections") for it in (silent, healthy)] == [0, 2])
