@@ -136,9 +136,11 @@ def verify_compares_without_serving(site):
             "results are equal",
             lambda: wire.run(NAME) and wire.run(extended(SHELF, results=[1])) and compared("equal") > 3,
         )
-        # The change stream omits a transaction's rows while their table is unpublished.
-        rename = "BEGIN; ALTER PUBLICATION gcache DROP TABLE items; UPDATE items SET name = '{}' WHERE id = 1;"
-        rename += "ALTER PUBLICATION gcache ADD TABLE items; COMMIT"
+        # The change stream omits a transaction's rows while their table is unpublished. The guard would report that.
+        guard = "SELECT format('ALTER EVENT TRIGGER %I {}', evtname) FROM pg_event_trigger \\gexec\n".format
+        rename = f"BEGIN; {guard('DISABLE')} ALTER PUBLICATION gcache DROP TABLE items;"
+        rename += "UPDATE items SET name = '{}' WHERE id = 1; ALTER PUBLICATION gcache ADD TABLE items;"
+        rename += f"{guard('ENABLE ALWAYS')} COMMIT"
 
         def finds_mismatch():
             assert not proxy.outcomes()["hit"]

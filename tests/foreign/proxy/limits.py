@@ -54,12 +54,12 @@ def connections_share_their_prepared_statements(site):
 
 @scenario
 def surplus_prepared_statements_are_relayed(site):
-    run = [bind(name="s29"), execute(), SYNC]
+    run = [bind(name="s59"), execute(), SYNC]
     with site.own_proxy(*EAGER) as proxy, contextlib.ExitStack() as stack:
         site.warm(NAME, proxy=proxy)
         # Each has 3.4 MiB, and all exceed the proxy's limit.
         wires = [stack.enter_context(Wire(proxy.port)) for _ in range(40)]
-        assert not any(error_code(it.run(long_reads(30, 120_000, 30 * number))) for number, it in enumerate(wires))
+        assert not any(error_code(it.run(long_reads(60, 60_000, 60 * number))) for number, it in enumerate(wires))
         assert not is_hit(proxy, wires[-1], run) and wires[-1].value(run) == "item 1"
         until("an earlier one is a hit", lambda: is_hit(proxy, wires[0], run))
         site.wait_for_log(proxy.name, "more prepared statements")

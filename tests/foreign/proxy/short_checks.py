@@ -97,14 +97,12 @@ def a_setting_by_a_replaced_view_is_noticed(site):
 
 @scenario
 def a_new_schema_of_the_search_path_is_noticed(site):
-    read = "SELECT shout(name) FROM items WHERE id = 1"
-    define = "CREATE FUNCTION {}.shout(text) RETURNS text IMMUTABLE RETURN {}"
-    site.sql(define.format("public", "upper($1)"))
+    read = "SELECT upper(note) FROM items WHERE id = 1"
     with site.connect() as wire:
         settle(site, wire, read)
-        site.sql(f"CREATE SCHEMA AUTHORIZATION app; {define.format('app', 'lower($1)')}")
+        site.sql("CREATE SCHEMA AUTHORIZATION app; CREATE FUNCTION app.upper(varchar) RETURNS text RETURN 'own'")
         try:
-            assert wire.value(read) == "item 1"
+            assert wire.value(read) == "own"
         finally:
             site.sql("DROP SCHEMA app CASCADE")
 

@@ -125,7 +125,8 @@ def a_table_with_a_security_label_gets_no_hits(site):
 @scenario
 def the_proxys_queries_use_no_object_of_the_search_path(site):
     """Each operator and function is a better match than PostgreSQL's own, or precedes it."""
-    read = "SELECT last AS unshadowed FROM shelves WHERE shelf = 1"
+    # gcache would refuse a read with `=`, which can mean one of these operators.
+    read = "SELECT max(last) AS unshadowed FROM shelves"
     site.sql(SHADOWS)
     try:
         with site.own_proxy(*EAGER) as proxy:
