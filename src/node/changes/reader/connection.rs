@@ -34,6 +34,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Client-side timeout for checking a group. It covers a dozen queries, because each attempt starts over.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
 
+/// A connection that takes this long to advance the slot is closed. It exceeds the server-side timeout.
+const ADVANCE_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// How long a schema check waits for the connection for slow queries.
 const SCHEMA_CHECK_WAIT: Duration = Duration::from_millis(50);
 
@@ -124,6 +127,19 @@ impl Database {
         self.discard(connection).await;
         let connection = self.probes().await?;
         Ok(self.retention.check(&connection).await?)
+    }
+
+    /// Lets the slot release the WAL of the transactions that have ended.
+    pub(super) async fn advance_slot(&self) {
+        let mut idle = self.queries.lock().await;
+        let Ok(connection) = self.take_or_reconnect(&mut idle).await else {
+            return;
+        };
+        let started_at = Instant::now();
+        if let Err(error) = connection.log_running_transactions().await {
+            tracing::debug!(%error, "the record of running transactions may be missing");
+        }
+        *idle = (started_at.elapsed() < ADVANCE_TIMEOUT).then_some(connection);
     }
 
     /// Whether the stream's WAL sender may omit a table of the publication.

@@ -21,6 +21,7 @@ pub(super) enum Job {
     Probe,
     Health,
     ListBlocking,
+    Advance,
     Flush,
     Fingerprints(Vec<CheckedGroup>),
     Map(Mapping),
@@ -49,6 +50,7 @@ pub(super) enum Outcome {
     Probe(Result<Probe, ReaderError>),
     Health(Result<SlotHealth, ReaderError>),
     ListBlocking(Vec<BlockingTransaction>),
+    Advance,
     Flush(Result<(), ReaderError>),
     Fingerprints(Result<Vec<Fingerprint>, FollowError>),
     Map(GroupId, Result<Vec<Bytes>, MappingError>),
@@ -74,6 +76,10 @@ impl Job {
                 Ok(probes) => probes.blocking_transactions().await.unwrap_or_default(),
                 Err(_) => Vec::new(),
             }),
+            Self::Advance => {
+                boxed(database.advance_slot()).await;
+                Outcome::Advance
+            }
             Self::Flush => Outcome::Flush(flush(&shared).await),
             Self::Fingerprints(groups) => {
                 Outcome::Fingerprints(boxed(fingerprints(&shared, groups)).await)

@@ -58,6 +58,33 @@ pub(super) struct SlotHealth {
     spilled: u64,
 }
 
+/// Decides when to advance the slot. It lags by up to two of the server's records of running transactions, so on a busy
+/// server it would reach the limit without any long transaction.
+#[derive(Default)]
+pub(super) struct Advances {
+    is_running: bool,
+    /// The end of the WAL at the last advance.
+    last: u64,
+}
+
+impl Advances {
+    /// Whether to start one: once a quarter of the limit is retained, and then after each further sixteenth.
+    pub(super) fn start(&mut self, slot: &SlotHealth) -> bool {
+        let (retained, end) = (slot.health.retained_bytes, slot.health.wal_end.0);
+        let is_due = !self.is_running
+            && retained > Some(slot.limit / 4)
+            && end.saturating_sub(self.last) >= slot.limit / 16;
+        if is_due {
+            (self.is_running, self.last) = (true, end);
+        }
+        is_due
+    }
+
+    pub(super) fn finished(&mut self) {
+        self.is_running = false;
+    }
+}
+
 /// The WAL to expect within [`REACTION_TIME`], after `written` bytes in `elapsed`. A burst is not extrapolated, and
 /// half of the limit always remains usable.
 fn margin(written: u64, elapsed: Duration, limit: u64) -> u64 {

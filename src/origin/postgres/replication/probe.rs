@@ -60,6 +60,12 @@ const SIBLINGS: &str = "(SELECT active_pid, greatest(pg_catalog.pg_current_wal_l
     WHERE temporary AND wal_status <> 'lost' AND database = pg_catalog.current_database() AND slot_name::text <> $1 \
       AND pg_catalog.starts_with(slot_name::text, pg_catalog.substring($1, '^gcache_[^_]+_'::text))) AS siblings";
 
+/// Creating a logical slot logs the running transactions, and then waits for them. The wait is cut short, and an error
+/// drops the slot too. `pg_log_standby_snapshot` needs PostgreSQL 16 and a further privilege.
+const LOG_RUNNING_TRANSACTIONS: &str = "SET LOCAL lock_timeout = '250ms'; SET LOCAL statement_timeout = '1s'; \
+    SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM pg_catalog.pg_create_logical_replication_slot( \
+      pg_catalog.concat('gcache_advance_', pg_catalog.pg_backend_pid())::name, 'pgoutput', true)";
+
 /// The sizes of the headers of a WAL page, and of the first page of a segment.
 const PAGE_HEADER_BYTES: u64 = 24;
 const SEGMENT_HEADER_BYTES: u64 = 40;
@@ -255,6 +261,13 @@ impl ProbeConnection {
         request("the removal of a replication slot", query)
             .await
             .map(drop)
+    }
+
+    /// Makes the server log its running transactions. A slot releases WAL only at such records, which the server
+    /// writes every 15 s by itself. Takes up to a second, and usually succeeds even if it returns an error.
+    pub(crate) async fn log_running_transactions(&self) -> Result<(), ChangeError> {
+        let query = self.client().batch_execute(LOG_RUNNING_TRANSACTIONS);
+        request("the record of running transactions", query).await
     }
 
     /// Whether another session waits for the one that holds `slot`. While a slot is being created,

@@ -54,7 +54,7 @@ async fn assert_released(f: &Followed) {
 
 async fn until_waiting(f: &Followed) {
     let waiting = "select count(*) from pg_replication_slots s, pg_stat_activity a \
-        where a.pid = s.active_pid and a.wait_event = 'transactionid'";
+        where a.pid = s.active_pid and a.wait_event = 'transactionid' and s.slot_name !~ 'advance'";
     until_eq("a new slot waits", "1", async || f.sql(waiting)).await;
 }
 
@@ -73,6 +73,29 @@ async fn the_limit_follows_max_wal_size_for_a_stream_its_copy_and_a_slot_that_wa
     f.sql("update t set v = 'during the gap'");
     writer.batch_execute("commit").await.unwrap();
     f.cached("t", "1", "during the gap").await;
+}
+
+#[tokio::test]
+async fn short_transactions_cause_no_gap_however_much_they_write() {
+    let f = start(1, &[], "64MB").await;
+    until_limit(&f, 64).await;
+    let slots = "select slot_name from pg_replication_slots where slot_name !~ 'advance'";
+    let slot = f.sql(slots);
+    // A transaction is open at each of the server's own records.
+    let mut open = open_transaction(&f).await;
+    for step in 0..48 {
+        let next = open_transaction(&f).await;
+        let write = "select pg_logical_emit_message(false, 'filler', repeat('x', 4 << 20)); commit";
+        open.batch_execute(write).await.unwrap();
+        open = next;
+        // Keeps the rate of writes below what the stream can follow.
+        let value = step.to_string();
+        f.sql(&format!(
+            "update t set v = '{value}'; select pg_sleep(0.25)"
+        ));
+        f.cached("t", "1", &value).await;
+    }
+    assert_eq!(f.sql(slots), slot);
 }
 
 #[tokio::test]

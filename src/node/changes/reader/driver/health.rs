@@ -102,6 +102,9 @@ impl Driver {
         if health.margin > 0 {
             self.schedule.request_tick();
         }
+        if self.advances.start(&health) {
+            self.start_job(Job::Advance);
+        }
         // A WAL sender that is busy with unpublished changes reports its position only on request.
         self.send_status(true).await?;
         self.publish_spare();

@@ -29,6 +29,7 @@ use super::context::{Request, StreamContext};
 use super::error::ReaderError;
 use super::jobs::{Job, Mapping, Outcome};
 use super::progress::Stopwatch;
+use super::retention::Advances;
 use super::setup::OpenedStream;
 use super::spare_reports::SpareReports;
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
@@ -82,6 +83,7 @@ pub(super) struct Driver {
     schedule: Schedule,
     pacing: Pacing,
     is_checking_health: bool,
+    advances: Advances,
     /// `None` while a query for open transactions is in flight.
     next_blocking_query: Option<Instant>,
     status_sent_at: Instant,
@@ -144,6 +146,7 @@ impl Driver {
             schedule: Schedule::new(Instant::now()),
             pacing: Pacing::default(),
             is_checking_health: false,
+            advances: Advances::default(),
             next_blocking_query: Some(Instant::now()),
             status_sent_at: Instant::now(),
             lag: Stopwatch::default(),
@@ -397,6 +400,7 @@ impl Driver {
             }
             Outcome::Health(health) => self.health_checked(health?).await?,
             Outcome::ListBlocking(transactions) => self.blocking_listed(transactions),
+            Outcome::Advance => self.advances.finished(),
             Outcome::Flush(result) => {
                 self.machine.flushed(now, result.is_ok());
                 self.problems.record_flush(result.err());
