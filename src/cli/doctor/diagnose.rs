@@ -14,6 +14,7 @@ use crate::cli::print::plain;
 use crate::cli::scrape::Sample;
 use crate::membership::obstacle::listed;
 use crate::topology::commands::UNFINALIZED_VERSION;
+use crate::topology::model::follow::OnBehind;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
@@ -69,6 +70,7 @@ pub(super) fn diagnose(findings: &Findings, min_frontends: usize) -> Vec<Problem
         let of_members = members(state, &problems);
         problems.extend(of_members);
         problems.extend(follow);
+        problems.extend(serving_behind(state));
         problems.extend(versions(state, &findings.processes));
     }
     problems.extend(different_cas(&findings.processes));
@@ -327,6 +329,20 @@ fn follow(changes: &Value) -> Vec<Problem> {
         None => Problem::of_cluster("follow", cause),
     };
     causes.into_iter().map(problem).collect()
+}
+
+/// The stored state does not say whether `serve` was chosen, or was the default of an earlier release.
+fn serving_behind(state: &State) -> Option<Problem> {
+    let groups = state.cache_groups().filter(|group| {
+        let follow = group.definition.follow.as_ref();
+        follow.is_some_and(|it| it.on_behind == OnBehind::Serve)
+    });
+    let names: Vec<&str> = groups.map(|group| &*group.name).collect();
+    let cause = format!(
+        "these groups have on_behind = \"serve\", so they can serve values past max_staleness: {}",
+        names.join(", ")
+    );
+    (!names.is_empty()).then(|| Problem::of_cluster("on-behind", cause))
 }
 
 fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {

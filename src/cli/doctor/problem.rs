@@ -85,6 +85,10 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
         "start the nodes, or let this frontend reach their gRPC ports",
     ),
     (
+        "on-behind",
+        "this is only a warning: run `gcache group apply FILE` without `on_behind` in the file, or accept old values with `--ignore on-behind`",
+    ),
+    (
         "open-ports",
         "this is only a warning: set tls.bundle (`gcache certs new`), and finish any migration to it; on a single machine, set node.peer_authentication = \"always\" instead",
     ),
@@ -184,7 +188,7 @@ impl Problem {
     pub(super) fn is_warning(&self) -> bool {
         matches!(
             self.check.as_str(),
-            "audit" | "open-ports" | "postgresql" | "unmatched" | "wal"
+            "audit" | "on-behind" | "open-ports" | "postgresql" | "unmatched" | "wal"
         )
     }
 

@@ -25,6 +25,8 @@ async fn a_retained_entry_stays_marked_through_moves_and_copies_until_it_is_relo
         ..Options::default()
     })
     .await;
+    let doctor = f.cluster.operate(&["doctor"]).await.stdout;
+    assert!(doctor.contains("past max_staleness: kept\n"), "{doctor}");
     until("every row is cached", async || {
         multi_get(&f, "kept", KEYS, &[]).await;
         let results = results(&multi_get(&f, "kept", KEYS, &[ONLY_IF_CACHED]).await);
