@@ -15,7 +15,7 @@ use super::sections::secret::secret_region;
 pub(crate) const HIDDEN: &str = "***";
 
 /// Endings of names whose values are credentials, so that `sslpassword` and `PGPASSWORD` match too.
-const SECRET_NAMES: [&str; 5] = ["password", "passwd", "pwd", "secret", "token"];
+const SECRET_NAMES: [&str; 6] = ["password", "passwd", "pwd", "secret", "token", "sha256"];
 
 /// The minimum length at which a word could be a token.
 const TOKEN_CHARS: usize = 16;
