@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
 
 use procfs::process::Process;
 use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
@@ -10,7 +11,7 @@ use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use super::failure::Failure;
 use crate::config::{OriginConfig, OriginUrl};
 use crate::escape;
-use crate::origin::{login_without_password, with_password};
+use crate::origin::{login_without_password, with_password, with_stored_password};
 use crate::task::boxed_local;
 
 /// The most that is read in reply to the prompt. An IAM token has about 1,500 bytes.
@@ -33,6 +34,42 @@ pub(super) fn can_prompt() -> bool {
 
 /// Adds a missing password to `origin.url`. Without a terminal it does nothing, and the login reports the error.
 pub(super) async fn complete(origin: &mut OriginConfig) -> Result<(), Failure> {
+    complete_with(origin, prompt).await
+}
+
+/// Like [`complete`], for a command that prints SQL. In a pipeline, psql would prompt on the same terminal at the same
+/// time, so a password could be echoed or go to the wrong login.
+pub(super) async fn complete_unless_piped(origin: &mut OriginConfig) -> Result<(), Failure> {
+    let output = io::stdout().as_fd().try_clone_to_owned();
+    let metadata = output.and_then(|output| File::from(output).metadata());
+    if !metadata.is_ok_and(|it| it.file_type().is_fifo() || it.file_type().is_socket()) {
+        return complete(origin).await;
+    }
+    let refuse = |login: &str| {
+        Err(Failure::Usage(format!(
+            "cannot ask for the password of {} in a pipeline; redirect the output to a file and run `psql -f FILE`, or \
+             add a line to ~/.pgpass",
+            escape::line(login)
+        )))
+    };
+    complete_with(origin, refuse).await
+}
+
+/// `origin.url` with its password, wherever that comes from, for a service that has none of this user's sources.
+pub(super) async fn standalone_url(origin: &mut OriginConfig) -> Result<String, Failure> {
+    complete(origin).await?;
+    let url = match &origin.url {
+        Some(OriginUrl::Postgres(url)) => with_stored_password(url.expose()).await,
+        _ => None,
+    };
+    let reason = "the database needs a password: set PGPASSWORD, add a line to ~/.pgpass, or run this in a terminal";
+    url.ok_or_else(|| Failure::Usage(reason.into()))
+}
+
+async fn complete_with(
+    origin: &mut OriginConfig,
+    prompt: fn(&str) -> Result<String, Failure>,
+) -> Result<(), Failure> {
     let has_source = origin.password.is_some()
         || origin.password_file.is_some()
         || origin.password_command.is_some();

@@ -22,6 +22,7 @@ pub use self::postgres::role::Reader;
 pub(crate) use self::postgres::role::{
     Administrator, Progress, ReaderAccess, RolePassword, login_without_password, provision_reader,
     role_password, search_path_in, verify_reader, with_password, with_search_path,
+    with_stored_password,
 };
 pub(crate) use self::postgres::{Duplex, OUTPUT_SETTINGS, PgError, Upstream, catalog, changes};
 

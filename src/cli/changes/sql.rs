@@ -124,7 +124,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
     else {
         return Ok(());
     };
-    crate::cli::password::complete(&mut config.origin).await?;
+    crate::cli::password::complete_unless_piped(&mut config.origin).await?;
     let groups = args
         .file
         .as_deref()

@@ -72,7 +72,7 @@ fn setup_steps(script: &str, mode: FollowMode, command: &str) -> Vec<String> {
         steps.push(format!("  {} > groups.toml", escape::line(command)));
     }
     steps.push(
-        "  gcache changes sql groups.toml --origin URL | psql -v ON_ERROR_STOP=1 OWNER_URL".into(),
+        "  gcache changes sql groups.toml --origin URL > follow.sql && psql -v ON_ERROR_STOP=1 -f follow.sql OWNER_URL".into(),
     );
     let is_printable = script.lines().all(|line| escape::line(line) == line);
     if is_printable && script.lines().count() <= MAX_SCRIPT_LINES {

@@ -62,14 +62,31 @@ pub(crate) async fn role_password(text: &str) -> RolePassword {
     let Some((address, user)) = address.as_ref().and_then(|it| Some((it, it.own_user()?))) else {
         return RolePassword::Given;
     };
+    match from_passfile(address, UserMatch::Named).await {
+        Some(password) => RolePassword::Found(password),
+        None => RolePassword::Missing(user.to_owned()),
+    }
+}
+
+/// Returns `text` with its own password, or with that of the environment or the password file. `None` if there is none.
+pub(crate) async fn with_stored_password(text: &str) -> Option<String> {
+    let address = url::resolve(text).ok()?;
+    if address.has_own_password() {
+        return Some(text.to_owned());
+    }
+    let password = match address.config.get_password() {
+        Some(password) => String::from_utf8(password.to_vec()).ok()?,
+        None => from_passfile(&address, UserMatch::Any).await?,
+    };
+    Some(url::with_password(text, &password))
+}
+
+async fn from_passfile(address: &url::Address, users: UserMatch) -> Option<String> {
+    let path = address.passfile.as_ref()?;
     for endpoint in &address.endpoints {
-        if let Some(path) = &address.passfile
-            && let Some(password) =
-                passfile::password(path, &address.config, endpoint, UserMatch::Named).await
-            && let Ok(password) = String::from_utf8(password)
-        {
-            return RolePassword::Found(password);
+        if let Some(password) = passfile::password(path, &address.config, endpoint, users).await {
+            return String::from_utf8(password).ok();
         }
     }
-    RolePassword::Missing(user.to_owned())
+    None
 }
