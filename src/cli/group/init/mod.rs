@@ -65,6 +65,9 @@ pub(in crate::cli) struct Init {
     /// Add `follow` even if the database is not ready for it, to pass the file to `gcache changes sql`
     #[arg(long, conflicts_with = "no_follow", help_heading = GENERATED)]
     follow: bool,
+    /// Print only the URL with its password, which `gcache-setup` stores for the service
+    #[arg(long, hide = true)]
+    print_url: bool,
     #[command(flatten)]
     options: Options,
     #[command(flatten)]
@@ -112,6 +115,10 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
     let Some(Configured { mut config, .. }) = configure(&args.common, flags, None)? else {
         return Ok(());
     };
+    if args.print_url {
+        let url = crate::cli::password::standalone_url(&mut config.origin).await?;
+        return write(url.as_bytes(), false);
+    }
     crate::cli::password::complete(&mut config.origin).await?;
     let catalog = open_catalog(&config)?;
     if let Some(path) = &args.statements {

@@ -67,12 +67,14 @@ async fn a_password_in_any_argument_works_but_is_not_in_the_process_list() {
     let quoted = ADMIN.replace('\\', "\\\\").replace('\'', "\\'");
     let keywords =
         format!("host=127.0.0.1 password='{quoted}' port={port} user=admin dbname={MAIN}");
+    let digest = format!("frontend.tokens=name=a;sha256={}", "c0de".repeat(16));
     for flags in [
         &["--origin", &full][..],
         &[&format!("--origin={full}")],
         &["--origin", &format!("{bare}?password={ENCODED}")],
         &["--origin", &keywords],
         &["--set", &format!("origin.url={full}")],
+        &["--origin", &full, "--set", &digest],
         &["--origin", &bare, &format!("--set=origin.password={ADMIN}")],
     ] {
         let screen = std::fs::File::create(site.folder().join("screen")).unwrap();
@@ -100,7 +102,9 @@ async fn a_password_in_any_argument_works_but_is_not_in_the_process_list() {
         // This closes its input.
         child.wait().unwrap();
         assert!(
-            !arguments.contains("Zq7") && arguments.contains("\0setup\0"),
+            !arguments.contains("Zq7")
+                && !arguments.contains("c0dec0de")
+                && arguments.contains("\0setup\0"),
             "{arguments:?}"
         );
         assert!(name.starts_with("gcache"), "{name}");
@@ -142,6 +146,21 @@ async fn every_command_finds_a_password_as_libpq_does_or_names_the_remedies() {
 }
 
 #[tokio::test]
+async fn the_url_for_a_service_has_the_password_of_any_source() {
+    let site = start();
+    write_pgpass(&site, "*:*:*:*:sesame\n", 0o600);
+    let url = bare(&site, "reader");
+    let args = ["group", "init", "--print-url", "--origin", &url];
+    for variable in [("PGPASSWORD", "sesame"), ("PGPASSFILE", "pgpass")] {
+        let printed = run(&site, &[variable], &args).await.stdout;
+        let ended = run(&site, &[], &["group", "init", "--origin", &printed]).await;
+        assert!(!ended.stderr.contains("password"), "{ended:?}");
+        assert!(printed.ends_with("password=sesame"), "{printed}");
+    }
+    assert_eq!(run(&site, &[], &args).await.code, Some(2));
+}
+
+#[tokio::test]
 async fn a_terminal_is_asked_for_each_missing_password_without_echo() {
     let site = start();
     let (admin, reader) = (bare(&site, "admin"), bare(&site, "reader"));
@@ -154,6 +173,10 @@ async fn a_terminal_is_asked_for_each_missing_password_without_echo() {
     );
     on_terminal(&site, &init, &[(prompt, &typed)]).await;
     assert!(site.read("init.toml").contains("[groups.orders]"));
+
+    let piped = format!("$GCACHE changes sql init.toml --origin {admin} | /bin/cat");
+    let shown = on_terminal(&site, &piped, &[]).await;
+    assert!(shown.contains("psql -f FILE"), "{shown}");
 
     let setup = format!("$GCACHE setup --origin {admin} --role-url {reader}");
     let dialog = [
