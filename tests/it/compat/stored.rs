@@ -129,28 +129,17 @@ async fn the_data_directory_of_each_release_opens_whole() {
 async fn an_unchanged_groups_file_upgrades_on_behind() {
     let mut upgraded = 0;
     for fixture in fixtures() {
-        let mut served = fixture
-            .expected
-            .iter()
-            .filter(|(_, it)| it["on_behind"] == "serve")
-            .peekable();
-        if served.peek().is_none() {
+        // This is the only group of the file that has `follow` without `on_behind`.
+        let Some(before) = fixture.expected.get("group show reports") else {
             continue;
-        }
+        };
         let path = |name| fixture.folder.path().join(name).display().to_string();
-        let dev = Dev::start(&[
-            "--data-dir",
-            &path("data"),
-            "--groups",
-            &path("groups.toml"),
-        ])
-        .await;
-        for (command, before) in served {
-            let after = dev.json(&command.split(' ').collect::<Vec<_>>()).await;
-            assert_eq!(after["on_behind"], "origin", "{after}");
-            assert_eq!(after["generation"], before["generation"], "{after}");
-            upgraded += 1;
-        }
+        let (data, groups) = (path("data"), path("groups.toml"));
+        let dev = Dev::start(&["--data-dir", &data, "--groups", &groups]).await;
+        let after = dev.json(&["group", "show", "reports"]).await;
+        assert_eq!(after["on_behind"], "origin", "{after}");
+        assert_eq!(after["generation"], before["generation"], "{after}");
+        upgraded += usize::from(before["on_behind"] == "serve");
     }
     assert!(upgraded > 0);
 }

@@ -16,7 +16,7 @@ const ROWS: &str = "create table t (k int primary key, v text); \
 
 /// With this bound no entry is reloaded for being behind, so only an invalidation or a gap can change a value.
 fn group() -> String {
-    followed_table("t", "t", "k", "v") + "max_staleness = '1h'\n"
+    followed_table("t", "t", "k", "v") + "max_staleness = '1h'\non_behind = 'serve'\n"
 }
 
 async fn until_all_cached(followed: &Followed, value: &str) {

@@ -81,7 +81,7 @@ async fn the_reader_is_never_a_synchronous_standby_and_does_not_block_a_shutdown
     followed.cached("t", "1", "at the shutdown").await;
     let status = followed.status().await;
     let resets = status["groups"][0]["resets"].as_array().unwrap();
-    let is_gap = |reset: &&Value| reset["reason"] == "new_slot" && reset["kept_entries"] == true;
+    let is_gap = |reset: &&Value| reset["reason"] == "new_slot" && reset["kept_entries"] == false;
     assert_eq!(resets.iter().filter(is_gap).count(), 2, "{status}");
     assert_eq!(resets.len(), 3, "{status}");
 }
