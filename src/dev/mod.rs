@@ -173,7 +173,9 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
         config,
         cores: &params.cores,
         internal_address,
-        security: Security::default().checking_clients(config.checks_clients(internal_address)),
+        security: Security::default()
+            .checking_clients(config.checks_clients(internal_address))
+            .checking_servers(config.checks_servers()),
         data_dir: &params.data_dir,
         origin: Arc::clone(&params.origin),
         registry: Registry::new(),
@@ -447,7 +449,7 @@ impl ProcessContext<'_> {
             startup: Some(Box::new(move |_| has_groups.load(Ordering::Relaxed))),
             listener,
             cores: self.cores.clone(),
-            security: Security::default(),
+            security: Security::default().checking_servers(self.config.checks_servers()),
             entrance: frontend::ClientSecurity {
                 access,
                 front: None,
