@@ -29,7 +29,8 @@ impl Service {
         let parsed = Challenge::parse(nonce.as_bytes(), mac.as_bytes());
         let parsed = parsed.map_err(|error| Problem::bad_challenge(&error).reply())?;
         let ends = head.extensions.get::<Ends>().copied();
-        let fields = self.core.prove(parsed, ends).map_err(challenge)?;
+        let fields = self.core.prove(parsed, ends);
+        let fields = fields.map_err(|it| it.refusal().map_or_else(|| it.reply(), challenge))?;
         Ok(text(StatusCode::OK, fields.join(" ")))
     }
 }

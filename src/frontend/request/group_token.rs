@@ -2,7 +2,8 @@
 
 use subtle::ConstantTimeEq;
 
-use super::{Core, Credential, Grant, Refusal};
+use super::{Core, Credential, Grant, Problem, Refusal};
+use crate::ids::Epoch;
 use crate::token_proof::{Challenge, Ends};
 use crate::topology::model::group::CacheGroup;
 
@@ -52,12 +53,22 @@ impl Core {
         })
     }
 
+    /// The error of a refusal. Until the topology arrives, an unknown token may be a group's, so the client should retry.
+    #[cold]
+    pub(in crate::frontend) fn no_access(&self, refusal: Refusal) -> Problem {
+        if refusal == Refusal::Unknown && self.router.with_view(|it| it.epoch() == Epoch(0)) {
+            Problem::no_topology()
+        } else {
+            Problem::no_access(refusal)
+        }
+    }
+
     /// Responds to a challenge that was made with the token of a group or of `frontend.tokens`, and counts a refusal.
     pub(in crate::frontend) fn prove(
         &self,
         challenge: Challenge<'_>,
         ends: Option<Ends>,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<Vec<String>, Problem> {
         let mut keys = self.guard.digests();
         self.router.with_view(|view| {
             for group in view.cache_groups() {
@@ -65,8 +76,14 @@ impl Core {
             }
         });
         let fields = ends.and_then(|ends| challenge.respond(&keys, ends));
-        let result = fields.ok_or(Refusal::Unknown);
-        result.inspect_err(|refusal| self.guard.count_refusal(*refusal))
+        fields.ok_or_else(|| {
+            if self.router.with_view(|it| it.cache_groups().len() == 0) {
+                // The token's group may be about to arrive.
+                return self.missing_group("");
+            }
+            self.guard.count_refusal(Refusal::Unknown);
+            Problem::no_access(Refusal::Unknown)
+        })
     }
 
     /// Checks a login with the token of a group, or else as [`Guard::authenticate`](super::Guard::authenticate).

@@ -122,7 +122,7 @@ impl Core {
             }
             _ => self.guard.check(credential, scope, name),
         };
-        let grant = grant.map_err(Problem::no_access)?;
+        let grant = grant.map_err(|refusal| self.no_access(refusal))?;
         if counts {
             self.guard.count(grant);
         }

@@ -208,8 +208,7 @@ impl<'a> Session<'a> {
             Command::SetName(name) => self.name = name.into(),
             Command::Auth(login) => self.log_in(login)?,
             Command::Prove(challenge) => {
-                let fields = self.core.prove(challenge, self.info.ends);
-                let fields = fields.map_err(Problem::no_access)?;
+                let fields = self.core.prove(challenge, self.info.ends)?;
                 output::array(&mut reply, fields.len());
                 for field in fields {
                     output::bulk(&mut reply, field.as_bytes());
@@ -268,7 +267,7 @@ impl<'a> Session<'a> {
         let result = self.core.authenticate(&credential, user);
         result.map_err(|refusal| match user {
             Some(_) => Problem::no_access(refusal).with_detail(WRONG_USER_OR_TOKEN),
-            None => Problem::no_access(refusal),
+            None => self.core.no_access(refusal),
         })?;
         let assigned = guard.assign_connection(&credential, user, &mut self.permit);
         self.is_refused = assigned.is_err();

@@ -7,10 +7,12 @@ use ring::hmac::{HMAC_SHA256, Key, sign};
 use tokio::net::TcpStream;
 
 use crate::harness::followed::{Followed, Options};
+use crate::harness::grown::Grown;
 use crate::harness::learning::{TOKEN, learning_group};
 use crate::harness::metrics::sum;
 use crate::testkit::http::{Connection, request};
 use crate::testkit::resp::{self, Client, Reply};
+use crate::testkit::wait::until;
 
 const FRONTEND_TOKEN: &str = "0123456789abcdef-frontend";
 const NONCE: &str = "00112233445566778899aabbccddeeff";
@@ -36,6 +38,34 @@ fn assert_proof(fields: &str, token: &str, server: SocketAddr, client_port: Opti
     let port = ends.strip_prefix(&start).and_then(|it| it.parse().ok());
     assert!(port.is_some() && port == client_port.or(port), "{fields}");
     assert_eq!(proof, mac(token, &format!("gcache server {NONCE} {ends}")));
+}
+
+#[tokio::test]
+async fn a_frontend_without_a_topology_calls_no_token_wrong() {
+    let mut cluster = Grown::new(1);
+    let entry = format!("frontend.tokens=name=all;sha256={}", "a".repeat(64));
+    cluster.set_frontends = vec![resp::ENABLE.into(), entry];
+    cluster.front();
+    let stream = until("the frontend listens", async || {
+        TcpStream::connect(cluster.resp(0)).await
+    });
+    let (mut client, challenge) = (Client::over(stream.await), challenge(TOKEN));
+    for command in [format!("GCACHE.PROVE {challenge}"), format!("AUTH {TOKEN}")] {
+        client.call(&command).await.assert_error("LOADING", "");
+    }
+    let bearer = format!("Bearer {TOKEN}");
+    let headers = [
+        ("gcache-challenge", &*challenge),
+        ("authorization", &bearer),
+    ];
+    for path in ["/prove", "/v1/app/s/1"] {
+        let mut connection = Connection::open(cluster.http(0)).await.unwrap();
+        connection
+            .send(&request("GET", path, &headers, b""))
+            .await
+            .unwrap();
+        assert_eq!(connection.answer().await.unwrap().status, 503, "{path}");
+    }
 }
 
 #[tokio::test]
