@@ -146,9 +146,15 @@ impl Ports<'_> {
         if self.guard.checks_users()
             && let Some(address) = address.filter(|it| !it.ip().is_loopback())
         {
+            // Only a wildcard address includes loopback.
+            let clients = if address.ip().is_unspecified() {
+                "clients on other hosts"
+            } else {
+                "all clients, also local ones,"
+            };
             tracing::warn!(
                 %address,
-                "clients on other hosts are refused unless they have a group's token: set frontend.tokens, or set \
+                "{clients} are refused unless they have a group's token: set frontend.tokens, or set \
                  frontend.access to \"open\" to let everyone read and invalidate"
             );
         }

@@ -32,15 +32,27 @@ pub(super) fn is_host(value: &HeaderValue) -> bool {
 }
 
 /// Whether a request names only loopback hosts. The user's browser also connects for foreign pages, which name
-/// themselves in `Origin`, or in `Host` after DNS rebinding.
+/// themselves in `Origin`, or in `Host` after DNS rebinding. A page that embeds a response, as a script or an image,
+/// sends neither, but has `Sec-Fetch-Site`.
 pub(super) fn is_for_loopback(headers: &HeaderMap) -> bool {
-    let is_host = |value: &HeaderValue| value.to_str().is_ok_and(is_loopback);
-    let is_origin = |value: &HeaderValue| {
-        let parts = value.to_str().ok().and_then(|it| it.split_once("://"));
-        parts.is_some_and(|(_, authority)| is_loopback(authority))
+    // A page cannot observe the response to a link that the user follows.
+    let is_link = || {
+        headers
+            .get("sec-fetch-dest")
+            .is_some_and(|it| it == "document")
     };
-    headers.get_all(header::HOST).iter().all(is_host)
-        && headers.get_all(header::ORIGIN).iter().all(is_origin)
+    headers.iter().all(|(name, value)| {
+        if name == header::HOST {
+            value.to_str().is_ok_and(is_loopback)
+        } else if name == header::ORIGIN {
+            let parts = value.to_str().ok().and_then(|it| it.split_once("://"));
+            parts.is_some_and(|(_, authority)| is_loopback(authority))
+        } else if value == "cross-site" && name == "sec-fetch-site" {
+            headers.contains_key(header::ORIGIN) || is_link()
+        } else {
+            true
+        }
+    })
 }
 
 /// Whether `HOST[:PORT]` means this machine whatever DNS says.

@@ -41,6 +41,9 @@ async fn another_user_or_a_foreign_page_can_neither_read_nor_invalidate() {
         until_ready(&process, admin).await;
         let address = format!("Host: {http}\r\nOrigin: http://localhost:3000\r\n");
         let origin = |origin| format!("{LOCAL}Origin: {origin}\r\n");
+        let cross_site =
+            |dest| format!("{LOCAL}Sec-Fetch-Site: cross-site\r\nSec-Fetch-Dest: {dest}\r\n");
+        let local_page = cross_site("empty") + "Origin: http://127.0.0.1:3000\r\n";
         for (user, headers, is_served) in [
             (SERVICE, LOCAL, true),
             (ROOT, &address, true),
@@ -50,6 +53,10 @@ async fn another_user_or_a_foreign_page_can_neither_read_nor_invalidate() {
             (SERVICE, "Host: localhost.shop.example\r\n", false),
             (SERVICE, &origin("https://shop.example"), false),
             (SERVICE, &origin("null"), false),
+            (SERVICE, &cross_site("script"), false),
+            (SERVICE, &cross_site("iframe"), false),
+            (SERVICE, &cross_site("document"), true),
+            (SERVICE, &local_page, true),
         ] {
             for line in [
                 READ,
