@@ -5,12 +5,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use toml::de::{DeTable, DeValue};
 
 use super::Setup;
 use crate::cli::failure::Failure;
-use crate::cli::group::init::{FOLLOWED_TTL, token, toml_text};
+use crate::cli::group::init::{FOLLOWED_TTL, shell_word, token, toml_text};
 use crate::cli::private_file::make_private;
 use crate::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
 use crate::file;
@@ -303,11 +304,43 @@ impl Files {
         replace(&self.groups_path, &contents.groups_text, mode)
     }
 
+    fn is_in_checkout(&self) -> bool {
+        let directory = self.config_path.with_file_name(".").canonicalize();
+        !self.is_for_service
+            && directory.is_ok_and(|it| it.ancestors().any(|it| it.join(".git").exists()))
+    }
+
+    /// Fails if Git tracks a file with secrets, since `.gitignore` does not apply to it.
+    pub(super) fn check_untracked(&self) -> Result<(), Failure> {
+        if !self.is_in_checkout() {
+            return Ok(());
+        }
+        let is_tracked = |path: &&PathBuf| {
+            // The repository's configuration could otherwise name a program for this command to run.
+            let options = ["-c", "core.fsmonitor=", "ls-files", "--error-unmatch", "--"];
+            let mut git = Command::new("git");
+            git.current_dir(path.with_file_name("."));
+            let output = git.args(options).args(path.file_name()).output();
+            output.is_ok_and(|it| it.status.success())
+        };
+        let paths = [&self.config_path, &self.groups_path, &self.token_path];
+        let tracked = paths.into_iter().filter(is_tracked);
+        let words: Vec<_> = tracked
+            .map(|it| shell_word(&it.display().to_string()))
+            .collect();
+        if words.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Failed(format!(
+            "the setup keeps secrets in files that Git tracks; first run: git rm --cached {}",
+            words.join(" ")
+        )))
+    }
+
     /// In a Git checkout, lists the files with secrets in the `.gitignore` of their directory.
     fn hide_from_git(&self) -> Result<(), Failure> {
         let path = self.config_path.with_file_name(".gitignore");
-        let absolute = self.config_path.canonicalize().unwrap_or_default();
-        if self.is_for_service || !absolute.ancestors().any(|it| it.join(".git").exists()) {
+        if !self.is_in_checkout() {
             return Ok(());
         }
         let (earlier, token) = (

@@ -89,7 +89,7 @@ import gcache from "gcache-pg";
 gcache.install(pg, {{ mode: "serve", group: "{group}", roles: {roles}, url: `redis://:${{process.env.GCACHE_TOKEN}}@127.0.0.1:9379` }});
 app.use(gcache.middleware);
 
-{config} and {token} are secrets that can read the tables. Keep them out of version control.
+{config}, {token} and {groups} have secrets that give access to the tables. Keep them out of version control.
 "#
     )
 }

@@ -88,6 +88,7 @@ pub(super) async fn run(
         return Err(plan.no_table());
     }
     let contents = files.contents(plan.selection.tables.iter().map(|it| entry(it)).collect())?;
+    files.check_untracked()?;
     let warnings = boxed_local(plan.check(administrator)).await?;
     let question = format!("Change the database, and write {}?", files.describe());
     if context.confirm(&plan.summary(warnings), &plan.sql(), &question)? {

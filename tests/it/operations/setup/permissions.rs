@@ -14,6 +14,27 @@ fn mode(site: &Site, name: &str) -> u32 {
 }
 
 #[tokio::test]
+async fn the_setup_writes_no_secret_to_a_file_that_git_tracks() {
+    let site = Site::start("");
+    let git = async |args: &[&str]| {
+        let git = Start::new("git", site.folder()).program("git", args);
+        assert_ended(&git.ended().await, 0, &[]);
+    };
+    site.write("groups.toml", "");
+    git(&["init"]).await;
+    git(&["add", "groups.toml"]).await;
+    let args = ["setup", "--yes", "--origin", site.postgres.url()];
+    let setup = Start::new("setup", site.folder()).gcache(&args);
+    assert_ended(&setup.ended().await, 1, &["git rm --cached groups.toml"]);
+    assert_eq!(site.read("groups.toml"), "");
+    assert_eq!(site.sql("select count(*) from pg_publication"), "0");
+
+    git(&["rm", "--cached", "groups.toml"]).await;
+    site.setup(&[]).await;
+    git(&["check-ignore", "groups.toml"]).await;
+}
+
+#[tokio::test]
 async fn the_setup_and_group_init_leave_no_secret_open_to_all() {
     let site = Site::start("");
     std::fs::create_dir(site.folder().join(".git")).unwrap();
