@@ -85,9 +85,9 @@ impl KeyColumn {
         let Operands {
             table, column, key, ..
         } = operands;
-        let cast = |to: &str| format!("{column} = {key}::pg_catalog.{to}");
+        let cast = |to: &str| format!("{column} {EQUALS} {key}::pg_catalog.{to}");
         let equal = match self {
-            Self::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date) => format!("{column} = {key}"),
+            Self::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date) => format!("{column} {EQUALS} {key}"),
             Self::BuiltIn(KeyFormat::Char) => cast("bpchar"),
             Self::BuiltIn(KeyFormat::Numeric(_)) => cast("numeric"),
             Self::BuiltIn(KeyFormat::Timestamp) => cast("timestamp"),
@@ -104,7 +104,7 @@ impl KeyColumn {
                 let labels = format!(
                     "(SELECT pg_catalog.enum_range({value}) FROM (SELECT) AS one LEFT JOIN {table} ON false)"
                 );
-                format!("{value} = {labels}[pg_catalog.array_position({labels}::text[], {key})]")
+                format!("{value} {EQUALS} {labels}[pg_catalog.array_position({labels}::pg_catalog.text[], {key})]")
             }
         };
         let is_inexact = match self {
@@ -116,11 +116,14 @@ impl KeyColumn {
         };
         if is_inexact {
             // Only the stored spelling matches, so that a row has one cache entry.
-            return format!("{equal} AND {column}::text COLLATE \"C\" = {key}");
+            return format!("{equal} AND {column}::pg_catalog.text COLLATE \"C\" {EQUALS} {key}");
         }
         equal
     }
 }
+
+/// Loads run under the application's `search_path`, in which `=` can be the application's own operator.
+pub(super) const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
 /// The SQL fragments that [`KeyColumn::condition`] combines.
 pub(super) struct Operands<'a> {

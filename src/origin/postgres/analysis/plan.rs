@@ -93,8 +93,9 @@ impl Plan {
         // instead of once per outer reference.
         let bytes = array_types(&base.key_types).len() + 1;
         let text = format!(
-            "SELECT q.k, CASE WHEN octet_length(q.t) <= ${bytes} THEN q.t END, q.y, octet_length(q.t) \
-             FROM (SELECT q.k::text AS k, q.v{cast} AS t, pg_catalog.pg_typeof(q.v)::oid AS y \
+            "SELECT q.k, CASE WHEN pg_catalog.octet_length(q.t) OPERATOR(pg_catalog.<=) ${bytes} THEN q.t END, q.y, \
+             pg_catalog.octet_length(q.t) \
+             FROM (SELECT q.k::pg_catalog.text AS k, q.v{cast} AS t, pg_catalog.pg_typeof(q.v)::pg_catalog.oid AS y \
              FROM (\n{}\n) AS q (k, v) OFFSET 0) AS q{order}",
             base.statement
         );

@@ -2,7 +2,7 @@
 
 use postgres_types::Type;
 
-use super::key_column::{BaseType, KeyColumn, Operands, SUPPORTED};
+use super::key_column::{EQUALS, BaseType, KeyColumn, Operands, SUPPORTED};
 use super::validate::columns::{Column, columns};
 use crate::keys::{KeyFormat, KeyType};
 use crate::origin::postgres::error::{PgError, bad_statement, statement_error};
@@ -69,7 +69,7 @@ impl Table<'_> {
             ([key], [KeyColumn::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date)])
                 if !properties.is_partitioned && properties.is_exact =>
             {
-                format!("{select} WHERE {key} = ANY($1)")
+                format!("{select} WHERE {key} {EQUALS} ANY($1)")
             }
             _ => {
                 let (unnest, whole) = unnest_sql(keys.len());
@@ -250,8 +250,10 @@ fn unnest_sql(parts: usize) -> (String, String) {
     let parameters: Vec<_> = (1..=names.len())
         .map(|number| format!("${number}"))
         .collect();
+    // The form with several arrays is special syntax, which always calls the catalog's function.
+    let schema = if parts == 1 { "pg_catalog." } else { "" };
     let unnest = format!(
-        "unnest({}) AS a ({})",
+        "{schema}unnest({}) AS a ({})",
         parameters.join(", "),
         names.join(", ")
     );
@@ -266,7 +268,7 @@ mod tests {
     fn a_row_is_identified_by_its_whole_key() {
         assert_eq!(
             unnest_sql(1),
-            ("unnest($1) AS a (k1)".into(), "a.k1".into())
+            ("pg_catalog.unnest($1) AS a (k1)".into(), "a.k1".into())
         );
         let composite = "unnest($1, $2, $3) AS a (k1, k2, whole)";
         assert_eq!(unnest_sql(2), (composite.into(), "a.whole".into()));

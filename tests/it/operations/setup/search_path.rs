@@ -41,6 +41,8 @@ alter database postgres set search_path = public, pg_catalog";
 #[tokio::test]
 async fn no_command_runs_the_owners_operators_functions_or_domains() {
     let site = Site::start(&format!("{EVENTS} create table keyless (v int);"));
+    let keyed = "create table keyed (id int primary key, n numeric unique, v text); insert into keyed values (1, 1, 'x')";
+    site.as_owner(keyed).unwrap();
     site.as_owner(TRAPS).unwrap();
     let check = |what: &str| {
         let log = site.postgres.log();
@@ -55,6 +57,9 @@ async fn no_command_runs_the_owners_operators_functions_or_domains() {
     check("setup");
 
     site.sql("grant select on recent to gcache");
+    let by_key = "[groups.t]\ntable = 'keyed'\nkey_column = 'id'\nvalue = 'v'\nttl = '1h'\n\
+        [groups.n]\ntable = 'keyed'\nkey_column = 'n'\nvalue = 'v'\nttl = '1h'\n";
+    site.write("groups.toml", &(site.read("groups.toml") + by_key));
     let mut cluster = Grown::new(1);
     for name in ["gcache.toml", "groups.toml"] {
         std::fs::copy(site.folder().join(name), cluster.folder().join(name)).unwrap();
@@ -73,6 +78,11 @@ async fn no_command_runs_the_owners_operators_functions_or_domains() {
     app.until_hit("SELECT v FROM tags", &[], r#"[["0"],["0"]]"#)
         .await;
     cluster.must(&["group", "report", "app"]).await;
+    let url = format!("http://{host}:9999");
+    for group in ["t", "n"] {
+        let value = cluster.must(&["get", group, "1", "--url", &url]).await;
+        assert_eq!(value.trim(), "x");
+    }
     cluster.stop(0).await;
     check("serve");
 

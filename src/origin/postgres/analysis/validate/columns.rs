@@ -145,8 +145,8 @@ impl Column {
         ];
         match &self.builtin {
             Some(builtin) if *builtin == Type::BYTEA => Ok(""),
-            Some(builtin) if TEXT_FORM.contains(builtin) => Ok("::text"),
-            _ if self.is_enum => Ok("::text"),
+            Some(builtin) if TEXT_FORM.contains(builtin) => Ok("::pg_catalog.text"),
+            _ if self.is_enum => Ok("::pg_catalog.text"),
             _ => Err(bad_statement(format!(
                 "the value column has unsupported type {}; use a query that converts it to text or json",
                 self.name
@@ -163,7 +163,7 @@ mod tests {
     fn a_value_has_a_text_form_or_is_refused_by_name() {
         let cast = |builtin| Column::builtin(builtin).value_cast();
         assert_eq!(cast(Type::BYTEA), Ok(""));
-        assert_eq!(cast(Type::TIMESTAMPTZ), Ok("::text"));
+        assert_eq!(cast(Type::TIMESTAMPTZ), Ok("::pg_catalog.text"));
         let error = cast(Type::INT4_ARRAY).unwrap_err();
         assert!(error.message.contains("type int4[];"), "{error}");
     }
