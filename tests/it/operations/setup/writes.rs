@@ -87,6 +87,51 @@ async fn the_guard_unpublishes_a_table_within_the_migration() {
 }
 
 #[tokio::test]
+async fn the_guard_handles_cascades_and_tables_that_are_published_twice() {
+    let site = Site::start("");
+    site.as_owner(
+        "create table parts (id int primary key) partition by range (id); create table staged (id int primary key); \
+         create table pair (a int); create table by_row (k pair primary key, v int)",
+    )
+    .unwrap();
+    site.setup(&[]).await;
+    site.as_owner(
+        "alter table parts attach partition staged default; alter table parts drop constraint parts_pkey; \
+         delete from parts; drop table pair cascade; delete from by_row",
+    )
+    .unwrap();
+}
+
+#[tokio::test]
+async fn the_guard_locks_no_other_table() {
+    let site = Site::start("");
+    site.setup(&[]).await;
+    site.as_owner(
+        "alter table tags replica identity full; create table log (id int) partition by list (id); \
+         create table log_1 partition of log for values in (1); create table log_2 (id int)",
+    )
+    .unwrap();
+    let holder = site.connect().await;
+    holder.batch_execute("begin; lock log_1").await.unwrap();
+    site.as_owner("set lock_timeout = '5s'; alter table log attach partition log_2 for values in (2)")
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_grant_on_every_schema_leaves_the_guard_out_of_dumps() {
+    let site = Site::start("create role analyst;");
+    site.setup(&[]).await;
+    for change in [
+        "grant usage on schema gcache_guard to analyst",
+        "grant execute on all functions in schema gcache_guard to analyst",
+        "drop owned by analyst; drop role analyst",
+    ] {
+        site.sql(change);
+        assert!(!site.schema(MAIN).contains("gcache_guard"), "{change}");
+    }
+}
+
+#[tokio::test]
 async fn the_script_publishes_nothing_if_psql_continues_without_the_guard() {
     let site = Site::start("");
     site.setup(&["--no-guard"]).await;

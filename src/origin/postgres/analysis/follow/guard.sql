@@ -1,5 +1,7 @@
 -- $VERSION
-DECLARE target regclass; can_repair bool; is_full bool; altered oid[]; overloaded oid[];
+DECLARE target regclass; can_repair bool; is_full bool; altered oid[]; overloaded oid[]; member text;
+  -- Any DROP can cascade to a column.
+  may_break bool := tg_tag ~ '^(DROP |ALTER (TABLE|TYPE|PUBLICATION)$|CREATE (TABLE|PUBLICATION)$)';
 BEGIN
   -- Temporary objects are never published. Only the event sql_drop shows which tables were dropped.
   IF tg_event = 'sql_drop' THEN
@@ -7,6 +9,7 @@ BEGIN
     IF NOT FOUND THEN
       RETURN;
     END IF;
+    may_break := EXISTS (SELECT FROM pg_event_trigger_dropped_objects() WHERE object_type = 'table column');
   ELSIF tg_tag = 'DROP TABLE' OR (SELECT bool_and(schema_name IS NOT DISTINCT FROM 'pg_temp') FROM pg_event_trigger_ddl_commands()) THEN
     RETURN;
   ELSE
@@ -37,15 +40,28 @@ BEGIN
   ELSE
     RAISE WARNING 'gcache notices this migration only within max_staleness, because % may not call pg_logical_emit_message', current_user;
   END IF;
-  -- Any DROP can cascade to a column. gcache's own statements, including those below, leave no table unwritable.
-  IF tg_tag !~ '^(DROP |ALTER (TABLE|TYPE|PUBLICATION)$|CREATE (TABLE|PUBLICATION)$)' OR tg_tag = 'DROP TABLE'
-    OR current_setting('gcache.own_statement', true) = statement_timestamp()::text THEN
+  -- A dump has the privileges that an extension's member has gained since it was added, and a restore would fail on them.
+  IF tg_tag IN ('GRANT', 'REVOKE', 'DROP OWNED') THEN
+    FOR member IN
+      SELECT i.type || ' ' || i.identity FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace,
+        LATERAL (VALUES (p.tableoid, p.oid, proacl), (n.tableoid, n.oid, nspacl)) AS o (class, oid, acl),
+        pg_identify_object(o.class, o.oid, 0) AS i
+      WHERE proname = 'unpublish' AND nspname = ($1 || '_guard')::name
+        AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (o.class, o.oid) AND deptype = 'e')
+        AND acl IS DISTINCT FROM (SELECT initprivs FROM pg_init_privs WHERE (classoid, objoid) = (o.class, o.oid))
+    LOOP
+      EXECUTE 'ALTER EXTENSION plpgsql DROP ' || member;
+      EXECUTE 'ALTER EXTENSION plpgsql ADD ' || member;
+    END LOOP;
+  END IF;
+  -- gcache's own statements, including those below, leave no table unwritable.
+  IF NOT may_break OR current_setting('gcache.own_statement', true) = statement_timestamp()::text THEN
     RETURN;
   END IF;
   PERFORM set_config('gcache.own_statement', statement_timestamp()::text, true);
   FOR target, can_repair, is_full IN
     SELECT DISTINCT CASE WHEN is_own THEN listed ELSE oid END, is_own, NOT is_own AND has_full FROM (
-      SELECT u.oid, min(u.listed) AS listed, bool_and(u.pubname = $1::name AND u.listed IS NOT NULL) AS is_own,
+      SELECT u.oid, unnest(array_agg(u.listed)) AS listed, bool_and(u.pubname = $1::name AND u.listed IS NOT NULL) AS is_own,
         bool_and(u.is_full) AS has_full FROM (
 $TABLES      ) AS u GROUP BY u.oid
       UNION ALL
@@ -53,7 +69,7 @@ $TABLES      ) AS u GROUP BY u.oid
       SELECT c.oid, r.prrelid, true, true FROM pg_class c
       JOIN pg_publication_rel r ON r.prrelid = c.oid OR r.prrelid IN (SELECT relid FROM pg_partition_ancestors(c.oid))
       WHERE current_setting('server_version_num')::int < 180000 AND c.relreplident = 'f'
-        AND c.oid = ANY (ARRAY(SELECT unnest(altered) UNION SELECT relid FROM unnest(altered) AS a, pg_partition_tree(a)))
+        AND (c.oid = ANY (altered) OR altered && ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid)))
         AND r.prpubid = (SELECT oid FROM pg_publication WHERE pubname = $1::name)
         AND EXISTS (SELECT FROM pg_attribute a WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped AND age(a.xmin) <= 0)
     ) AS broken
