@@ -29,6 +29,7 @@ SCHEMA = """
 CREATE TABLE dev (name text PRIMARY KEY, score int);
 CREATE TABLE teams (id int PRIMARY KEY, captain text);
 CREATE PUBLICATION gcache FOR TABLE dev, teams;
+COMMENT ON PUBLICATION gcache IS 'gcache changes sql: {}';
 """
 
 STATEMENT = "SELECT count(*) FROM dev WHERE name = $1"

@@ -70,7 +70,8 @@ async fn a_database_that_has_lost_its_guard_is_not_cached_until_the_next_setup()
     healthy(&d.cluster).await;
     let mut app = d.connect().await;
     for (loss, flags) in [
-        ("alter event trigger gcache_guard disable", &[][..]),
+        ("comment on publication gcache is null", &[][..]),
+        ("alter event trigger gcache_guard disable", &[]),
         (
             "alter extension plpgsql drop event trigger drop_gcache_guard; drop event trigger drop_gcache_guard",
             &["--no-guard"],
@@ -80,7 +81,7 @@ async fn a_database_that_has_lost_its_guard_is_not_cached_until_the_next_setup()
         d.postgres.sql(loss);
         until("doctor names the remedy", async || {
             let ended = d.cluster.operate(&["doctor"]).await;
-            let is_named = ["lost its guard", "gcache setup"]
+            let is_named = ["restore", "gcache setup"]
                 .iter()
                 .all(|it| ended.stdout.contains(it));
             (is_named && ended.code == Some(1))

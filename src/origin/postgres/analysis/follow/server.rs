@@ -3,9 +3,9 @@
 use postgres_types::Type;
 use serde::Deserialize;
 
-use super::guard::{self, GuardState};
+use super::guard::{REPEAT_SETUP, self, GuardState};
 use super::quote::identifier;
-use super::record::Record;
+use super::record::{MARKER, Record};
 use super::session::Session;
 use crate::origin::postgres::error::{PgError, bad_statement, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
@@ -135,6 +135,17 @@ impl Server {
         }
         let problem = self.guard.problem(Record::from_server(self).guard);
         problem.map_or(Ok(()), |it| Err(bad_statement(it)))
+    }
+
+    /// Fails if the publication has no record, which says whether it needs the guard, and whose privileges apply.
+    pub(super) fn check_record(&self) -> Result<(), PgError> {
+        let comment = self.publication.as_ref().map(|it| it.comment.as_deref());
+        if comment.is_some_and(|it| !it.unwrap_or_default().contains(MARKER)) {
+            return Err(bad_statement(format!(
+                "the publication's comment lacks the setup's record, as after a restore without comments; {REPEAT_SETUP}"
+            )));
+        }
+        Ok(())
     }
 
     pub(super) fn is_logical(&self) -> bool {

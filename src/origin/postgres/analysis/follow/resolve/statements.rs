@@ -194,6 +194,9 @@ async fn analyze_statements(
 ) -> Result<ByName<Analysis>, FollowError> {
     let server = Server::read(session, publication, None).await?;
     server.check_guard()?;
+    if source.learning().is_some() {
+        server.check_record()?;
+    }
     let missing = Missing::find(
         &server,
         &Relations::default(),
