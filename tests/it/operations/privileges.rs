@@ -107,3 +107,21 @@ async fn a_masking_label_ends_the_reads() {
     ])
     .await;
 }
+
+#[tokio::test]
+async fn a_view_whose_owner_loses_a_membership_is_no_longer_read() {
+    let mut d = Deployment::new(&[]).await;
+    d.postgres.sql(
+        "create role staff; create role viewer in role staff; grant select on orders to staff; \
+         create view shown as table orders; alter view shown owner to viewer; grant select on shown to web, gcache",
+    );
+    d.serve();
+    healthy(&d.cluster).await;
+    let mut app = d.connect().await;
+    app.until_hit(THROUGH_VIEW, &["1"], SEVEN).await;
+    d.postgres.sql("revoke staff from viewer");
+    until("the read fails", async || {
+        app.read(THROUGH_VIEW, &["1"]).await.err().ok_or("rows")
+    })
+    .await;
+}

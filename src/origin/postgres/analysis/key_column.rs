@@ -87,7 +87,9 @@ impl KeyColumn {
         } = operands;
         let cast = |to: &str| format!("{column} {EQUALS} {key}::pg_catalog.{to}");
         let equal = match self {
-            Self::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date) => format!("{column} {EQUALS} {key}"),
+            Self::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date) => {
+                format!("{column} {EQUALS} {key}")
+            }
             Self::BuiltIn(KeyFormat::Char) => cast("bpchar"),
             Self::BuiltIn(KeyFormat::Numeric(_)) => cast("numeric"),
             Self::BuiltIn(KeyFormat::Timestamp) => cast("timestamp"),
@@ -104,7 +106,9 @@ impl KeyColumn {
                 let labels = format!(
                     "(SELECT pg_catalog.enum_range({value}) FROM (SELECT) AS one LEFT JOIN {table} ON false)"
                 );
-                format!("{value} {EQUALS} {labels}[pg_catalog.array_position({labels}::pg_catalog.text[], {key})]")
+                format!(
+                    "{value} {EQUALS} {labels}[pg_catalog.array_position({labels}::pg_catalog.text[], {key})]"
+                )
             }
         };
         let is_inexact = match self {

@@ -2,7 +2,7 @@
 
 use postgres_types::Type;
 
-use super::key_column::{EQUALS, BaseType, KeyColumn, Operands, SUPPORTED};
+use super::key_column::{BaseType, EQUALS, KeyColumn, Operands, SUPPORTED};
 use super::validate::columns::{Column, columns};
 use crate::keys::{KeyFormat, KeyType};
 use crate::origin::postgres::error::{PgError, bad_statement, statement_error};

@@ -113,8 +113,10 @@ async fn the_guard_locks_no_other_table() {
     .unwrap();
     let holder = site.connect().await;
     holder.batch_execute("begin; lock log_1").await.unwrap();
-    site.as_owner("set lock_timeout = '5s'; alter table log attach partition log_2 for values in (2)")
-        .unwrap();
+    site.as_owner(
+        "set lock_timeout = '5s'; alter table log attach partition log_2 for values in (2)",
+    )
+    .unwrap();
 }
 
 #[tokio::test]

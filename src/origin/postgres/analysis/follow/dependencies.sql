@@ -5,7 +5,7 @@
 -- A NULL schema stands for every schema, and an empty one for the search path and the input's path. An arity is the number
 -- of a call's arguments, or NULL for any. OIDs below 16384 are built in.
 --
--- Each row has a kind and an OID. The kind is 'enum', 'composite', 'function', 'role' if a relation has row-level security,
+-- Each row has a kind and an OID. The kind is 'enum', 'composite', 'function', 'role' for a view's owner or row-level security,
 -- or 'definition' for an operator, a cast, a domain, a range and, with the OID 0, the text search configurations.
 -- A function also has its name, whether it is immutable, its body if that is SQL or PL/pgSQL, and the schemas that it
 -- adds to the search path.
@@ -133,10 +133,10 @@ WHERE EXISTS (SELECT FROM types WHERE oid IN ('pg_catalog.regconfig'::regtype, '
     FROM expressions, pg_catalog.regexp_matches(tree::text COLLATE "C", 'funcid ([0-9]+)', 'g') AS m
   ) AS n WHERE name::text COLLATE "C" ~ '^(@@|.*to_ts(vector|query)|ts_(debug|headline|lexize|match_t.))$')
 UNION ALL
--- A view reads its tables with its owner's policies.
+-- A view reads its tables with its owner's privileges and policies.
 SELECT 'role', role, NULL, NULL, NULL, NULL
 FROM (SELECT 0::oid UNION SELECT relowner FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relkind = 'v') AS r (role)
-WHERE EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relrowsecurity)
+WHERE role <> 0 OR EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = ANY (input.relations) AND relrowsecurity)
 UNION ALL
 SELECT 'function', p.oid, p.proname::text, p.provolatile = 'i',
   CASE WHEN l.lanname IN ('sql', 'plpgsql') THEN coalesce(pg_catalog.pg_get_function_sqlbody(p.oid), p.prosrc) END,

@@ -11,7 +11,8 @@ use crate::changes::pgoutput::{ALL_OBJECTS, MAX_ANNOUNCED_OBJECTS, MIGRATION_PRE
 /// A line of the guard's function. Change it with `guard.sql`, so that a repeated setup replaces older functions.
 pub(super) const VERSION: &str = "gcache guard, version 2";
 
-pub(super) const REPEAT_SETUP: &str = "repeat `gcache setup`, or run the script of `gcache changes sql`";
+pub(super) const REPEAT_SETUP: &str =
+    "repeat `gcache setup`, or run the script of `gcache changes sql`";
 
 /// What the user has asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

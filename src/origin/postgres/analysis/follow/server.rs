@@ -3,7 +3,7 @@
 use postgres_types::Type;
 use serde::Deserialize;
 
-use super::guard::{REPEAT_SETUP, self, GuardState};
+use super::guard::{self, GuardState, REPEAT_SETUP};
 use super::quote::identifier;
 use super::record::{MARKER, Record};
 use super::session::Session;
