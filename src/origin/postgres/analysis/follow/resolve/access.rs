@@ -138,7 +138,7 @@ pub(super) async fn restrict(
         .iter()
         .map(|row| (row.get(0), refusal(row)))
         .collect();
-    if roles.is_empty() {
+    if roles.len() < BTreeSet::from_iter(logins).len() {
         denied.insert(0, NO_ROLE.to_owned());
     }
     for (name, required) in required {
