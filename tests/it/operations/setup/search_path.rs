@@ -57,8 +57,8 @@ async fn no_command_runs_the_owners_operators_functions_or_domains() {
     check("setup");
 
     site.sql("grant select on recent to gcache");
-    let by_key = "[groups.t]\ntable = 'keyed'\nkey_column = 'id'\nvalue = 'v'\nttl = '1h'\n\
-        [groups.n]\ntable = 'keyed'\nkey_column = 'n'\nvalue = 'v'\nttl = '1h'\n";
+    let by_key = "[groups.t]\ntable = 'keyed'\nkey_column = 'id'\nvalue_column = 'v'\nttl = '1h'\n\
+        [groups.n]\ntable = 'keyed'\nkey_column = 'n'\nvalue_column = 'v'\nttl = '1h'\n";
     site.write("groups.toml", &(site.read("groups.toml") + by_key));
     let mut cluster = Grown::new(1);
     for name in ["gcache.toml", "groups.toml"] {

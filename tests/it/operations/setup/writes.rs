@@ -121,7 +121,8 @@ async fn the_guard_locks_no_other_table() {
 
 #[tokio::test]
 async fn a_grant_on_every_schema_leaves_the_guard_out_of_dumps() {
-    let site = Site::start("create role analyst;");
+    let site = Site::start("");
+    site.sql("create role analyst");
     site.setup(&[]).await;
     for change in [
         "grant usage on schema gcache_guard to analyst",
