@@ -11,7 +11,8 @@ use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 use super::failure::Failure;
 use crate::config::{OriginConfig, OriginUrl};
 use crate::escape;
-use crate::origin::{login_without_password, with_password, with_stored_password};
+use crate::origin::password::{login_without_password, with_stored_password};
+use crate::origin::with_password;
 use crate::task::boxed_local;
 
 /// The most that is read in reply to the prompt. An IAM token has about 1,500 bytes.

@@ -147,14 +147,10 @@ impl Ports<'_> {
             && let Some(address) = address.filter(|it| !it.ip().is_loopback())
         {
             // Only a wildcard address includes loopback.
-            let clients = if address.ip().is_unspecified() {
-                "clients on other hosts"
-            } else {
-                "all clients, also local ones,"
-            };
             tracing::warn!(
                 %address,
-                "{clients} are refused unless they have a group's token: set frontend.tokens, or set \
+                serves_local_user = address.ip().is_unspecified(),
+                "clients that are not on loopback are refused unless they have a group's token: set frontend.tokens, or set \
                  frontend.access to \"open\" to let everyone read and invalidate"
             );
         }

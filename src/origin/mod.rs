@@ -20,9 +20,8 @@ pub use self::postgres::changes::ChangeSource;
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::Reader;
 pub(crate) use self::postgres::role::{
-    Administrator, Progress, ReaderAccess, RolePassword, login_without_password, provision_reader,
-    role_password, search_path_in, verify_reader, with_password, with_search_path,
-    with_stored_password,
+    Administrator, Progress, ReaderAccess, password, provision_reader, search_path_in,
+    verify_reader, with_password, with_search_path,
 };
 pub(crate) use self::postgres::{Duplex, OUTPUT_SETTINGS, PgError, Upstream, catalog, changes};
 

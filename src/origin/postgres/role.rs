@@ -2,7 +2,7 @@
 
 mod administrator;
 mod login;
-mod password;
+pub(crate) mod password;
 mod verify;
 
 use std::time::Duration;
@@ -15,9 +15,6 @@ use tokio_postgres::{Client, Config, Error, Transaction};
 
 pub(crate) use self::administrator::{Administrator, Progress};
 use self::login::{connect, describe};
-pub(crate) use self::password::{
-    RolePassword, login_without_password, role_password, with_stored_password,
-};
 pub(crate) use self::verify::verify_reader;
 use super::pool::catalog_path::CATALOG_PATH;
 use super::pool::dial::connector::Connector;

@@ -23,9 +23,9 @@ async fn refuses(cases: &[(&str, &str, &str, bool)]) {
         // A refused statement is tried again only after a pause.
         let sql =
             format!("{sql} LIMIT {}", index + 1).replace("total", &format!("total AS t{index}"));
-        session.batch_execute(preparation).await.unwrap();
+        session.batch_execute(preparation).await.expect(preparation);
         app.until_hit(&sql, &["1"], SEVEN).await;
-        session.batch_execute(change).await.unwrap();
+        session.batch_execute(change).await.expect(change);
         if is_announced {
             app.read(&sql, &["1"]).await.expect_err(change);
         }

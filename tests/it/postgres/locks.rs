@@ -206,5 +206,5 @@ async fn assert_no_lock_timeout(value: &str) {
     })
     .await;
     fronted.postgres.sql(UNLOCK);
-    request.await.unwrap().assert_value("7");
+    request.await.expect("the task ends").assert_value("7");
 }

@@ -72,7 +72,7 @@ impl OriginState {
         let derived = self
             .primary
             .retry_locked(INSPECTIONS, self.primary.deadline(), attempt);
-        derived.await
+        boxed(derived).await
     }
 
     /// Implements `Backend::wal_warnings`.

@@ -33,27 +33,37 @@ async fn run(site: &Site, env: &[(&str, &str)], args: &[&str]) -> Ended {
 fn write_pgpass(site: &Site, text: &str, mode: u32) {
     site.write("pgpass", text);
     let permissions = Permissions::from_mode(mode);
-    std::fs::set_permissions(site.folder().join("pgpass"), permissions).unwrap();
+    std::fs::set_permissions(site.folder().join("pgpass"), permissions).expect("the file exists");
 }
 
 /// Runs a shell command on a terminal, and types each reply after its prompt. Returns what the terminal has shown.
 async fn on_terminal(site: &Site, command: &str, dialog: &[(&str, &str)]) -> String {
-    let screen = std::fs::File::create(site.folder().join("screen")).unwrap();
+    let screen =
+        std::fs::File::create(site.folder().join("screen")).expect("the folder is writable");
     let mut script = Command::new("script");
     script.args(["-qefc", command, "/dev/null"]).env_clear();
     script.env("GCACHE", *GCACHE).current_dir(site.folder());
-    let mut child = script.stdin(Stdio::piped()).stdout(screen).spawn().unwrap();
-    let mut keyboard = child.stdin.take().unwrap();
+    let mut child = script
+        .stdin(Stdio::piped())
+        .stdout(screen)
+        .spawn()
+        .expect("script is installed");
+    let mut keyboard = child.stdin.take().expect("it is piped");
     for (prompt, reply) in dialog {
         until(prompt, async || {
             let shown = site.read("screen");
             shown.contains(prompt).then_some(()).ok_or(shown)
         })
         .await;
-        keyboard.write_all(reply.as_bytes()).unwrap();
+        keyboard
+            .write_all(reply.as_bytes())
+            .expect("the command is running");
     }
     until("the command ends", async || {
-        child.try_wait().unwrap().ok_or_else(|| site.read("screen"))
+        child
+            .try_wait()
+            .expect("it is a child")
+            .ok_or_else(|| site.read("screen"))
     })
     .await;
     site.read("screen")

@@ -36,7 +36,7 @@ async fn until_limit(f: &Followed, mebibytes: u64) {
 async fn open_transaction(f: &Followed) -> Client {
     let writer = f.connect().await;
     let open = "begin; insert into other values ('open')";
-    writer.batch_execute(open).await.unwrap();
+    writer.batch_execute(open).await.expect(open);
     writer
 }
 

@@ -270,9 +270,9 @@ pub(super) struct Contents<'a> {
 }
 
 impl Contents<'_> {
-    /// The script; empty if it would change nothing.
-    pub(super) fn script(&self) -> String {
-        let (server, missing, name) = (self.server, self.missing, &self.server.publication_name);
+    /// The statements that create or change the publication itself.
+    fn publication(&self) -> Vec<String> {
+        let (missing, name) = (self.missing, &self.server.publication_name);
         // With a first record, in case the script is interrupted before the whole one.
         let create = |it| {
             ignoring(
@@ -287,22 +287,22 @@ impl Contents<'_> {
                 .publishes_generated
                 .then(|| publish_generated(name)),
         );
-        let (stored, check) = (
-            Record::from_server(server),
-            guard_check(server, self.record),
-        );
+        publication
+    }
+
+    /// The script; empty if it would change nothing.
+    pub(super) fn script(&self) -> String {
+        let (server, missing, name) = (self.server, self.missing, &self.server.publication_name);
+        let publication = self.publication();
+        let stored = Record::from_server(server);
+        let check = guard_check(server, self.record);
         let removes_guard = self.record.guard == Some(false) && server.guard != GuardState::Absent;
         let is_recorded = missing.kept_indexes.is_empty()
             && (&self.record.applications, self.record.guard)
                 == (&stored.applications, stored.guard);
         let is_granted = server.grant().is_none() && self.grants.is_empty();
-        if is_recorded
-            && is_granted
-            && publication.is_empty()
-            && self.transactions.is_empty()
-            && check.is_none()
-            && !removes_guard
-        {
+        let is_published = publication.is_empty() && self.transactions.is_empty();
+        if is_recorded && is_granted && is_published && check.is_none() && !removes_guard {
             return String::new();
         }
         let mut script = Script::default();
@@ -345,10 +345,8 @@ impl Contents<'_> {
             script.line(&record);
         }
         self.grants.iter().for_each(|it| script.line(it));
-        let indexes: Vec<_> = missing
-            .identity_changes()
-            .flat_map(IdentityChange::index_statements)
-            .collect();
+        let changes = missing.identity_changes();
+        let indexes = Vec::from_iter(changes.flat_map(IdentityChange::index_statements));
         if !indexes.is_empty() {
             script.section("These indexes become replica identities, so that the WAL has the old key of a changed row.");
             indexes.iter().for_each(|index| script.line(index));
