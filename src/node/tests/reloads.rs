@@ -10,7 +10,7 @@ use crate::rpc::proto::Via;
 use crate::topology::model::changes::{ChangesState, GroupProgress};
 
 const FOLLOWED: &str = "[groups.g]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '1h'\n\
-    follow = true\nmax_staleness = '1s'";
+    follow = true\nmax_staleness = '1s'\non_behind = 'serve'";
 
 /// A view in which the group is behind, and retains all earlier generations.
 fn followed_view(generation: u32) -> Arc<View> {
