@@ -35,6 +35,10 @@ const PUBLISH: &str = "do $$ declare t regclass; begin \
       and not relispartition and oid >= 16384 loop \
       execute format('alter publication gcache add table %s', t); end loop; end $$";
 
+/// The record of a setup with `--no-guard`. With the guard, a test could not leave gcache to notice a migration itself.
+pub(crate) const WAIVE_GUARD: &str =
+    r#"comment on publication gcache is 'gcache changes sql: {"guard":false}'"#;
+
 /// What [`Followed::start`] starts. The default is one node without tables or groups.
 #[derive(Clone, Copy)]
 pub(crate) struct Options<'a> {
@@ -76,7 +80,7 @@ pub(crate) fn logical_server(options: &Options<'_>) -> (TempDir, Postgres) {
     let defaults = ["wal_level=logical", "synchronous_commit=on"];
     let (folder, postgres) = server(ROLE, &[&defaults, options.postgres].concat(), None);
     postgres.sql(options.sql);
-    postgres.sql(PUBLISH);
+    postgres.sql(&format!("{PUBLISH}; {WAIVE_GUARD}"));
     (folder, postgres)
 }
 

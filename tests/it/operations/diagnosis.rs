@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{SQL, diagnosed, healthy};
-use crate::harness::followed::{Followed, Options, followed_table};
+use crate::harness::followed::{Followed, Options, WAIVE_GUARD, followed_table};
 use crate::harness::fronted::table;
 use crate::harness::grown::Grown;
 use crate::testkit::wait::until;
@@ -64,7 +64,9 @@ async fn a_stale_key_is_explained_and_a_dropped_publication_is_reported() {
             .ok_or(explained)
     })
     .await;
-    followed.sql("create publication gcache for table t");
+    followed.sql(&format!(
+        "create publication gcache for table t; {WAIVE_GUARD}"
+    ));
     healthy(&followed.cluster).await;
 }
 
