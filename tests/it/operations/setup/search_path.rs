@@ -59,11 +59,9 @@ async fn no_command_runs_the_owners_operators_functions_or_domains() {
     site.sql("grant select on recent to gcache");
     let by_key = "[groups.t]\ntable = 'keyed'\nkey_column = 'id'\nvalue_column = 'v'\nttl = '1h'\n\
         [groups.n]\ntable = 'keyed'\nkey_column = 'n'\nvalue_column = 'v'\nttl = '1h'\n";
-    site.write("groups.toml", &(site.read("groups.toml") + by_key));
     let mut cluster = Grown::new(1);
-    for name in ["gcache.toml", "groups.toml"] {
-        std::fs::copy(site.folder().join(name), cluster.folder().join(name)).unwrap();
-    }
+    cluster.write("gcache.toml", &site.read("gcache.toml"));
+    cluster.write("groups.toml", &(site.read("groups.toml") + by_key));
     let host = cluster.hosts[0];
     let serve = format!("serve --config gcache.toml --groups groups.toml --id n1 --host {host}");
     let start = crate::testkit::process::Start::new("n1", cluster.folder());

@@ -252,12 +252,13 @@ async fn definitions_that_would_miss_changes_are_refused_with_the_reason() {
         "SELECT id, title(id) FROM orders WHERE id = ANY($1)",
         &[BY_ID],
     );
-    let warnings = findings(&cluster, &[calling], "warning").await.concat();
-    let mut expected = vec!["calls the function title"];
-    if is_old_minor(&postgres) {
-        expected.insert(0, "a running stream can miss a table");
-    }
-    assert_found(&warnings, &expected);
+    assert_found(&errors(&cluster, &calling).await, &["the function title"]);
+    let warnings = findings(&cluster, &[own("orders", "id")], "warning").await;
+    let names_bug = warnings
+        .concat()
+        .concat()
+        .contains("a running stream can miss a table");
+    assert_eq!(names_bug, is_old_minor(&postgres));
     let plain = own("orders", "id");
     for (group, is_advised) in [
         (plain.clone() + "negative_ttl = '1m'\n", false),
