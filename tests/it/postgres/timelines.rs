@@ -300,7 +300,7 @@ async fn a_replica_that_was_ahead_of_a_restored_primary_stays_excluded() {
 
 /// Waits until two more health checks of `replica` are complete.
 async fn until_checked_again(replica: &Postgres) {
-    let checks = || replica.statements("SELECT CASE WHEN%pg_last_wal_replay_lsn%");
+    let checks = || replica.statements("%SELECT CASE WHEN%pg_last_wal_replay_lsn%");
     let before = checks();
     until("the replica is checked again", async || {
         let now = checks();
