@@ -119,7 +119,7 @@ async fn other_hosts_are_served_only_with_a_token_or_if_the_ports_are_open() {
         let is_served = remote.call("GET scores:key-1").await == Reply::bulk("value-1");
         assert_eq!(is_served, statuses[2] == 200, "{settings}");
         let log = process.stderr();
-        let is_warned = log.contains("clients on other hosts are refused");
+        let is_warned = log.contains("not on loopback are refused");
         assert_eq!(is_warned, settings.is_empty(), "{log}");
     }
 }
