@@ -35,7 +35,7 @@ def pipelined(client, commands):
         pipeline.execute_command(*command)
     replies = pipeline.execute(raise_on_error=False)
     for index, reply in enumerate(replies):
-        if isinstance(reply, redis.ResponseError) and str(reply).startswith("overloaded:"):
+        if isinstance(reply, redis.ResponseError) and str(reply).startswith("OVERLOADED "):
             replies[index] = pipeline.execute_command(*commands[index]).execute(raise_on_error=False)[0]
     return replies
 
