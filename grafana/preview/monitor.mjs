@@ -22,6 +22,10 @@ const NODES = [1, 2, 3].map((n) => ({ name: `n${n}`, address: `127.0.61.${n}`, z
 const FRONTENDS = [1, 2].map((n) => ({ name: `f${n}`, address: `127.0.62.${n}`, zone: 'ab'[n - 1] }));
 const PROMETHEUS = '127.0.63.1:9090';
 
+/** As a setup with `--no-guard` would. A group that learns needs that record. */
+const PUBLISH = `create publication gcache for table pgbench_accounts, payments;
+  comment on publication gcache is 'gcache changes sql: {"guard":false}'`;
+
 /** Between two faults, and how long each lasts. */
 const FAULT_EVERY_MS = 35_000;
 const FAULT_MS = 6_000;
@@ -143,7 +147,7 @@ async function postgres() {
   const child = start('postgres', 'tests/postgres', ['--port', '0', '--until-eof'], { stdio: ['pipe', 'pipe', 'pipe'] });
   const url = await new Promise((found) => child.stdout.once('data', (text) => found(String(text).trim())));
   execFileSync('pgbench', ['--initialize', '--quiet', '--scale', '1', url], { stdio: 'ignore' });
-  execFileSync('psql', ['--quiet', '--command', SLOW_TELLERS, '--command', PAYMENTS, '--command', 'create publication gcache for table pgbench_accounts, payments', url], { stdio: 'ignore' });
+  execFileSync('psql', ['--quiet', '--command', SLOW_TELLERS, '--command', PAYMENTS, '--command', PUBLISH, url], { stdio: 'ignore' });
   return url;
 }
 
