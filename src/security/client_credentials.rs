@@ -70,10 +70,8 @@ impl ClientCredentials {
         })
     }
 
-    /// The equivalent of `--forwarded`: accepts a local address that forwards to gcache without TLS, such as a published
-    /// port or a tunnel. Whoever can take that port and also reach gcache can then obtain the token.
-    #[must_use]
-    pub fn forwarded(self, is_forwarded: bool) -> Self {
+    /// With `is_forwarded`, a server on this host may prove a connection with other addresses.
+    pub(crate) fn forwarded(self, is_forwarded: bool) -> Self {
         Self {
             is_forwarded,
             ..self

@@ -109,7 +109,7 @@ async fn the_library_sends_an_impostor_no_spelling_of_a_token() {
     for scheme in ["Bearer ", "bearer   ", " BEARER "] {
         let (address, received) = impostor("HTTP/1.1 204 No Content\r\n\r\n".to_owned()).await;
         let credentials = ClientCredentials::signed(Some(&format!("{scheme}{TOKEN}"))).unwrap();
-        let (credentials, url) = (credentials.forwarded(true), format!("http://{address}/"));
+        let url = format!("http://{address}/");
         let result = ask_as(&credentials, Method::GET, &url, OF_COMMANDS).await;
         assert!(result.is_err(), "{scheme}");
         assert!(!received.lock().contains(TOKEN), "{scheme}");
