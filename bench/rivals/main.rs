@@ -3,20 +3,16 @@
 //!
 //! Every system is started here on its own loopback addresses, and stops when this process exits.
 
-mod ceiling;
 mod fill;
 mod hits;
 mod markdown;
 mod memory;
-mod misses;
 mod node;
 mod place;
 mod process;
 mod report;
-mod results;
 mod rounds;
 mod servers;
-mod stampede;
 #[expect(dead_code, reason = "tests have more to do with it")]
 #[path = "../../testkit/mod.rs"]
 mod testkit;
@@ -41,7 +37,7 @@ use crate::testkit::process::GCACHE;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Compare gcache with nginx → memcached, groupcache, Redis, Valkey and PostgreSQL on this machine.
+/// Compare gcache with nginx → memcached, Redis, Valkey and PostgreSQL on this machine.
 #[derive(Debug, Parser)]
 struct Args {
     /// Run only this part
@@ -56,7 +52,7 @@ struct Args {
     /// Executable to measure
     #[arg(long, value_name = "PATH", default_value = *GCACHE, value_parser = executable, overrides_with = "gcache")]
     gcache: PathBuf,
-    /// Run the main cases in short rounds, without cold misses, the stampede and the hot key: 6 minutes at most
+    /// Run the main cases in short rounds, without the hot key: 6 minutes at most
     #[arg(long)]
     quick: bool,
     /// Number of rounds [default: 5, for hits twice as many if unstable, with --quick 3]
@@ -71,15 +67,6 @@ struct Args {
     /// Output directory for the JSON and Markdown reports [default: bench/results, for a complete run only]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Be the HTTP server that answers a constant
-    #[arg(long, hide = true, value_name = "HOST:PORT")]
-    serve_ceiling: Option<SocketAddr>,
-    /// The cores of that server
-    #[arg(long, hide = true, default_value_t = 1)]
-    workers: usize,
-    /// What it answers
-    #[arg(long, hide = true, default_value_t = 100)]
-    value_bytes: usize,
     /// Be a node whose rows cost no memory
     #[arg(long, hide = true, value_name = "HOST:PORT")]
     serve_node: Option<SocketAddr>,
@@ -95,12 +82,8 @@ enum Part {
     Http,
     /// Lookups at a node
     Lookups,
-    /// Cold misses over PostgreSQL, batched and unbatched
-    Misses,
     /// Memory per entry
     Memory,
-    /// Ten thousand callers of one cold key
-    Stampede,
     /// One hot key, with and without the near cache
     Hot,
     /// Cost of hits and misses in `serve` and in clusters with mTLS; runs only when named, and has its own report
@@ -114,7 +97,7 @@ impl Part {
             Self::Lookups => hits::cases::lookups(),
             Self::Hot => hits::cases::hot(),
             Self::Hits => hits::cases::all(),
-            Self::Misses | Self::Memory | Self::Stampede => Vec::new(),
+            Self::Memory => Vec::new(),
         }
     }
 
@@ -173,7 +156,7 @@ impl Args {
     }
 
     fn wants(&self, part: Part) -> bool {
-        let is_left_out = self.quick && matches!(part, Part::Misses | Part::Stampede | Part::Hot);
+        let is_left_out = self.quick && part == Part::Hot;
         self.only.map_or(!is_left_out, |only| only == part)
     }
 }
@@ -182,9 +165,6 @@ impl Args {
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     gcache::net::raise_open_files();
-    if let Some(listen) = args.serve_ceiling {
-        return ceiling::serve(listen, args.workers, args.value_bytes).await;
-    }
     if let Some(listen) = args.serve_node {
         return node::serve(listen).await;
     }
@@ -234,15 +214,13 @@ async fn measure_hits(args: &Args) -> anyhow::Result<()> {
 }
 
 /// All required external programs, so that a missing one is reported before anything runs.
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 6] = [
     "setpriv",
     "timeout",
     "wrk",
     "nginx",
     "memcached",
     "redis-server",
-    "go",
-    "pgbench",
 ];
 
 /// Runs the parts in sequence, each with new servers. A failed part does not stop the others.
@@ -255,15 +233,7 @@ async fn compare(args: &Args) -> anyhow::Result<Report> {
     let mut report = Report::new(scale.clone());
     if args.wants(Part::Memory) {
         let measured = memory::measure(&place).await;
-        report.results.memory = report.taken("memory", measured);
-    }
-    if args.wants(Part::Misses) {
-        let measured = misses::measure(&place, &scale).await;
-        report.results.misses = report.taken("cold misses", measured);
-    }
-    if args.wants(Part::Stampede) {
-        let measured = stampede::measure(&place, &scale).await;
-        report.results.stampede = report.taken("stampede", measured);
+        report.memory = report.taken("memory", measured);
     }
     // HTTP comes last, because it takes the longest and ends when the time is up.
     let parts = [Part::Lookups, Part::Hot, Part::Http].into_iter();
@@ -280,9 +250,7 @@ async fn compare(args: &Args) -> anyhow::Result<Report> {
     let compared = hits::compare_all(cases.collect(), &options, &mut report).await;
     report.taken("hits", compared);
     if args.quick && args.only.is_none() {
-        report
-            .left_out
-            .push("cold misses, the stampede, one hot key".into());
+        report.left_out.push("one hot key".into());
     }
     Ok(report)
 }

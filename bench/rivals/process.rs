@@ -33,8 +33,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
     candidates.find(|path| path.is_file()).with_context(|| {
         format!(
             "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
-             Redis, wrk, Go and Debian's golang-github-golang-groupcache-dev, or for \
-             --only hits also Valkey"
+             Redis and wrk, and for --only hits also Valkey"
         )
     })
 }

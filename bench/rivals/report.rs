@@ -8,10 +8,9 @@ use serde::Serialize;
 
 use crate::markdown::table;
 use crate::process::find;
-use crate::results::Results;
 use crate::rounds::{Scale, note};
 use crate::servers::cores;
-use crate::{hits, memory, misses, stampede};
+use crate::{hits, memory};
 
 /// All results of one run.
 #[derive(Serialize)]
@@ -23,8 +22,9 @@ pub(crate) struct Report {
     /// What was not measured.
     pub(crate) left_out: Vec<String>,
     pub(crate) failures: Vec<String>,
-    #[serde(flatten)]
-    pub(crate) results: Results,
+    /// The cases of `lookups`, `hot` and `http`.
+    pub(crate) comparisons: Vec<hits::Comparison>,
+    pub(crate) memory: Option<Vec<memory::Measured>>,
 }
 
 impl Report {
@@ -38,16 +38,12 @@ impl Report {
                 ("nginx", said("nginx", &["-v"])),
                 ("memcached", said("memcached", &["-V"])),
                 ("redis", said("redis-server", &["--version"])),
-                ("go", said("go", &["version"])),
-                (
-                    "groupcache",
-                    said("dpkg-query", &["-W", "golang-github-golang-groupcache-dev"]),
-                ),
             ],
             scale,
             left_out: Vec::new(),
             failures: Vec::new(),
-            results: Results::default(),
+            comparisons: Vec::new(),
+            memory: None,
         }
     }
 
@@ -73,26 +69,11 @@ impl Report {
 
     /// The Markdown report, which ends with every contestant of the hit cases.
     pub(crate) fn markdown(&self) -> String {
-        let results = &self.results;
         let parts = [
             self.head(),
-            results
-                .misses
-                .as_deref()
-                .map(misses_table)
-                .unwrap_or_default(),
-            results
-                .memory
-                .as_deref()
-                .map(memory_table)
-                .unwrap_or_default(),
-            results
-                .stampede
-                .as_deref()
-                .map(stampede_table)
-                .unwrap_or_default(),
-            hits::ratios(&results.comparisons),
-            results.comparisons.iter().map(hits::details).collect(),
+            self.memory.as_deref().map(memory_table).unwrap_or_default(),
+            hits::ratios(&self.comparisons),
+            self.comparisons.iter().map(hits::details).collect(),
         ];
         parts.concat()
     }
@@ -118,27 +99,6 @@ impl Report {
     }
 }
 
-fn misses_table(all: &[misses::Measured]) -> String {
-    let rows = all.iter().map(|it| {
-        vec![
-            it.name.to_owned(),
-            format!("{:.0}", it.loads_per_second),
-            format!("{:.1}", it.keys_per_statement),
-            format!("{:.2}", it.over_single),
-        ]
-    });
-    let columns = [
-        "",
-        "loads/s",
-        "keys per statement",
-        "over one statement per key",
-    ];
-    format!(
-        "## Cold misses over PostgreSQL, Zipf 0.99 over a million accounts, 8 connections\n\n{}\n",
-        table(&columns, rows)
-    )
-}
-
 fn memory_table(all: &[memory::Measured]) -> String {
     let rows = all.iter().map(|it| {
         vec![
@@ -150,32 +110,6 @@ fn memory_table(all: &[memory::Measured]) -> String {
     format!(
         "## Bytes per entry beyond key and value, a million entries of 16 B and 100 B\n\n{}\n",
         table(&["", "resident", "by its own count"], rows)
-    )
-}
-
-fn stampede_table(all: &[stampede::Measured]) -> String {
-    let three =
-        |of: stampede::Latencies| format!("{:.0} / {:.0} / {:.0}", of.p50_ms, of.p99_ms, of.max_ms);
-    let rows = all.iter().map(|it| {
-        vec![
-            it.name.to_owned(),
-            it.loads.to_string(),
-            three(it.cold),
-            three(it.warm),
-            format!("{:.1}", it.excess_ms),
-        ]
-    });
-    let columns = [
-        "",
-        "loads",
-        "cold: p50 / p99 / max ms",
-        "warm",
-        "p99 beyond load and warm, ms",
-    ];
-    format!(
-        "## 10,000 callers of one cold key whose load takes {} ms\n\n{}\n",
-        stampede::LOAD.as_millis(),
-        table(&columns, rows)
     )
 }
 

@@ -3,8 +3,6 @@
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
@@ -24,8 +22,6 @@ use crate::workload::{Data, path};
 pub(crate) mod kind {
     pub(super) const MEMCACHED: u8 = 3;
     pub(super) const NGINX: u8 = 4;
-    pub(super) const GROUPCACHE: u8 = 5;
-    pub(super) const CEILING: u8 = 6;
     pub(super) const REDIS: u8 = 7;
     pub(super) const MADE_UP: u8 = 8;
 }
@@ -91,8 +87,14 @@ pub(crate) async fn serve(builder: Builder, groups: &str) -> anyhow::Result<Proc
 /// Starts this executable as a node with a synthetic origin, whose rows use no memory.
 pub(crate) async fn made_up_node(place: &Place) -> anyhow::Result<Server> {
     let address = place.address(kind::MADE_UP, 1, GRPC);
-    let listen = address.to_string();
-    own(place, "gcache node", &["--serve-node", &listen], address).await
+    let own = std::env::current_exe().context("this executable has a path")?;
+    let args = ["--serve-node", &address.to_string()];
+    let mut process = Process::start(place, "gcache node", &own.display().to_string(), &args)?;
+    process.listens(address).await?;
+    Ok(Server {
+        address,
+        processes: vec![process],
+    })
 }
 
 /// Starts memcached with `workers` threads and ample memory.
@@ -142,102 +144,6 @@ pub(crate) async fn nginx(place: &Place, data: Data, workers: usize) -> anyhow::
     let mut processes = vec![process];
     processes.extend(behind.processes);
     Ok(Server { address, processes })
-}
-
-/// Starts two groupcache peers with `workers` cores each. All requests go to the first, which fetches the keys that it
-/// does not own from the second. Its hot cache permanently keeps a tenth of those responses, so it soon holds nearly
-/// all popular keys.
-pub(crate) async fn groupcache(
-    place: &Place,
-    rows: &Path,
-    workers: usize,
-    latency: &str,
-) -> anyhow::Result<Server> {
-    let executable = build_groupcache(place)?.display().to_string();
-    let addresses = groupcache_peers(place, workers);
-    let names = addresses.map(|address| address.to_string());
-    let (peers, rows) = (names.join(","), rows.display().to_string());
-    let cores = workers.to_string();
-    let mut processes = Vec::new();
-    for ((self_name, address), name) in names.iter().zip(addresses).zip(["peer 1", "peer 2"]) {
-        let own = ["-self", self_name, "-cores", &cores];
-        let args = ["-peers", &peers, "-rows", &rows, "-latency", latency];
-        let args = [&own[..], &args[..]].concat();
-        let mut process = Process::start(place, name, &executable, &args)?;
-        process.listens(address).await?;
-        processes.push(process);
-    }
-    Ok(Server {
-        address: addresses[0],
-        processes,
-    })
-}
-
-/// The addresses at which the peers of [`groupcache`] report their load counts.
-pub(crate) fn groupcache_peers(place: &Place, workers: usize) -> [SocketAddr; 2] {
-    [2 * workers - 1, 2 * workers].map(|index| place.address(kind::GROUPCACHE, index, 8080))
-}
-
-fn build_groupcache(place: &Place) -> anyhow::Result<PathBuf> {
-    let executable = place.folder().join("groupcache");
-    if executable.exists() {
-        return Ok(executable);
-    }
-    let source = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/bench/rivals/groupcache/main.go"
-    );
-    let built = Command::new(find("go")?)
-        .args(["build", "-o"])
-        .arg(&executable)
-        .arg(source)
-        .env("GO111MODULE", "off")
-        .env("GOPATH", "/usr/share/gocode")
-        .env("GOCACHE", concat!(env!("CARGO_TARGET_TMPDIR"), "/go-cache"))
-        .output()
-        .context("go runs")?;
-    let said = String::from_utf8_lossy(&built.stderr);
-    ensure!(
-        built.status.success(),
-        "groupcache does not build: is golang-github-golang-groupcache-dev installed?\n{said}"
-    );
-    Ok(executable)
-}
-
-/// Starts the ceiling: this executable as an HTTP server with a constant response of a value's size.
-pub(crate) async fn ceiling(place: &Place, data: Data, workers: usize) -> anyhow::Result<Server> {
-    let address = place.address(kind::CEILING, workers, 8080);
-    let words = [
-        address.to_string(),
-        workers.to_string(),
-        data.value_bytes.to_string(),
-    ];
-    let [listen, workers, bytes] = words.each_ref().map(String::as_str);
-    let args = [
-        "--serve-ceiling",
-        listen,
-        "--workers",
-        workers,
-        "--value-bytes",
-        bytes,
-    ];
-    own(place, "axum", &args, address).await
-}
-
-/// Starts this executable in another role.
-async fn own(
-    place: &Place,
-    name: &'static str,
-    args: &[&str],
-    address: SocketAddr,
-) -> anyhow::Result<Server> {
-    let own = std::env::current_exe().context("this executable has a path")?;
-    let mut process = Process::start(place, name, &own.display().to_string(), args)?;
-    process.listens(address).await?;
-    Ok(Server {
-        address,
-        processes: vec![process],
-    })
 }
 
 /// Starts Redis without persistence. One thread executes all commands; additional workers are I/O threads.

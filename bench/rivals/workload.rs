@@ -62,15 +62,6 @@ impl Data {
         })
     }
 
-    /// A CSV file with all rows. Its name is that of the table.
-    pub(crate) fn rows_file(self, place: &Place) -> anyhow::Result<PathBuf> {
-        let mut rows = String::from("k,v\n");
-        for (key, value) in self.rows() {
-            let _ = writeln!(rows, "{key},{value}");
-        }
-        place.write("rows.csv", &rows)
-    }
-
     /// Writes the paths that wrk requests: a Zipf sequence over `keys` keys.
     pub(crate) fn paths_file(self, place: &Place, keys: usize) -> anyhow::Result<PathBuf> {
         let mut paths = String::new();

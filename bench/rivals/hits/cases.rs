@@ -2,8 +2,8 @@
 
 use super::plan::Measure::{Latency, ServerCpu, Throughput};
 use super::plan::Role::{
-    AllKeys, Ceiling, FixedNode, FixedWorkers, Gcache, Groupcache, MultiGet, NearCache, Nginx,
-    OneKey, OneKeyLeased, Postgres, Redis, Serve, ThreeNodes, TwelveNodes, Valkey,
+    AllKeys, FixedNode, FixedWorkers, Gcache, MultiGet, NearCache, Nginx, OneKey, OneKeyLeased,
+    Postgres, Redis, Serve, ThreeNodes, TwelveNodes, Valkey,
 };
 use super::plan::{Case, Client, Dataset, Load, Protocol};
 
@@ -184,21 +184,14 @@ pub(crate) fn wrk(threads: usize) -> Vec<Case> {
         is_one_key: true,
         ..base
     };
-    let case = |id, title, load| {
-        Case::new(id, title, load).with(&[FixedWorkers, Nginx, Groupcache, Ceiling])
-    };
-    let paired = |id, title, count| {
-        case(id, title, connections(count))
-            .pair(FixedWorkers, Nginx, Throughput)
-            .pair(FixedWorkers, Groupcache, Throughput)
-    };
+    let case = |id, title, load| Case::new(id, title, load).with(&[FixedWorkers, Nginx]);
+    let paired =
+        |id, title, count| case(id, title, connections(count)).pair(FixedWorkers, Nginx, Throughput);
     vec![
         paired("wrk-16", "HTTP GET, 16 connections", 16),
-        paired("wrk-64", "HTTP GET, 64 connections", 64).pair(FixedWorkers, Ceiling, Throughput),
+        paired("wrk-64", "HTTP GET, 64 connections", 64),
         paired("wrk-256", "HTTP GET, 256 connections", 256),
-        Case::new("fixed-rate", "HTTP GET at a fixed rate", paced)
-            .pair(FixedWorkers, Nginx, Latency)
-            .pair(FixedWorkers, Groupcache, Latency),
+        case("fixed-rate", "HTTP GET at a fixed rate", paced).pair(FixedWorkers, Nginx, Latency),
         Case::new("multi-get", "HTTP multi-get", base).pair(MultiGet, FixedWorkers, Throughput),
         case("wrk-1024", "HTTP GET, 1,024 connections", connections(1024)),
         case("wrk-one-key", "HTTP GET, one key", one_key),

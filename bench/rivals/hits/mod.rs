@@ -145,7 +145,7 @@ pub(crate) async fn compare_all(
         let rounds = scale.repeats.div_ceil(if has_pairings { 1 } else { 2 });
         let comparing = compare(&mut systems, case, rounds..=rounds, options);
         let compared = attempt(id, &mut report.failures, comparing).await;
-        report.results.comparisons.extend(compared);
+        report.comparisons.extend(compared);
     }
     Ok(())
 }

@@ -70,8 +70,6 @@ pub(crate) enum Role {
     AllKeys,
     OneKey,
     OneKeyLeased,
-    Groupcache,
-    Ceiling,
     Nginx,
     Valkey,
     Redis,
@@ -92,8 +90,6 @@ impl Role {
             Self::AllKeys => "gcache, all keys",
             Self::OneKey => "gcache, one key",
             Self::OneKeyLeased => "gcache, one key with hot.max_age",
-            Self::Groupcache => "groupcache",
-            Self::Ceiling => "ceiling (axum)",
             Self::Nginx => "nginx → memcached",
             Self::Valkey => "Valkey",
             Self::Redis => "Redis",
@@ -106,13 +102,9 @@ impl Role {
         match self {
             // Valkey's I/O threads spin, which multiplies its CPU time.
             Self::AllKeys | Self::OneKey | Self::OneKeyLeased | Self::Valkey => &[1],
-            Self::FixedWorkers
-            | Self::FixedNode
-            | Self::MultiGet
-            | Self::Groupcache
-            | Self::Ceiling
-            | Self::Nginx
-            | Self::Redis => &crate::rounds::WORKERS,
+            Self::FixedWorkers | Self::FixedNode | Self::MultiGet | Self::Nginx | Self::Redis => {
+                &crate::rounds::WORKERS
+            }
             _ => &[DEFAULT_WORKERS],
         }
     }

@@ -33,8 +33,6 @@ const REDIS: &str = "redis-server";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Software {
     Gcache(Shape),
-    Groupcache,
-    Ceiling,
     Nginx,
     Valkey,
     Redis,
@@ -76,8 +74,6 @@ impl Spec {
                 leases_hot_keys: contestant.role == Role::OneKeyLeased,
                 ..Shape::PLAIN
             }),
-            Role::Groupcache => Software::Groupcache,
-            Role::Ceiling => Software::Ceiling,
             Role::Nginx => Software::Nginx,
             Role::Valkey => Software::Valkey,
             Role::Redis => Software::Redis,
@@ -159,8 +155,8 @@ impl Systems {
             if self.running.iter().all(|(running, _)| *running != spec) {
                 let started = self.start(spec).await;
                 let system = started.with_context(|| format!("cannot start {spec:?}"))?;
-                // External load generators do not check values. The ceiling has none.
-                if !spec.dataset.is_padded && spec.software != Software::Ceiling {
+                // External load generators do not check values.
+                if !spec.dataset.is_padded {
                     for server in system.http() {
                         fill::fill_and_check(server, rows::data(spec.dataset)).await?;
                     }
@@ -231,11 +227,6 @@ impl Systems {
             }
             Software::Postgres => return Ok(System::Postgres),
             Software::Nginx => servers::nginx(&place, data, spec.workers).await?,
-            Software::Ceiling => servers::ceiling(&place, data, spec.workers).await?,
-            Software::Groupcache => {
-                servers::groupcache(&self.place, &data.rows_file(&place)?, spec.workers, "0s")
-                    .await?
-            }
             Software::Valkey => filled(&place, VALKEY, spec).await?,
             Software::Redis => filled(&place, REDIS, spec).await?,
         };
