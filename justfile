@@ -249,7 +249,7 @@ advisories:
 counts *ARGS:
     cargo bench --quiet {{ optimized }} --bench counts -- "$@"
 
-# Run the benchmarks, or those that ARGS select
+# Measure the eviction policy's hit ratio, or run the benchmark that ARGS select
 [group("benchmarks")]
 bench *ARGS:
     cargo bench "$@"

@@ -1,15 +1,15 @@
-//! This project's cache under replay, through the calls that the read path makes.
+//! Replays a trace against the cache engine, through the calls that the read path makes.
 
 use gcache::cache::{Cache, Found, Loaded};
 use gcache::ids::Millis;
 
-use crate::replay::{Contender, Request, Trace};
+use crate::replay::{Outcome, Request, Trace, Verb};
 use crate::requests::{KEY_BYTES, VALUE_BYTES, cache, fill, key, request};
 
 /// The start of a trace on the process clock.
 const START_MS: u64 = 1_000;
 
-pub(crate) struct Gcache {
+struct Gcache {
     cache: Cache,
     /// The buffer from which all values are sliced.
     bytes: Vec<u8>,
@@ -22,27 +22,23 @@ impl Gcache {
             bytes: vec![7; VALUE_BYTES],
         }
     }
-}
-
-impl Contender for Gcache {
-    const DROPS_ENDED: bool = true;
 
     /// gcache's budget is in bytes and includes per-entry overhead. This measures the overhead for the trace, so that
-    /// gcache holds as many entries as the other caches.
+    /// the cache has the trace's capacity.
     fn new(trace: &Trace) -> Self {
         let mut probe = Self::of(1 << 30);
         let mut weights = 0;
         for request in trace.requests.iter().take(20_000) {
-            let weight = trace.weight(request);
-            if !probe.ask(request, weight, 0) {
-                weights += u64::from(weight);
+            if !probe.ask(request, 0) {
+                weights += u64::from(trace.weight(request));
             }
         }
         let charged = probe.cache.stats().bytes as f64 / weights as f64;
         Self::of((trace.room as f64 * charged) as u64)
     }
 
-    fn ask(&mut self, asked: &Request, _weight: u32, now_ms: u64) -> bool {
+    /// Looks up a key and stores it on a miss. Returns true for a hit.
+    fn ask(&mut self, asked: &Request, now_ms: u64) -> bool {
         let now = Millis(START_MS + now_ms);
         let key = key(asked.key);
         let mut request = request(&key);
@@ -71,4 +67,27 @@ impl Contender for Gcache {
     fn sweep(&mut self, now_ms: u64) {
         self.cache.sweep(Millis(START_MS + now_ms));
     }
+}
+
+/// Replays the trace against a new cache.
+pub(crate) fn replay(trace: &Trace) -> Outcome {
+    /// Requests between two sweeps.
+    const SWEPT_EVERY: usize = 1_024;
+    let mut cache = Gcache::new(trace);
+    let mut outcome = Outcome::default();
+    for (number, request) in trace.requests.iter().enumerate() {
+        let now_ms = number as u64 * trace.interval_us / 1_000;
+        if number % SWEPT_EVERY == 0 {
+            cache.sweep(now_ms);
+        }
+        if request.verb == Verb::Delete {
+            cache.delete(request.key);
+            continue;
+        }
+        let is_hit = cache.ask(request, now_ms);
+        if number >= trace.requests.len() / 2 {
+            outcome += (is_hit, request.bytes);
+        }
+    }
+    outcome
 }

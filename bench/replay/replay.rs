@@ -1,6 +1,4 @@
-//! The trace format, the interface of a compared cache, and the replay loop.
-//!
-//! Pure: it compiles without the gcache library, so that a policy can be tried in a crate of its own.
+//! The trace format, and the outcome of a replay.
 
 use std::ops::AddAssign;
 
@@ -54,31 +52,6 @@ impl Trace {
             Unit::PayloadBytes => request.bytes,
         }
     }
-
-    /// The approximate capacity in entries.
-    pub(crate) fn room_in_entries(&self) -> usize {
-        let sample = &self.requests[..self.requests.len().min(100_000)];
-        let weights: u64 = sample.iter().map(|one| u64::from(self.weight(one))).sum();
-        (self.room * sample.len() as u64 / weights.max(1)) as usize
-    }
-}
-
-/// A cache under replay.
-pub(crate) trait Contender {
-    /// Whether the cache removes expired entries proactively, before it has to evict.
-    const DROPS_ENDED: bool = false;
-
-    /// Creates an empty cache with the trace's capacity.
-    fn new(trace: &Trace) -> Self;
-
-    /// Looks up a key and stores it on a miss. Returns true for a hit. `weight` is the capacity that the entry uses.
-    fn ask(&mut self, request: &Request, weight: u32, now_ms: u64) -> bool;
-
-    /// Invalidates the key.
-    fn delete(&mut self, key: u32);
-
-    /// Removes expired entries, if the cache does so proactively. Called periodically.
-    fn sweep(&mut self, _now_ms: u64) {}
 }
 
 /// The results of the second half of a trace. The first half warms the cache.
@@ -109,27 +82,4 @@ impl AddAssign<(bool, u32)> for Outcome {
         self.bytes += u64::from(bytes);
         self.hit_bytes += u64::from(is_hit) * u64::from(bytes);
     }
-}
-
-/// Replays the trace against a new cache.
-pub(crate) fn replay<C: Contender>(trace: &Trace) -> Outcome {
-    /// Requests between two sweeps.
-    const SWEPT_EVERY: usize = 1_024;
-    let mut cache = C::new(trace);
-    let mut outcome = Outcome::default();
-    for (number, request) in trace.requests.iter().enumerate() {
-        let now_ms = number as u64 * trace.interval_us / 1_000;
-        if C::DROPS_ENDED && number % SWEPT_EVERY == 0 {
-            cache.sweep(now_ms);
-        }
-        if request.verb == Verb::Delete {
-            cache.delete(request.key);
-            continue;
-        }
-        let is_hit = cache.ask(request, trace.weight(request), now_ms);
-        if number >= trace.requests.len() / 2 {
-            outcome += (is_hit, request.bytes);
-        }
-    }
-    outcome
 }

@@ -24,16 +24,7 @@ const KERNEL_COPIES: [&str; 5] = ["_copy_", "copy_user", "rep_movs", "clear_page
 
 /// Parts of user-space symbols, with their component. The first match counts.
 const PATTERNS: [(usize, &[&str]); 5] = [
-    (
-        4,
-        &[
-            "gcache::cache",
-            "near_cache",
-            "rpc::lease",
-            "quick_cache",
-            "hashlru",
-        ],
-    ),
+    (4, &["gcache::cache", "near_cache", "rpc::lease", "hashlru"]),
     (
         3,
         &["h2::", "tonic::", "prost", "gcache::rpc", "tokio_util"],
