@@ -275,11 +275,6 @@ bench-rivals *ARGS:
 bench-control *ARGS: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- control "$@"
 
-# Measure bootstrap, failover and topology propagation times
-[group("benchmarks")]
-bench-faults *ARGS: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- faults "$@"
-
 # Measure latency, rate, failover and staleness of groups with `follow`; ARGS select parts
 [group("benchmarks")]
 bench-follow *ARGS: dist-binary
@@ -294,11 +289,6 @@ bench-isolation: dist-binary
 [group("benchmarks")]
 bench-statements *ARGS: dist-binary
     bench/statements/run "{{ dist_executable }}" "$@"
-
-# Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
-[group("benchmarks")]
-bench-moves *ARGS: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- moves "$@"
 
 # Preview the dashboards without Grafana, on a local cluster with load and faults
 [group("monitoring")]

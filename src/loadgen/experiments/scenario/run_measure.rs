@@ -60,40 +60,7 @@ impl RunMeasure {
 
 #[cfg(test)]
 mod tests {
-    use super::super::measure::Metric;
     use super::super::spec::Spec;
-    use crate::config::{SourceFile, parse_groups};
-
-    const BENCH_SCENARIOS: &str =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/bench/cluster/moves/scenarios");
-
-    #[test]
-    fn every_scenario_of_bench_moves_is_valid() {
-        let mut count = 0;
-        for file in std::fs::read_dir(BENCH_SCENARIOS).unwrap() {
-            let path = file.unwrap().path();
-            let name = path.file_stem().unwrap().to_str().unwrap();
-            let spec = Spec::read(&std::fs::read_to_string(&path).unwrap());
-            let spec = spec.unwrap_or_else(|error| panic!("{name}: {error}"));
-            assert_eq!(spec.name, name);
-            let groups = parse_groups(SourceFile {
-                name,
-                text: &spec.groups,
-            });
-            groups.unwrap_or_else(|error| panic!("{name}: {error}"));
-            assert!(
-                spec.phases.iter().any(|phase| !phase.command.is_empty()),
-                "{name}"
-            );
-            for hypothesis in &spec.hypotheses {
-                let bounds = [hypothesis.at_most, hypothesis.below, hypothesis.at_least];
-                assert_eq!(bounds.iter().flatten().count(), 1, "{name}");
-                assert!(matches!(hypothesis.measure, Metric::Run(_)), "{name}");
-            }
-            count += 1;
-        }
-        assert!(count > 0);
-    }
 
     #[test]
     fn a_file_that_run_measures_would_misjudge_is_rejected() {
