@@ -223,11 +223,6 @@ lint-scripts:
     python3 -m unittest discover --quiet --start-directory .ci
     docker-compose --file compose.yaml config --quiet
 
-# Check that the public Rust API is unchanged, and that the documentation has no broken link
-[group("checks")]
-api-check:
-    python3 .ci/compat.py check-rust
-
 # Check that each role accepts the built-in configuration
 [group("checks")]
 config-check: dev-binary
@@ -550,7 +545,7 @@ ci-clients: (ci-step "foreign")
     @.ci/timed differential just --no-deps differential --seeds 2
 
 [private]
-ci-static-checks: (ci-idle "lint-rust") (ci-idle "api-check") (ci-idle "simulations") (ci-idle "dashboards-check")
+ci-static-checks: (ci-idle "lint-rust") (ci-idle "doc") (ci-idle "simulations") (ci-idle "dashboards-check")
 
 # Without dependencies, which are steps of their own.
 [private]

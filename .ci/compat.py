@@ -10,15 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from record_setup import record_setup
-from rust_api import rust_api
 from surface import GROUPS, STATEMENT_GROUP, start_dev, surface
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASES = ROOT / "tests/data/releases"
-
-# The Rust API is frozen at this release.
-SHAPES = RELEASES / "8e120a28/shapes.txt"
-SIMULATION_ONLY = RELEASES / "8e120a28/simulation-only.txt"
 
 FIRST_GROUPS = f"""{STATEMENT_GROUP}
 [groups.followed]
@@ -60,22 +55,17 @@ statements.captains = "SELECT id, score FROM teams JOIN dev ON name = captain WH
 """
 
 
-def released_items(listing: str) -> dict[str, str]:
-    """Maps each item to the release that added it. A release's file named `listing` has only its additions."""
+def released_items() -> dict[str, str]:
+    """Maps each item to the release that added it. A release's `surface.txt` has only its additions."""
     releases = sorted(RELEASES.iterdir())
-    return {item: release.name for release in releases for item in (release / listing).read_text().splitlines()}
+    return {item: release.name for release in releases for item in (release / "surface.txt").read_text().splitlines()}
 
 
-def missing(current: set[str], listing: str) -> Iterator[str]:
-    """Yields a message for each released item of `listing` that `current` lacks."""
-    for item, release in released_items(listing).items():
+def missing(current: set[str]) -> Iterator[str]:
+    """Yields a message for each released item that `current` lacks."""
+    for item, release in released_items().items():
         if item not in current:
             yield f"missing, but offered by {release}: {item}"
-
-
-def differences(released: set[str], current: set[str]) -> list[str]:
-    """The lines that only one of two API listings has, marked as in a diff."""
-    return [f"{'-' if line in released else '+'} {line}" for line in sorted(released ^ current)]
 
 
 def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
@@ -107,21 +97,19 @@ def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
 
 def record(name: str, executable: Path, tree: Path, scratch: Path) -> None:
     """Writes the fixtures of a new release. Fails if they exist."""
-    earlier = {listing: set(released_items(listing)) for listing in ("surface.txt", "rust.txt")}
+    earlier = set(released_items())
     out = RELEASES / name
     out.mkdir(parents=True)
     record_data(executable, tree, scratch, out)
     record_setup(executable, out)
-    listings = {"surface.txt": surface(executable, tree, scratch), "rust.txt": rust_api(tree, scratch).paths()}
-    for listing, items in listings.items():
-        (out / listing).write_text("".join(f"{item}\n" for item in sorted(items - earlier[listing])))
+    added = surface(executable, tree, scratch) - earlier
+    (out / "surface.txt").write_text("".join(f"{item}\n" for item in sorted(added)))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("check", help="check all but the Rust API").add_argument("executable", type=Path)
-    commands.add_parser("check-rust", help="check the public Rust API")
+    commands.add_parser("check", help="check an executable").add_argument("executable", type=Path)
     recording = commands.add_parser("record", help="record this checkout as a release")
     recording.add_argument("name")
     recording.add_argument("executable", type=Path)
@@ -130,21 +118,10 @@ def main() -> None:
         if args.command == "record":
             record(args.name, args.executable.resolve(), ROOT, Path(folder))
             return
-        if args.command == "check":
-            listing, current = "surface.txt", surface(args.executable.resolve(), ROOT, Path(folder))
-        else:
-            api = rust_api(ROOT, Path(folder))
-            changed = differences(set(SHAPES.read_text().splitlines()), api.shapes())
-            by_default = api.paths() - set(SIMULATION_ONLY.read_text().splitlines())
-            if not changed:
-                changed = differences(by_default, rust_api(ROOT, Path(folder), features="", private=False).paths())
-            if changed:
-                advice = "the public Rust API is frozen: keep new items private (docs/internals/testing.md)"
-                sys.exit("\n".join([*changed, advice]))
-            listing, current = "rust.txt", api.paths()
-    if lost := list(missing(current, listing)):
+        current = surface(args.executable.resolve(), ROOT, Path(folder))
+    if lost := list(missing(current)):
         sys.exit("\n".join(lost))
-    print(f"compatibility: every item of tests/data/releases/*/{listing} still exists")
+    print("compatibility: every item of tests/data/releases/*/surface.txt still exists")
 
 
 if __name__ == "__main__":

@@ -238,7 +238,7 @@ def hooks(tree: Path) -> Iterator[str]:
 
 
 def surface(executable: Path, tree: Path, scratch: Path) -> set[str]:
-    """Everything but the Rust API. Runs a cluster in the directory `scratch`."""
+    """Everything that a release offers. Runs a cluster in the directory `scratch`."""
     with start_dev(executable, scratch, "--set=origin.memory_latency=1ms") as dev:
         found = {*commands(dev), *settings(dev), *outputs(dev), *routes(dev), *declared(tree)}
         found |= set(json_fields("group rollback", dev.run("group rollback 1 --json").stdout))

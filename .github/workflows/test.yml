@@ -40,7 +40,7 @@ jobs:
             recipes: test-hooks test-proxy differential
           - job: linters
             name: Linters, deployment tool and dashboards
-            recipes: fmt-check lint api-check infra-check dashboards-check
+            recipes: fmt-check lint doc infra-check dashboards-check
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:

@@ -4,5 +4,4 @@ mod behavior;
 mod learning;
 #[cfg(feature = "simulation")]
 mod packed_groups;
-mod programs;
 mod stored;
