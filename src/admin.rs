@@ -19,14 +19,11 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-pub(crate) use self::context::AdminContext;
+pub use self::context::AdminContext;
 use crate::http::{Client, Limits, Port, Reply, Service, serve, text, with_type};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::shutdown::Shutdown;
-
-// Released names.
-pub use self::context::AdminContext as Asked;
 
 /// The path at which `gcache dev` publishes its addresses, on both the admin port and the frontend's HTTP port.
 pub(crate) const DEV_PATH: &str = "/dev.json";

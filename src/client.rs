@@ -13,14 +13,11 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 
-pub(crate) use self::exchange::{HttpResponse, RequestLimits};
+pub use self::exchange::{HttpResponse, RequestLimits};
 pub(crate) use self::proof::prove;
 use crate::net::root_cause;
 use crate::security::{ClientCredentials, ProofError, Stream};
 use crate::task::boxed;
-
-// Released names.
-pub use self::exchange::{HttpResponse as Answer, RequestLimits as Bounds};
 
 /// The limits for CLI commands, which exceed every default server deadline and the maximum value size.
 pub const OF_COMMANDS: RequestLimits = RequestLimits {

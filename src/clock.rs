@@ -55,9 +55,8 @@ impl Clock {
         }
     }
 
-    /// A clock that always returns 0, but costs as much to read as a running clock. For benchmarks; not a stable API.
+    /// A clock that always returns 0, but costs as much to read as a running clock. For benchmarks.
     #[cfg(all(feature = "simulation", not(test)))]
-    #[doc(hidden)]
     #[must_use]
     pub fn stopped() -> Self {
         Self {

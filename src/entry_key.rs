@@ -17,7 +17,7 @@ const DEPENDENCY_PREFIX_BYTES: usize = 20;
 
 /// What a key stands for. A node determines it once, when a read arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EntryKind {
+pub enum EntryKind {
     /// A row of a table group or query group.
     Row,
     /// Random bits that stand for the state of a statement's dependency. Loading one needs no query.

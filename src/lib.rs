@@ -1,19 +1,7 @@
 //! gcache is a distributed read-through cache for PostgreSQL.
 //!
-//! **The product is the `gcache` executable**; start with `README.md`. This library is its implementation. The public
-//! API stays as released and gains nothing, so later settings and group options need the executable.
-//!
-//! # Embedding
-//!
-//! | Task | API |
-//! |---|---|
-//! | Read settings and groups | [`config::load`], [`config::read_groups`] |
-//! | Provide rows | [`origin::open_postgres`], [`origin::embedded`], or your own [`origin::Origin`] |
-//! | Run a whole cluster in this process | [`dev::start`] |
-//! | Run one role | [`node::start`], [`frontend::start`] |
-//! | Stop | [`shutdown::Shutdown`] |
-//!
-//! Modules that these do not need are hidden from the documentation. `./justw doc` shows everything.
+//! **The product is the `gcache` executable**; start with `README.md`. This library is its implementation, and has
+//! no stable API.
 
 // # Reading the source
 //
@@ -25,9 +13,6 @@
 //     adapters         rpc, origin, raft, ...: one external dependency each
 //     pure logic       cache, topology, changes, ...: no I/O, clock or tasks, so the simulator runs it unchanged
 //
-// `src/compat/` implements the released Rust API on top of these. The executable uses private successors:
-// `RuntimeConfig` for `Config`, `GroupDefinition` for `GroupSpec`, `LogCommand` for `Command`, `Backend` for `Origin`.
-// A `pub use New as Old` keeps the released name of a renamed type for other crates, including tests/.
 // docs/internals/architecture.md#terms defines the vocabulary.
 //
 // ## A GET
@@ -99,40 +84,24 @@
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
-// The project's own builds have the feature `simulation`, and document and lint every module.
-
 // Pure logic.
 pub mod ids;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod hash;
 
 pub mod cache;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod overload;
 
 pub mod topology;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod membership;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod ownership;
 
-#[cfg(feature = "simulation")]
 pub mod changes;
 
-#[cfg(not(feature = "simulation"))]
-#[expect(unreachable_pub, reason = "its items are public for the simulator")]
-mod changes;
-
-#[cfg(feature = "simulation")]
 pub mod near_cache;
-
-#[cfg(not(feature = "simulation"))]
-#[expect(unreachable_pub, reason = "its items are public for the simulator")]
-mod near_cache;
 
 mod statements;
 
@@ -162,7 +131,6 @@ pub mod clock;
 
 mod file;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod security;
 
 pub mod net;
@@ -175,38 +143,29 @@ mod task;
 
 pub mod telemetry;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod trace;
 
 pub mod metrics;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod machine;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod http;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod client;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod admin;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod rpc;
 
 pub mod origin;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod discovery;
 
 #[cfg(feature = "cloud-map")]
 mod aws;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod identity;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod raft;
 
 // Roles.
@@ -216,17 +175,12 @@ pub mod frontend;
 
 mod proxy;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod loadgen;
 
 // Wiring.
 pub mod dev;
 
-#[cfg_attr(not(feature = "simulation"), doc(hidden))]
 pub mod cli;
-
-#[cfg_attr(test, expect(deprecated, reason = "the adapters use each other"))]
-mod compat;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

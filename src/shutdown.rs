@@ -313,12 +313,6 @@ impl Signals {
         Ok(signals)
     }
 
-    /// The former name of [`next`](Self::next).
-    #[deprecated(note = "use `next`")]
-    pub async fn first(&mut self) -> &'static str {
-        self.next().await
-    }
-
     /// Returns the name of the next signal, including one received before the call. Duplicates within [`REPEAT_MAX`] of
     /// the first signal are ignored.
     pub async fn next(&mut self) -> &'static str {

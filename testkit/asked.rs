@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use gcache::config::{TextSource, Tls, TlsMode};
+use gcache::config::{Layers, load_layers};
 use gcache::ids::NodeId;
 use gcache::net::Caller;
 use gcache::rpc::control;
@@ -31,16 +31,11 @@ impl Processes {
     fn caller(&self) -> Caller {
         let mut caller = Caller::from(Ipv4Addr::UNSPECIFIED);
         if let Some(bundle) = self.bundle {
-            let tls = Tls {
-                mode: TlsMode::Auto,
-                bundle: Some(TextSource::File(self.folder().join(bundle))),
-                certificate: None,
-                key: None,
-                ca: None,
-                lifetime: Duration::from_secs(3600),
-            };
+            let bundle = self.folder().join(bundle);
+            let layers = Layers { sets: vec![format!("tls.bundle={}", bundle.display())], ..Layers::default() };
+            let tls = load_layers(&layers).expect("the setting is valid").config.tls;
             let identity = Identity::new(caller.cluster.as_str(), Role::Operator, "test");
-            let security = Security::open(&tls, identity, caller.address);
+            let security = Security::from_config(&tls, identity, caller.address);
             caller.security = security.expect("the operator's bundle is valid");
         }
         caller

@@ -68,7 +68,7 @@ impl Processes {
             &format!("node {node} has {group} at {generation}"),
             async || {
                 let state = self.applied(node, RPC_TIMEOUT).await?;
-                let mut groups = state.groups().filter(|known| *known.name == *group);
+                let mut groups = state.cache_groups().filter(|known| *known.name == *group);
                 let known = groups.next().map(|group| group.generation.0);
                 if known == Some(generation) {
                     Ok(())
@@ -161,7 +161,7 @@ impl Processes {
     /// A group's committed generation. Every reset, and every gap in the change stream, increases it.
     pub(crate) async fn generation(&self, group: &str) -> u32 {
         let state = self.state().await;
-        let found = state.groups().find(|known| *known.name == *group);
+        let found = state.cache_groups().find(|known| *known.name == *group);
         found.expect("the group was applied").generation.0
     }
 

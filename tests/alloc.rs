@@ -12,7 +12,7 @@
 mod resp;
 
 use cap::Cap;
-use gcache::cache::{Cache, Fill, Found, Freshness, Limits, Loaded, Request, Role, Stamps};
+use gcache::cache::{Cache, Fill, LookupResult, Freshness, Limits, Loaded, Request, Role, Stamps};
 use gcache::hash::{KeyHash, SHARDS};
 use gcache::ids::{Generation, GroupId, Millis, Tenure};
 
@@ -68,7 +68,7 @@ fn load(cache: &Cache, request: &Request<'_>, value: &[u8], ttl_ms: u32) {
         error_ttl_ms: 100,
         max_value_bytes: 1 << 20,
     };
-    if let Found::Lead { lead, wait, .. } = cache.get_or_join(request) {
+    if let LookupResult::Lead { lead, wait, .. } = cache.get_or_join(request) {
         let random = fastrand::u64(..);
         let (stamps, now) = (request.stamps, request.now);
         lead.finish(

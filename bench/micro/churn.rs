@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use gcache::cache::{Cache, Found, Loaded, Round};
+use gcache::cache::{Cache, LookupResult, Loaded, SweepCursor};
 use gcache::machine::heap::{self, Heap};
 
 #[global_allocator]
@@ -50,7 +50,7 @@ fn store(cache: &Cache, indices: Range<u32>, sizes: &Range<usize>) {
     let value = vec![7; sizes.end];
     for index in indices {
         let key = requests::key(index);
-        if let Found::Lead { lead, .. } = cache.get_or_join(&requests::request(&key)) {
+        if let LookupResult::Lead { lead, .. } = cache.get_or_join(&requests::request(&key)) {
             let len = fastrand::usize(sizes.clone());
             lead.finish(Loaded::Value(&value[..len]), &requests::fill());
         }
@@ -69,7 +69,7 @@ fn compact(cache: &Cache, is_over: &AtomicBool) {
     let mut left = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
         let heap = Heap::read().unwrap_or_default();
-        let mut round = Round::default();
+        let mut round = SweepCursor::default();
         while heap.wasted() > heap.allocated / 10 && !round.is_over() {
             cache.compact(&mut round, &mut left);
             if left.len() >= LEFT_MAX {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gcache::clock::Clock;
-use gcache::config::{Config, Layers, SourceFile, load, read_groups};
+use gcache::config::{RuntimeConfig, Layers, SourceFile, load_layers, parse_groups};
 use gcache::ids::NodeId;
 use gcache::metrics::Registry;
 use gcache::net::Cores;
@@ -14,7 +14,7 @@ use gcache::origin::{self, memory::Faults};
 use gcache::rpc::pipeline::{Metrics, Pipeline, Target};
 use gcache::rpc::proto::Call;
 use gcache::shutdown::Shutdown;
-use gcache::topology::view::fixed::{CLUSTER, fixed_view};
+use gcache::topology::view::fixed::{CLUSTER, static_view};
 use gcache::topology::{Member, MemberStatus, View, Zone};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -35,12 +35,12 @@ pub(crate) fn key(index: usize) -> String {
 }
 
 /// The built-in configuration, overridden by `sets`.
-pub(crate) fn config(sets: &[&str]) -> Config {
+pub(crate) fn config(sets: &[&str]) -> RuntimeConfig {
     let layers = Layers {
         sets: sets.iter().map(|&set| set.to_owned()).collect(),
         ..Layers::default()
     };
-    load(&layers).expect("valid settings").config
+    load_layers(&layers).expect("valid settings").config
 }
 
 /// The view of a single node on this loopback port.
@@ -50,7 +50,7 @@ pub(crate) fn view_of(port: u16) -> View {
 
 /// Like [`view_of`], with additional fields for the group.
 pub(crate) fn view_with(port: u16, fields: &str) -> View {
-    let groups = read_groups(SourceFile {
+    let groups = parse_groups(SourceFile {
         name: "groups",
         text: &format!("{GROUPS}{fields}"),
     });
@@ -63,37 +63,38 @@ pub(crate) fn view_with(port: u16, fields: &str) -> View {
         weight: 1,
         status: MemberStatus::Up,
     };
-    fixed_view(vec![member], groups.expect("valid")).expect("valid")
+    static_view(vec![member], groups.expect("valid")).expect("valid")
 }
 
 /// Starts a node with this view and clock.
 pub(crate) fn node_with(
     view: View,
-    config: &Config,
+    config: &RuntimeConfig,
     listener: TcpListener,
     clock: Clock,
     shutdown: &Shutdown,
 ) {
     let value = "v".repeat(VALUE_BYTES);
     let rows: String = (0..KEYS).map(|i| format!("{},{value}\n", key(i))).collect();
-    let parts = node::Parts {
-        place: node::Place::Fixed {
+    let context = node::NodeContext {
+        place: node::TopologySource::Fixed {
             me: NodeId(1),
             view: watch::channel(Arc::new(view)).1,
         },
         listener,
         cores: Cores::default(),
-        origin: origin::embedded("rows", &format!("k,v\n{rows}"), Faults::default())
+        origin: origin::from_csv("rows", &format!("k,v\n{rows}"), Faults::default())
             .expect("valid"),
         registry: Registry::new(),
         clock,
         shutdown: shutdown.clone(),
+ initial_members: None, shares_cores: false,
     };
-    let _ready = node::start(config, parts);
+    let _ready = node::spawn(config, context);
 }
 
 /// Returns a pipeline to the node once the node responds.
-pub(crate) async fn pipeline(config: &Config, port: u16, shutdown: &Shutdown) -> Pipeline {
+pub(crate) async fn pipeline(config: &RuntimeConfig, port: u16, shutdown: &Shutdown) -> Pipeline {
     let target = Target {
         host: "127.0.0.1".into(),
         port,

@@ -1,6 +1,6 @@
 //! Replays a trace against the cache engine, through the calls that the read path makes.
 
-use gcache::cache::{Cache, Found, Loaded};
+use gcache::cache::{Cache, LookupResult, Loaded};
 use gcache::ids::Millis;
 
 use crate::replay::{Outcome, Request, Trace, Verb};
@@ -43,7 +43,7 @@ impl Gcache {
         let key = key(asked.key);
         let mut request = request(&key);
         request.now = now;
-        let Found::Lead { lead, .. } = self.cache.get_or_join(&request) else {
+        let LookupResult::Lead { lead, .. } = self.cache.get_or_join(&request) else {
             return true;
         };
         let value_bytes = (asked.bytes as usize).saturating_sub(KEY_BYTES);

@@ -10,17 +10,17 @@ use axum::routing::get;
 use bytes::Bytes;
 use gcache::cache::LoadError;
 use gcache::clock::Clock;
-use gcache::config::{Config, Layers, SourceFile, load, read_groups};
+use gcache::config::{RuntimeConfig, Layers, SourceFile, load_layers, parse_groups};
 use gcache::ids::NodeId;
 use gcache::metrics::Registry;
 use gcache::net::{BACKLOG, Cores, listen};
 use gcache::node;
-use gcache::origin::{BoxFuture, Land, Origin};
+use gcache::origin::{BoxFuture, RowCallback, Backend};
 use gcache::rpc::pipeline::{Metrics, Pipeline, Target};
 use gcache::rpc::proto::Call;
 use gcache::shutdown::Shutdown;
-use gcache::topology::model::group::Group;
-use gcache::topology::view::fixed::fixed_view;
+use gcache::topology::model::group::CacheGroup;
+use gcache::topology::view::fixed::static_view;
 use gcache::topology::{Member, MemberStatus, Zone};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -37,12 +37,12 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct MadeUp;
 
-impl Origin for MadeUp {
+impl Backend for MadeUp {
     fn load<'a>(
         &'a self,
-        _: &'a Group,
+        _: &'a CacheGroup,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
+        land: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         let row = |key: &Bytes| Ok(Some(ROWS.value(&String::from_utf8_lossy(key)).into()));
         Box::pin(async move {
@@ -52,7 +52,7 @@ impl Origin for MadeUp {
         })
     }
 
-    fn check<'a>(&'a self, _: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
+    fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -67,7 +67,7 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
         sets: vec!["node.memory=8GiB".into()],
         ..Layers::default()
     };
-    let config: Config = load(&layers)?.config;
+    let config: RuntimeConfig = load_layers(&layers)?.config;
     let member = Member {
         id: NodeId(1),
         name: "made-up".into(),
@@ -77,18 +77,18 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
         weight: 1,
         status: MemberStatus::Up,
     };
-    let groups = read_groups(SourceFile {
+    let groups = parse_groups(SourceFile {
         name: "groups",
         text: GROUPS,
     })?;
     let registry = Registry::new();
     let shutdown = Shutdown::new();
-    let _ready = node::start(
+    let _ready = node::spawn(
         &config,
-        node::Parts {
-            place: node::Place::Fixed {
+        node::NodeContext {
+            place: node::TopologySource::Fixed {
                 me: NodeId(1),
-                view: watch::channel(Arc::new(fixed_view(vec![member], groups)?)).1,
+                view: watch::channel(Arc::new(static_view(vec![member], groups)?)).1,
             },
             listener: listen(address, "gRPC", BACKLOG)?,
             cores: Cores::start(cores())?,
@@ -96,6 +96,7 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
             registry: registry.clone(),
             clock: Clock::start(),
             shutdown,
+ initial_members: None, shares_cores: false,
         },
     );
     let metrics = listen(above(address), "metrics", BACKLOG)?;
@@ -120,7 +121,7 @@ pub(crate) async fn connect(
     from: IpAddr,
     shutdown: &Shutdown,
 ) -> anyhow::Result<Pipeline> {
-    let config = load(&Layers::default())?.config;
+    let config = load_layers(&Layers::default())?.config;
     let target = Target {
         host: address.ip().to_string(),
         port: address.port(),

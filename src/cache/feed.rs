@@ -175,18 +175,6 @@ impl Feed {
         state.end.is_none() && state.entry_bytes < self.bytes_max()
     }
 
-    /// Waits until the feed can accept entries or has ended. Cancel-safe.
-    #[deprecated(note = "use `has_room`")]
-    pub async fn roomy(&self) {
-        loop {
-            let drained = self.0.drained.notified();
-            if self.has_room() || self.end().is_some() {
-                return;
-            }
-            drained.await;
-        }
-    }
-
     /// Enqueues an entry unless the feed is full. The caller must hold the shard lock.
     pub(super) fn offer(&self, entry: &Entry) -> bool {
         self.offer_with_usage(entry, Usage::default())

@@ -30,7 +30,7 @@ pub struct Freshness {
 impl Freshness {
     /// Returns a group's freshness settings. Lifetimes are capped at 49.7 days.
     #[must_use]
-    pub(crate) fn for_group(definition: &GroupDefinition) -> Self {
+    pub fn for_group(definition: &GroupDefinition) -> Self {
         Self {
             ttl_ms: millis(definition.ttl),
             // A float cast saturates, and NaN becomes 0.

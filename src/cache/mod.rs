@@ -60,36 +60,35 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub(crate) use self::accounts::REMOVAL_CAUSES;
-pub(crate) use self::demand::SizeRatios;
+pub use self::demand::SizeRatios;
 pub use self::demand::{Estimate, HOTTEST, HotKey, SIZES};
 pub use self::entries::History;
 pub(crate) use self::entry::LIFETIME_MAX_MS;
 pub use self::entry::{Entry, EntryParts, Kind, Phase, REPORTED_EVERY_MS};
-pub(crate) use self::explain::StampValidity;
-pub(crate) use self::feed::{AckStatus, FeedEndReason, Invalidation, InvalidationKind};
+pub use self::explain::StampValidity;
+pub use self::feed::{AckStatus, FeedEndReason, Invalidation, InvalidationKind};
 pub use self::feed::{
     Batch, FEED_BYTES_MAX, FEED_USED_MAX, FEED_VOIDS_MAX, Feed, Item, Receipt, USED_AT_ONCE, Usage,
 };
 pub(crate) use self::flight::CompletedLoad;
-pub(crate) use self::flight::Waiter;
+pub use self::flight::Waiter;
 pub use self::flight::{LoadOutcome, Token};
 pub use self::freshness::{Fill, Freshness};
 pub use self::incoming::{ARRIVAL_VOIDS_MAX, StreamId};
 pub use self::invalidate::Reset;
-pub(crate) use self::invalidate::{InvalidationResult, SweepCursor};
+pub use self::invalidate::{InvalidationResult, SweepCursor};
 pub(crate) use self::load::Fallback;
 pub use self::load::{LoadError, LoadErrorKind, Loaded, MAX_MESSAGE_BYTES};
-pub(crate) use self::load_permit::LoadPermit;
-pub(crate) use self::lookup_result::LookupResult;
+pub use self::load_permit::LoadPermit;
+pub use self::lookup_result::LookupResult;
 pub(crate) use self::prefetch::{PREFETCH_KEYS, Probe};
-pub(crate) use self::request::WaiterLimit;
+pub use self::request::WaiterLimit;
 pub use self::request::{Limits, Request, Role, STANDBY_MS};
 pub(crate) use self::retained::Retention;
 pub(crate) use self::scan::Scan;
 pub use self::stats::{AGES_MS, Ages, Counts, GroupStats, Stats};
-pub(crate) use self::subscriptions::ExportProgress;
+pub use self::subscriptions::ExportProgress;
 pub use self::subscriptions::PartitionSet;
-pub use crate::compat::paths::cache::*;
 
 use self::budget::Budget;
 use self::demand::Demand;
@@ -103,19 +102,6 @@ use crate::entry_key::EntryKind;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
 pub use crate::topology::view::Stamps;
-
-// Released names.
-pub use self::demand::SizeRatios as AtSize;
-pub use self::explain::StampValidity as Worth;
-pub use self::feed::{
-    AckStatus as Heard, FeedEndReason as End, Invalidation as Void, InvalidationKind as Verb,
-};
-pub use self::flight::Waiter as Wait;
-pub use self::invalidate::{InvalidationResult as Voided, SweepCursor as Round};
-pub use self::load_permit::LoadPermit as Lead;
-pub use self::lookup_result::LookupResult as Found;
-pub use self::request::WaiterLimit as Refused;
-pub use self::subscriptions::ExportProgress as Walk;
 
 /// A node's cache. Cloning shares it; every method may be called from any thread.
 #[derive(Clone)]

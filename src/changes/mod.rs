@@ -22,7 +22,7 @@ pub(crate) mod tags;
 pub mod takeover;
 
 pub use self::barrier::{Barrier, GroupStart, PartitionSet};
-pub(crate) use self::coverage::BarrierOutcome;
+pub use self::coverage::BarrierOutcome;
 pub use self::coverage::{Applied, Coverage, KeyScope};
 pub use self::event::{Event, Work};
 pub use self::position::{After, Lsn, Position, PositionError};
@@ -31,6 +31,3 @@ pub use self::snapshot::Snapshot;
 use crate::entry_key::{EntryKind, dependency_prefix};
 use crate::ids::{GroupId, Millis};
 
-// Released names.
-#[cfg(feature = "simulation")]
-pub use self::coverage::BarrierOutcome as Recorded;

@@ -173,34 +173,14 @@ const CONTENT_TYPE: Text<String> = Text {
 /// # Errors
 ///
 /// Returns all errors in the file. A file that defines no group is an error.
-pub(crate) fn parse_groups(
+pub fn parse_groups(
     file: SourceFile<'_>,
-) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
-    parse_groups_where(file, |_| true)
-}
-
-/// Like [`parse_groups`], and also reports each group that the caller does not support.
-pub(crate) fn parse_groups_where(
-    file: SourceFile<'_>,
-    is_supported: fn(&GroupDefinition) -> bool,
 ) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
     let mut errors = ErrorList::default();
     let mut groups = Vec::new();
     if let Some(document) = Document::parse(file, MAX_GROUPS_BYTES, &mut errors) {
         groups = read_document(&document, &mut errors);
         groups.sort_by(|(a, _), (b, _)| a.cmp(b));
-        for (name, _) in groups
-            .iter()
-            .filter(|(_, definition)| !is_supported(definition))
-        {
-            let problem =
-                format!("groups.{name} has an option that the library API does not support");
-            errors.push(
-                document.file_location(),
-                problem,
-                "apply it with gcache group apply",
-            );
-        }
     }
     errors.into_result(groups)
 }

@@ -19,15 +19,16 @@ mod token_file;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use groups::{parse_groups, parse_groups_where, statement_text};
+pub(crate) use groups::statement_text;
+pub use groups::parse_groups;
 pub use loader::layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
-pub(crate) use loader::location::Location;
+pub use loader::location::Location;
 pub use loader::location::SourceFile;
 pub use loader::report::ConfigError;
 pub use prices::{Prices, Task as TaskPrices};
 pub use sections::frontend::AccessLog;
 pub use sections::memory::CacheMemory;
-pub(crate) use sections::names::VoterEligibility;
+pub use sections::names::VoterEligibility;
 pub use sections::names::{
     Capacity, DEFAULT_ZONE, Host, LogFormat, OriginUrl, PostgresUrl, ProcessId, ProcessZone,
     read_cluster_name, read_host,
@@ -36,7 +37,7 @@ pub use sections::pooler::Pooler;
 pub use sections::replicas::Replica;
 pub use sections::secret::Secret;
 pub(crate) use sections::secret::secret_region;
-pub(crate) use sections::seeds::CloudMapService;
+pub use sections::seeds::CloudMapService;
 pub use sections::seeds::{NodeAddress, SEED_PORT, Seed, read_seeds};
 pub use sections::tls::{TextSource, TlsMode};
 pub use sections::tokens::{Access, Scope, Token, TokenSource};
@@ -52,11 +53,7 @@ pub(crate) use sections::addresses::{
 pub(crate) use sections::checks::warnings;
 pub(crate) use sections::resp::PortChoice;
 pub(crate) use sections::seeds::{host_port, parse_seeds};
-pub(crate) use sections::{
-    ChangesConfig, ClusterConfig, FrontendConfig, HotConfig, NodeConfig, OriginConfig,
-    PipelineConfig, ProcessConfig, RaftConfig, RuntimeConfig, TlsConfig, TraceConfig,
-    TransferConfig,
-};
+pub use sections::{ChangesConfig, ClusterConfig, FrontendConfig, HotConfig, NodeConfig, OriginConfig, PipelineConfig, ProcessConfig, RaftConfig, RuntimeConfig, TlsConfig, TraceConfig, TransferConfig};
 pub(crate) use syntax::units::read_duration;
 pub(crate) use syntax::value::without_line_ending;
 pub(crate) use token_file::{TokenList, TokenWarning};
@@ -70,20 +67,9 @@ use loader::report::ErrorList;
 use loader::settings::Settings;
 use sections::SCHEMA;
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::config::{
-    Cluster, Config, Frontend, Hot, Loaded, Node, Origin, Pipeline, Process, Raft, Tls, Trace,
-    Transfer, load,
-};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::group::read_groups;
 
-// Released names.
-pub use loader::location::Location as Place;
-pub use loader::report::Diagnostic as Mistake;
-pub use sections::names::VoterEligibility as MayVote;
-pub use sections::seeds::CloudMapService as Registered;
+pub use loader::report::Diagnostic;
 
 impl ProcessConfig {
     /// The bind address of listeners, and the source address of outgoing connections.
@@ -129,8 +115,9 @@ impl RaftConfig {
 
 /// A configuration, and where each value came from.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct LoadedConfig {
-    pub(crate) config: RuntimeConfig,
+pub struct LoadedConfig {
+    /// The values.
+    pub config: RuntimeConfig,
     /// The output of `--print-config`: TOML without credentials.
     pub(crate) printed: String,
     /// Whether no layer sets `node.memory`.
@@ -141,7 +128,7 @@ pub(crate) struct LoadedConfig {
 ///
 /// # Errors
 /// Every error of every layer, including those in values that a later layer overrides.
-pub(crate) fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigError> {
+pub fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigError> {
     let mut settings = Settings::new(SCHEMA);
     let mut errors = ErrorList::default();
     loader::layers::apply_all(layers, &mut settings, &mut errors);
@@ -153,7 +140,7 @@ pub(crate) fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigErr
         printed: loader::print::print(&settings),
         has_default_memory: settings
             .row("node", "memory")
-            .is_some_and(|row| row.location == Place::Default),
+            .is_some_and(|row| row.location == Location::Default),
     })
 }
 

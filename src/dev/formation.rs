@@ -17,7 +17,7 @@ use crate::rpc::control_proto::WatchRequest;
 use crate::rpc::control_proto::commit_reply::Outcome;
 use crate::rpc::pipeline::Target;
 use crate::task::join_all;
-use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -172,7 +172,7 @@ impl Formation<'_> {
             if upserts.is_empty() {
                 return Ok(());
             }
-            let command = LogCommand::SetGroups(SetDefinitions {
+            let command = Command::SetGroups(SetGroups {
                 expected: state.revision(),
                 upserts,
                 removed: Vec::new(),

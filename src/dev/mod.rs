@@ -46,8 +46,6 @@ use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::{frontend, machine, node};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::dev::{Parts, start};
 
 /// The maximum number of nodes in one process.
 pub const MAX_NODES: u16 = 32;

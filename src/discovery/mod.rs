@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cloud_map::CloudMap;
-pub(crate) use self::listing_status::ListingStatus;
+pub use self::listing_status::ListingStatus;
 pub use self::name::ADDRESSES_MAX;
 use self::name::Name;
 use crate::config::{CloudMapService, NodeAddress, Seed};
@@ -33,9 +33,6 @@ use crate::metrics::Registry;
 use crate::net::jittered;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
-
-// Released names.
-pub use self::listing_status::ListingStatus as Listed;
 
 /// The refresh interval of a resolved name. Jitter shortens it by up to half.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -28,7 +28,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use self::client_security::ClientSecurity;
+pub use self::client_security::ClientSecurity;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::http::fuzz;
 use self::isolation::Isolation;
@@ -58,43 +58,34 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::frontend::{Parts, start};
 
-#[cfg(feature = "simulation")]
-#[doc(hidden)]
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::frontend::start_with_resp;
-
-// Released names.
-pub use self::client_security::ClientSecurity as Entrance;
 
 /// The runtime dependencies of a frontend.
-pub(crate) struct FrontendContext {
+pub struct FrontendContext {
     /// The HTTP listener, bound by the caller.
-    pub(crate) listener: TcpListener,
+    pub listener: TcpListener,
     /// The runtimes that serve connections.
-    pub(crate) cores: Cores,
+    pub cores: Cores,
     /// The source of topology views.
-    pub(crate) views: Views,
+    pub views: Views,
     /// The mTLS credentials for connections to nodes.
-    pub(crate) security: Security,
+    pub security: Security,
     /// Client authorization and TLS.
-    pub(crate) entrance: ClientSecurity,
+    pub entrance: ClientSecurity,
     /// The metrics registry.
-    pub(crate) registry: Registry,
+    pub registry: Registry,
     /// The process's clock.
-    pub(crate) clock: Clock,
+    pub clock: Clock,
     /// The shutdown token, which owns every task of the frontend.
-    pub(crate) shutdown: Shutdown,
+    pub shutdown: Shutdown,
     /// The bound listener for the Redis protocol, if that is enabled.
-    pub(crate) resp: Option<TcpListener>,
+    pub resp: Option<TcpListener>,
     /// The body of `/dev.json`, which only `gcache dev` serves.
-    pub(crate) dev_manifest: Option<bytes::Bytes>,
+    pub dev_manifest: Option<bytes::Bytes>,
     /// The node of this process, which is then called in memory.
-    pub(crate) local_node: Option<LocalNode>,
+    pub local_node: Option<LocalNode>,
     /// Whether the rest of the process can serve its groups. Until it first can, the client port reports not ready.
-    pub(crate) startup: Option<Startup>,
+    pub startup: Option<Startup>,
 }
 
 /// A frontend that has been started.
@@ -176,7 +167,7 @@ fn caller(config: &RuntimeConfig, security: Security) -> Caller {
 /// Starts a frontend's tasks.
 ///
 /// The frontend is ready while it has a view and can reach nodes that serve requests, until shutdown begins.
-pub(crate) fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
+pub fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
     let FrontendContext {
         resp,
         dev_manifest,

@@ -7,7 +7,7 @@ use crate::admin::{Probe, with_checks};
 use crate::topology::view::View;
 
 /// Whether the process has started, given the frontend's view.
-pub(crate) type Startup = Box<dyn Fn(&View) -> bool + Send + Sync>;
+pub type Startup = Box<dyn Fn(&View) -> bool + Send + Sync>;
 
 /// Makes `probe` fail until `startup` has held once. A later problem of the process's node must not take its frontend
 /// out of a load balancer.

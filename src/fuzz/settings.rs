@@ -13,14 +13,13 @@ use crate::config::{
     parse_groups, read_seeds, show_duration,
 };
 use crate::loadgen::experiments::action::Action;
-use crate::loadgen::experiments::scenario::Scenario;
 use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::loadgen::plan::{Arrivals, Distribution, Options, Plan};
 use crate::net::Caller;
 use crate::property::{Property, SECRET, assert_hides_secret, password, texts};
 use crate::rpc::pipeline::Target;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 
 const TOML_TOKENS: &str =
     "[ ] [[ ]] { } = , . \" ' \"\"\" \\u0000 # \n true nan inf 1e99 0.5 ms s h KiB GiB auto";
@@ -289,7 +288,7 @@ fn groups(input: &[u8]) {
         Ok(groups) => {
             for (_, definition) in groups {
                 let command = set_group(0, definition);
-                assert_eq!(LogCommand::decode(&command.encode()), Ok(command));
+                assert_eq!(Command::decode(&command.encode()), Ok(command));
             }
         }
         Err(error) => assert_is_short(&error),
@@ -376,10 +375,7 @@ fn scenario(input: &[u8]) {
     if let Ok(definition) = Spec::read(&String::from_utf8_lossy(input)) {
         let _ = definition
             .quick()
-            .without(&[Operation::IsolateZone])
+            .without(&[Operation::IsolateZone, Action::Roll.into()])
             .first_group();
-    }
-    if let Ok(scenario) = Scenario::read(&String::from_utf8_lossy(input)) {
-        let _ = scenario.quick().without(&[Action::Roll]).first_group();
     }
 }

@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Partition};
 use crate::property::Property;
 use crate::topology::commands::{
-    AuditedCommand, Finalize, FollowCommand, GroupRef, LogCommand, MoveRun, PrepareMoves,
-    ReaderHeader, Resume, SetDefinitions, SetTiming, SetVoting,
+    Audited, Finalize, FollowCommand, GroupRef, Command, MoveRun, PrepareMoves,
+    ReaderHeader, Resume, SetGroups, SetTiming, SetVoting,
 };
 use crate::topology::fixtures::{joiner, status, table_spec};
 use crate::topology::model::changes::{Assignee, Started};
@@ -16,7 +16,7 @@ use crate::topology::model::follow::{Follow, FollowAction, FollowedTable, ResetR
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::snapshot_file;
-use crate::topology::{BootstrapParams, COMMAND_VERSION, Command, Joiner, SharedSettings, State};
+use crate::topology::{BootstrapParams, COMMAND_VERSION, Joiner, SharedSettings, State};
 
 pub(super) const PROPERTIES: &[Property] = &[
     Property {
@@ -66,7 +66,7 @@ static CLUSTER: LazyLock<State> = LazyLock::new(|| {
         commands.insert(0, Command::Finalize(finalize).into());
     }
     for command in commands {
-        state.apply_entry(&command).expect("a valid command");
+        state.apply(&command).expect("a valid command");
     }
     state
 });
@@ -75,12 +75,12 @@ static CLUSTER: LazyLock<State> = LazyLock::new(|| {
 static FOLLOWING: LazyLock<State> = LazyLock::new(|| {
     let mut state = CLUSTER.clone();
     for command in begin_following() {
-        state.apply_entry(&command).expect("a valid command");
+        state.apply(&command).expect("a valid command");
     }
     state
 });
 
-fn begin_following() -> [LogCommand; 2] {
+fn begin_following() -> [Command; 2] {
     let action = FollowAction::Mapping {
         columns: vec!["id".into()],
         query: "SELECT $1".into(),
@@ -158,8 +158,8 @@ fn bootstrapped() -> State {
 }
 
 /// The command that creates or changes the group `scores` after the revision `expected`.
-pub(super) fn set_group(expected: u64, spec: GroupDefinition) -> LogCommand {
-    LogCommand::SetGroups(SetDefinitions {
+pub(super) fn set_group(expected: u64, spec: GroupDefinition) -> Command {
+    Command::SetGroups(SetGroups {
         expected,
         upserts: vec![("scores".into(), spec)],
         removed: Vec::new(),
@@ -169,7 +169,7 @@ pub(super) fn set_group(expected: u64, spec: GroupDefinition) -> LogCommand {
 }
 
 /// Commands for [`CLUSTER`] and [`FOLLOWING`].
-fn commands() -> Vec<LogCommand> {
+fn commands() -> Vec<Command> {
     let (id, incarnation) = (NodeId(2), Incarnation(1));
     let copied = GroupDefinition {
         copies: 2,
@@ -209,7 +209,7 @@ fn commands() -> Vec<LogCommand> {
     ];
     let mut commands = vec![
         set_group(1, copied),
-        LogCommand::Audited(AuditedCommand {
+        Command::Audited(Audited {
             who: "operator".into(),
             what: "pause".into(),
             at_unix_ms: 1,
@@ -222,15 +222,15 @@ fn commands() -> Vec<LogCommand> {
         .chain(reader_commands())
         .chain(CLUSTER.plan_assign())
         .chain(CLUSTER.plan_fail_over(NodeId(1)));
-    commands.extend(others.map(LogCommand::from));
+    commands.extend(others);
     commands
 }
 
 /// The states that result from applying each of the [`commands`].
 fn states() -> Vec<State> {
-    let applied = |command: &LogCommand| {
+    let applied = |command: &Command| {
         let mut states = [CLUSTER.clone(), FOLLOWING.clone()].into_iter();
-        states.find_map(|mut state| state.apply_entry(command).ok().map(|_| state))
+        states.find_map(|mut state| state.apply(command).ok().map(|_| state))
     };
     commands()
         .iter()
@@ -241,12 +241,12 @@ fn states() -> Vec<State> {
 
 /// A command has a canonical encoding, and every state that it produces round-trips through a snapshot.
 fn command(input: &[u8]) {
-    let Ok(command) = LogCommand::decode(input) else {
+    let Ok(command) = Command::decode(input) else {
         return;
     };
     assert_eq!(command.encode(), input);
     for mut state in [CLUSTER.clone(), FOLLOWING.clone()] {
-        if state.apply_entry(&command).is_err() {
+        if state.apply(&command).is_err() {
             continue;
         }
         let decoded = State::decode(&state.encode()).expect("a state that a command led to");

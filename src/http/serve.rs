@@ -73,8 +73,6 @@ pub trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Reply> + Send + 'static;
 
     /// Handles a request on a connection that owns `timer`. Unlike [`answer`](Self::answer), it borrows the service.
-    /// Not a stable API.
-    #[doc(hidden)]
     fn respond<'a>(
         &'a self,
         request: Request<Incoming>,

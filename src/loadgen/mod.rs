@@ -70,11 +70,8 @@ use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
 use crate::task::join_all;
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::loadgen::{Truth, run};
 
-// Released names.
-pub use report::RunParameters as Planned;
+pub use report::RunParameters;
 
 /// The maximum number of worker threads. More would only compete for CPU.
 const MAX_WORKERS: usize = 4;

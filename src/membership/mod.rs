@@ -27,40 +27,35 @@
 //! - `orphan`: detects that a frontend's cluster has been replaced.
 //! - `seed_status`: observations of other nodes.
 
-pub(crate) mod open_log;
+pub mod open_log;
 
 pub mod founding;
 
-pub(crate) mod join;
+pub mod join;
 
-#[cfg(feature = "simulation")]
 pub mod bootstrap;
 
-#[cfg(not(feature = "simulation"))]
-#[expect(unreachable_pub, reason = "its items are public for the simulator")]
-pub(crate) mod bootstrap;
+pub mod obsolete_log;
 
-pub(crate) mod obsolete_log;
+pub mod rollback;
 
-pub(crate) mod rollback;
-
-pub(crate) mod announce;
+pub mod announce;
 
 pub mod obstacle;
 
 pub mod readiness;
 
-pub(crate) mod leave;
+pub mod leave;
 
 pub mod protection;
 
-pub(crate) mod termination;
+pub mod termination;
 
 pub mod admitting;
 
-pub(crate) mod directory_gc;
+pub mod directory_gc;
 
-pub(crate) mod seed_status;
+pub mod seed_status;
 
 pub(crate) mod split;
 
@@ -73,9 +68,6 @@ pub(crate) mod orphan;
 #[cfg(test)]
 mod fixtures;
 
-pub use crate::compat::paths::membership::{
-    announcing, collecting, ending, joining, leaving, opening, promises, seen, superseded,
-};
 
 /// An operator-facing explanation of why a node is not participating in a cluster.
 pub type Reason = String;

@@ -177,10 +177,6 @@ impl Registry {
         self.gauge("gcache_process_info", labels).set(1.0);
     }
 
-    /// Does nothing: histograms count directly into their buckets.
-    #[deprecated(note = "no longer needed")]
-    pub fn upkeep(&self) {}
-
     /// The exposition in Prometheus' text format.
     #[must_use]
     pub fn render(&self) -> String {

@@ -28,16 +28,12 @@ pub(crate) use self::covered::{Announcements, Covered};
 pub use self::entry::Entry;
 pub use self::holder::{Fill, Holder, Loan};
 pub(crate) use self::recall::Recall;
-pub(crate) use self::store::LookupResult;
+pub use self::store::LookupResult;
 pub use self::store::{Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
 use crate::changes::Position;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
-
-// Released names.
-#[cfg(feature = "simulation")]
-pub use self::store::LookupResult as Found;
 
 /// A request to renew a stream's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

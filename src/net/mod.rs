@@ -23,31 +23,28 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
-pub(crate) use accept::AcceptedHandoff;
+pub use accept::AcceptedHandoff;
 pub use accept::{Accepted, incoming};
 pub(crate) use affinity::{Affinity, MobileStream, Placement};
-pub(crate) use caller::AllowedRoles;
+pub use caller::AllowedRoles;
 pub use caller::{
     Caller, ClusterName, Connection, DEFAULT_CLUSTER, Gate, is_other_name, speaks_for,
 };
 pub use connect::{chain, dial, open};
 pub(crate) use connect::{open_within, root_cause};
 pub use cores::{Core, Cores};
-pub(crate) use cores::{Handoff, PipelineGuard, THREAD_PREFIX};
+pub(crate) use cores::THREAD_PREFIX;
+pub use cores::{Handoff, PipelineGuard};
 pub(crate) use expiry::Expiry;
 pub use grpc::PerConnection;
-pub(crate) use handshake::PendingHandshakes;
+pub use handshake::PendingHandshakes;
 pub use handshake::secured;
 pub(crate) use pings::serve_pings_with_limits;
 pub use pings::{PING, answering_pings};
 pub use race::race;
 pub(crate) use resolve::resolve;
 
-// Released names.
-pub use accept::AcceptedHandoff as Passing;
-pub use caller::AllowedRoles as Whom;
-pub use cores::{ConnectionGuard as Seat, Handoff as Passed, PipelineGuard as Carried};
-pub use handshake::PendingHandshakes as Unknown;
+pub use cores::ConnectionGuard;
 
 /// The default listen backlog. The kernel caps it at `net.core.somaxconn`.
 pub const BACKLOG: u32 = 1024;

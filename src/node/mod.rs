@@ -36,7 +36,7 @@ use self::settings::{
     cache_limits, loader_settings, max_message, near_cache_settings, read_settings,
     service_settings,
 };
-pub(crate) use self::topology_source::TopologySource;
+pub use self::topology_source::TopologySource;
 use crate::admin::{Probe, Targets, export_readiness};
 use crate::cache::Cache;
 use crate::clock::Clock;
@@ -51,33 +51,28 @@ use crate::shutdown::Shutdown;
 use crate::task::{self, boxed};
 use crate::topology::view::View;
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::node::{Parts, start};
-
-// Released names.
-pub use self::topology_source::TopologySource as Place;
 
 /// The resources that a node needs in addition to its configuration. The caller binds the listener.
-pub(crate) struct NodeContext {
+pub struct NodeContext {
     /// The source of the member ID and the view.
-    pub(crate) place: TopologySource,
+    pub place: TopologySource,
     /// The bound listener of the gRPC server.
-    pub(crate) listener: TcpListener,
+    pub listener: TcpListener,
     /// The runtimes that serve connections. Everything else, including loads and moves, runs on the runtime that starts
     /// the node.
-    pub(crate) cores: Cores,
+    pub cores: Cores,
     /// The origin that values are loaded from.
-    pub(crate) origin: Arc<dyn Backend>,
+    pub origin: Arc<dyn Backend>,
     /// The registry of the node's metrics.
-    pub(crate) registry: Registry,
+    pub registry: Registry,
     /// The process's clock.
-    pub(crate) clock: Clock,
+    pub clock: Clock,
     /// The signal to stop. Every task of the node is tied to it.
-    pub(crate) shutdown: Shutdown,
+    pub shutdown: Shutdown,
     /// The seeds, if `cluster.bootstrap_expect` is set.
-    pub(crate) initial_members: Option<Vec<NodeAddress>>,
+    pub initial_members: Option<Vec<NodeAddress>>,
     /// Whether all members use the same `cores`, so that draining a slow one cannot help.
-    pub(crate) shares_cores: bool,
+    pub shares_cores: bool,
 }
 
 /// Handles to a running node.
@@ -94,7 +89,7 @@ pub struct Node {
 ///
 /// The node is ready from the time it first becomes `up` until shutdown begins. A failing group or origin is reported
 /// by the probe, but does not make the node unready, because other groups are still served.
-pub(crate) fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
+pub fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
     spawn_with_service(config, context).0
 }
 

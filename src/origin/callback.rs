@@ -7,5 +7,4 @@ use crate::cache::Fallback;
 pub type RowCallback<'a> = dyn FnMut(usize, Row) + Send + 'a;
 
 /// Like [`RowCallback`], but also receives whether an unreachable primary affected the row.
-#[doc(hidden)]
 pub type MarkedRowCallback<'a> = dyn FnMut(usize, Row, Fallback) + Send + 'a;

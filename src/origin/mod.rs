@@ -14,7 +14,6 @@ pub mod rows;
 mod timelines;
 
 pub(crate) use self::postgres::analysis::follow;
-#[doc(hidden)]
 pub use self::postgres::changes::ChangeSource;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
@@ -33,7 +32,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub(crate) use self::callback::{MarkedRowCallback, RowCallback};
+pub use self::callback::{MarkedRowCallback, RowCallback};
 pub use self::finding::Finding;
 pub(crate) use self::keys::{check_declared, redacted};
 pub(crate) use self::limit::ValueLimit;
@@ -41,7 +40,6 @@ pub use self::postgres::OpenError;
 pub(crate) use self::request::FallbackRequest;
 pub use self::request::Row;
 use self::rows::RowsError;
-#[doc(hidden)]
 pub use self::timelines::Timelines;
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
@@ -54,13 +52,6 @@ use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::origin::{
-    FallbackLoad, Origin, embedded, load_all, make_reader, open_postgres, open_rows,
-};
-
-// Released names.
-pub use self::callback::{MarkedRowCallback as LandMarked, RowCallback as Land};
 
 /// A boxed future, so that an origin can be chosen when the process starts.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -93,7 +84,7 @@ pub(crate) fn incomplete_load(returned: usize, keys: usize) -> LoadError {
 }
 
 /// A source of values for the cache.
-pub(crate) trait Backend: Send + Sync + std::fmt::Debug {
+pub trait Backend: Send + Sync + std::fmt::Debug {
     /// Loads `keys` of `group` in one call. Passes each key's row to `on_row` once, in any order, before returning.
     ///
     /// The caller limits the duration and concurrency of calls. If it drops the future, the origin should cancel the
@@ -488,7 +479,7 @@ pub(crate) fn open_file(
 ///
 /// # Errors
 /// The text is malformed.
-pub(crate) fn from_csv(
+pub fn from_csv(
     table: &str,
     csv: &str,
     faults: memory::Faults,

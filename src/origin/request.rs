@@ -13,7 +13,7 @@ pub type Row = Result<Option<Bytes>, LoadError>;
 
 /// The arguments of `Backend::load_with_fallback`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FallbackRequest<'a> {
+pub struct FallbackRequest<'a> {
     pub(crate) group: &'a CacheGroup,
     pub(crate) keys: &'a [Bytes],
     /// The freshness requirement of each key, in the order of `keys`.

@@ -3,8 +3,7 @@
 //! `permits` provides request permits for both ends of a pipeline and for a frontend's lookups. `queues` holds misses
 //! and refreshes that wait for an origin query. `slots` keeps slow statements from delaying fast ones.
 
-pub(crate) mod permits;
+pub mod permits;
 pub mod queues;
 pub(crate) mod slots;
 
-pub use crate::compat::paths::overload::shares;

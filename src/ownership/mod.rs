@@ -13,20 +13,17 @@
 //! - `streams`: the transfer and copy streams that a member sends and accepts.
 //! - `loans`, `loan_cache`: the legacy per-key near-cache protocol.
 
-pub(crate) mod authority;
+pub mod authority;
 pub(crate) mod identity;
-pub(crate) mod loan_cache;
+pub mod loan_cache;
 pub mod loans;
-pub(crate) mod read_action;
-pub(crate) mod replica_fences;
+pub mod read_action;
+pub mod replica_fences;
 pub mod settle;
 pub mod streams;
 pub(crate) mod timelines;
 
-pub(crate) use self::authority::Authority;
+pub use self::authority::Authority;
 pub use self::authority::LeaseState;
 
-pub use crate::compat::paths::ownership::{answer, borrowed, duty, fences};
 
-// Released names.
-pub use self::authority::Authority as Duty;

@@ -17,8 +17,6 @@ use crate::ids::Millis;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{PartitionRole, Role as ViewRole, Route};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::topology::{acts_by, is_done};
 
 /// Timeout for a delete to wait for ownership to settle and for other members to apply it. An ownership change settles
 /// within 1 s, or 3 s after the loss of the leader.
@@ -63,7 +61,7 @@ pub enum Unsettled {
 /// Returns the route used to check a delete. Its `since` is the epoch that must be settled to rule out a former owner
 /// or a former standby with copies of the group.
 #[must_use]
-pub(crate) fn effective_route(placement: &PartitionRole, group: Option<&CacheGroup>) -> Route {
+pub fn effective_route(placement: &PartitionRole, group: Option<&CacheGroup>) -> Route {
     let copies_since = match group {
         // This group has no copies, and the copies of other groups do not matter.
         Some(group) if group.definition.copies == 1 => group.copies_since,
@@ -121,7 +119,7 @@ pub fn after_arrival(authority: Authority) -> AfterWait {
 /// Whether the member is still the key's active owner under the current view and lease, after the other members have
 /// applied the delete. `group` is `None` if the group has been removed.
 #[must_use]
-pub(crate) fn is_settled(
+pub fn is_settled(
     placement: &PartitionRole,
     group: Option<&CacheGroup>,
     lease: LeaseState,

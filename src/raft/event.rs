@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(crate) use self::status::DriverStatus;
+pub use self::status::DriverStatus;
 use super::envelope::{Envelope, Lane, Sender};
 use super::filter::MessageRefusal;
 use crate::ids::NodeId;
@@ -16,9 +16,6 @@ use crate::topology::commands::Change;
 use crate::topology::leader;
 use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
-
-// Released names.
-pub use self::status::DriverStatus as Standing;
 
 /// Identifies a request to the driver. Chosen by the caller, and unique within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

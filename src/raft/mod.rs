@@ -21,7 +21,7 @@ pub mod event;
 pub mod filter;
 pub mod latch;
 pub mod log;
-pub(crate) mod node_directories;
+pub mod node_directories;
 pub mod recovery;
 pub mod rocks;
 pub(crate) mod standalone;
@@ -34,4 +34,3 @@ mod logging;
 mod quorum;
 mod snapshot;
 
-pub use crate::compat::paths::raft::graveyard;

@@ -41,4 +41,3 @@ pub mod status;
 pub mod transfer;
 pub mod wire;
 
-pub use crate::compat::paths::rpc::*;

@@ -4,16 +4,13 @@ mod received;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-pub(crate) use self::received::{ReceivedEntry, ReceivedItem};
+pub use self::received::{ReceivedEntry, ReceivedItem};
 use super::proto::hand_over_item::Kind as WireKind;
 use super::proto::{HandOverBatch, HandOverFound, HandOverItem};
 use super::wire::len_u32;
 use crate::cache::{Entry, Invalidation, InvalidationKind, Item, Kind};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{GroupId, Millis, Partition, Tenure};
-
-// Released names.
-pub use self::received::{ReceivedEntry as CameEntry, ReceivedItem as Came};
 
 /// Approximate size of a record, excluding its key and value.
 const RECORD_BYTES: usize = 48;

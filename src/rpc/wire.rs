@@ -8,14 +8,11 @@ mod items;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-pub(crate) use self::items::{ReceivedCall, ResponseItem};
+pub use self::items::{ReceivedCall, ResponseItem};
 use super::pipeline::outbox::{ControlFields, Frame};
 use super::proto::{Answer, Call, PipelineReply, PipelineRequest, Trace};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
-
-// Released names.
-pub use self::items::{ReceivedCall as Came, ResponseItem as AnswerItem};
 
 /// Approximate size of a record, excluding its key, value and text.
 pub(super) const RECORD_BYTES: usize = 32;

@@ -45,10 +45,10 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::bundle::{Bundles, Step, issue, new_bundles, rotate};
-pub(crate) use self::client_credentials::ClientCredentials;
+pub use self::client_credentials::ClientCredentials;
 use self::credentials::Credentials;
 pub(crate) use self::database::{DatabaseCa, DatabaseRoots, DatabaseVerifier, public_key};
-pub(crate) use self::frontend_tls::FrontendTls;
+pub use self::frontend_tls::FrontendTls;
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 use self::peer_authentication::PeerAuthentication;
@@ -62,10 +62,7 @@ pub use self::trust::Refusal;
 use crate::clock::calendar;
 use crate::config::{TlsConfig, TlsMode};
 
-// Released names.
-pub use self::bundle::ClientPemFiles as ForeignFiles;
-pub use self::client_credentials::ClientCredentials as Visitor;
-pub use self::frontend_tls::FrontendTls as Front;
+pub use self::bundle::ClientPemFiles;
 
 /// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -202,7 +199,7 @@ impl Security {
     ///
     /// # Errors
     /// [`SecurityError`].
-    pub(crate) fn from_config(
+    pub fn from_config(
         tls: &TlsConfig,
         identity: Identity,
         address: IpAddr,

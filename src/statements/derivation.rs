@@ -21,7 +21,7 @@ pub(crate) const SESSION_SETTINGS: [&str; 4] =
 
 /// The dependencies and parameter types of a group's statements.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Derivation {
+pub struct Derivation {
     /// Identifies the derivation in cache keys. With `admissions`, it covers only the settings, and is in no key.
     pub(crate) hash: u64,
     pub(crate) dependencies: Vec<Dependency>,

@@ -26,7 +26,7 @@ pub(crate) const MAX_PARAMETERS: usize = 32;
 
 /// The source of a statement group. Only that of a definition has no learned statements.
 #[derive(Debug)]
-pub(crate) struct Statements {
+pub struct Statements {
     texts: BTreeMap<String, String>,
     learning: Option<Arc<Learning>>,
     /// The names in `texts` that came from clients, so that each analysis must check them against `learning`.

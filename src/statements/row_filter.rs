@@ -23,7 +23,7 @@ pub(crate) struct FilterColumn {
 
 /// A query that returns no row if a statement's result is unaffected by some changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RowTest {
+pub struct RowTest {
     /// Empty if there are no changes. Its parameters are the statement's, followed by `rows`.
     pub(crate) sql: String,
     /// For each changed table, a JSON array of objects with the text output of its columns.

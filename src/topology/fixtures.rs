@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::keys::KeyType;
 use crate::topology::commands::{
-    COMMAND_VERSION, Change, Command, Joiner, SetDefinitions, SetStatus, SharedSettings,
+    COMMAND_VERSION, Change, Command, Joiner, SetGroups, SetStatus, SharedSettings,
 };
 use crate::topology::model::follow::Follow;
 use crate::topology::model::group::{
@@ -132,9 +132,9 @@ pub(super) fn set_groups(
     expected: u64,
     upserts: &[(&str, GroupDefinition)],
     removed: &[&str],
-) -> SetDefinitions {
+) -> SetGroups {
     let upserts = upserts.iter();
-    SetDefinitions {
+    SetGroups {
         expected,
         upserts: upserts
             .map(|(name, definition)| (Arc::from(*name), definition.clone()))
@@ -155,8 +155,8 @@ pub(crate) fn following(count: u64) -> State {
     state.set_version(COMMAND_VERSION);
     let follow = Follow::default();
     let groups = ["a", "b"].map(|name| (name, table_spec(name, 60).with_follow(Some(&follow))));
-    let set = super::commands::LogCommand::SetGroups(set_groups(0, &groups, &[]));
-    state.apply_entry(&set).unwrap();
+    let set = super::commands::Command::SetGroups(set_groups(0, &groups, &[]));
+    state.apply(&set).unwrap();
     state
 }
 

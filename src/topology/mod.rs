@@ -43,13 +43,12 @@ pub mod losses;
 #[expect(clippy::unwrap_used, reason = "test code")]
 pub(crate) mod fixtures;
 
-pub use crate::compat::paths::topology::*;
 pub use crate::keys::KeyType;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use commands::SharedSettings;
 pub use commands::refusal::Refusal;
 pub use commands::{COMMAND_VERSION, Change, Command, Joiner};
-pub(crate) use model::group::CacheGroup;
+pub use model::group::CacheGroup;
 pub use model::member::{
     MAX_MEMBERS, MAX_WEIGHT, Member, MemberRecord, MemberStatus, Tombstone, Zone,
 };
@@ -60,16 +59,7 @@ pub use placement::place;
 pub(crate) use state::BootstrapParams;
 pub use state::State;
 pub use state::codec::DecodeError;
-pub(crate) use view::PartitionRole;
+pub use view::PartitionRole;
 pub use view::{MemberIndex, PartitionRule, Role, Route, Stamps, View, ViewError};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::{
-    group::{Group, GroupSpec, Source},
-    topology::Revision,
-};
 
-// Released names.
-pub use commands::Agreed;
-pub use state::Founding;
-pub use view::{Standing, ViewMistake};

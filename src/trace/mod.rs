@@ -57,7 +57,7 @@ impl Tracer {
     /// # Panics
     /// Tracing is enabled and there is no Tokio runtime.
     #[must_use]
-    pub(crate) fn spawn(config: &RuntimeConfig, role: &'static str, registry: &Registry) -> Self {
+    pub fn spawn(config: &RuntimeConfig, role: &'static str, registry: &Registry) -> Self {
         let Some((queue, scope)) = Queue::open(config, role, registry) else {
             return Self::default();
         };

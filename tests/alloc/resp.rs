@@ -28,17 +28,18 @@ pub(super) async fn announced_sizes_reserve_no_memory() {
     let [resp_address, node_address] =
         [&resp, &unserved].map(|it| it.local_addr().expect("it is bound"));
     let view = Arc::new(loopback::view_of(node_address.port()));
-    let parts = frontend::Parts {
+    let context = frontend::FrontendContext {
         listener: bind(),
         cores: Cores::default(),
         security: Security::default(),
-        entrance: frontend::Entrance::default(),
+        entrance: frontend::ClientSecurity::default(),
         views: Views::Given(watch::channel(view).1),
         registry: Registry::new(),
         clock: Clock::start(),
         shutdown: Shutdown::new(),
+resp: Some(resp),dev_manifest: None, local_node: None, startup: None,
     };
-    let _frontend = frontend::start_with_resp(&loopback::config(&[]), parts, resp);
+    let _frontend = frontend::spawn(&loopback::config(&[]), context);
     let limit = ALLOCATOR.set_limit(ALLOCATOR.allocated() + MAX_GROWTH);
     limit.expect("less is allocated");
     let nested = "*1\r\n".repeat(10_000);

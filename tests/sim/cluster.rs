@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use gcache::ids::{Incarnation, NodeId, Partition};
-use gcache::topology::commands::{
-    Agreed, Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetGroups, SetStatus,
-};
-use gcache::topology::model::group::{GroupSpec, OnIsolated, Source, TableValue};
-use gcache::topology::model::keys::KeyType;
+use gcache::topology::commands::{SharedSettings, Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetGroups, SetStatus};
+use gcache::topology::model::group::{GroupDefinition, OnIsolated, OnOversize, OnPrimaryDown, GroupSource, GroupValue};
+use gcache::topology::KeyType;
 use gcache::topology::model::member::{MemberStatus, Zone};
 use gcache::topology::model::quorum::Quorum;
-use gcache::topology::state::{Founding, State};
+use gcache::topology::state::{BootstrapParams, State};
 
 use crate::dice::Dice;
 use crate::node::CLUSTER;
@@ -30,7 +28,7 @@ pub(crate) fn joiner(number: u64) -> Joiner {
         weight: 1,
         incarnation: Incarnation(1),
         version: COMMAND_VERSION,
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         nonce: number,
         leaves_on_term: false,
         cluster_name: Some("gcache".into()),
@@ -59,10 +57,10 @@ pub(crate) fn service(members: u64, leaves_on_term: bool) -> State {
             joiner(number)
         }
     };
-    let mut state = State::found(Founding {
+    let mut state = State::found(BootstrapParams {
         cluster: CLUSTER,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: task(1),
     });
     for number in 2..=members {
@@ -89,10 +87,10 @@ pub(crate) fn founding_of(members: u64, in_use: u32, version: impl Fn(u64) -> u3
         version: version(number),
         ..joiner(number)
     };
-    let mut state = State::found(Founding {
+    let mut state = State::found(BootstrapParams {
         cluster: CLUSTER,
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: joiner(1),
     });
     state.set_version(in_use);
@@ -169,12 +167,12 @@ fn group(dice: &mut Dice) -> &'static str {
     dice.pick(&GROUPS).unwrap_or(GROUPS[0])
 }
 
-fn spec(dice: &mut Dice) -> GroupSpec {
-    GroupSpec {
-        source: Source::Table {
+fn spec(dice: &mut Dice) -> GroupDefinition {
+    GroupDefinition {
+        source: GroupSource::Table {
             table: format!("t{}", dice.within(0..3)),
             key_columns: vec!["id".to_owned()],
-            value: TableValue::Column("value".to_owned()),
+            value: GroupValue::Column("value".to_owned()),
             key_type: Some(KeyType::Bigint),
         },
         content_type: "application/json".to_owned(),
@@ -189,6 +187,7 @@ fn spec(dice: &mut Dice) -> GroupSpec {
         copies: 1,
         max_age: Duration::ZERO,
         admission: Default::default(),
+ on_oversize: OnOversize::Serve, on_primary_down: OnPrimaryDown::Fail, memory_share: 1.0, follow: None, near_cache: false, tokens: Vec::new(), uuid_columns: 0, has_extended_syntax: false,
     }
 }
 

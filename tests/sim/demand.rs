@@ -1,6 +1,6 @@
 //! Checks the sizing and hot key estimates against replays of the same workload.
 
-use gcache::cache::{Cache, Fill, Found, Freshness, Limits, Loaded, Request, Role, SIZES, Stamps};
+use gcache::cache::{Cache, Fill, LookupResult, Freshness, Limits, Loaded, Request, Role, SIZES, Stamps};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Millis, Tenure};
 use rand::rngs::SmallRng;
@@ -90,8 +90,8 @@ fn run(mut load: Load, memory_bytes: u64, (warm_up, all): (u64, u64)) -> (Replay
             stamps: STAMPS,
             now,
         });
-        let is_hit = matches!(found, Found::Fresh(_));
-        if let Found::Lead { lead, .. } = found {
+        let is_hit = matches!(found, LookupResult::Fresh(_));
+        if let LookupResult::Lead { lead, .. } = found {
             lead.finish(Loaded::Value(&vec![0; bytes]), &fill(group, now));
         }
         if number >= warm_up {

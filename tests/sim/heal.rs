@@ -1,7 +1,7 @@
 //! Liveness: within a time limit after all faults heal, the nodes converge, commit again and resolve every request.
 
 use gcache::ids::NodeId;
-use gcache::membership::ending::REOPEN_AFTER_MS;
+use gcache::membership::termination::REOPEN_AFTER_MS;
 use gcache::raft::event::RequestId;
 use gcache::topology::model::member::MemberStatus;
 

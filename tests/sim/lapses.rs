@@ -1,6 +1,6 @@
 //! Lease bugs that can be injected into members and leaders, and tests that each is detected.
 
-use gcache::topology::leader::mistake::Mistake;
+use gcache::topology::leader::injected_bug::InjectedBug;
 
 use crate::run::{self, Flaw, Kind};
 use crate::violation::Promise;
@@ -38,14 +38,14 @@ pub(crate) enum Lapse {
 
 impl Lapse {
     /// The corresponding bug in the production leader, if this is a leader bug.
-    pub(crate) fn of_leader(self) -> Option<Mistake> {
+    pub(crate) fn of_leader(self) -> Option<InjectedBug> {
         match self {
-            Self::DownAfterOneSecond => Some(Mistake::DownAfterOneSecond),
-            Self::GrantWhileFailing => Some(Mistake::GrantWhileFailing),
-            Self::NoWaitOfNewLeader => Some(Mistake::NoWaitOfNewLeader),
-            Self::ResetNotAwaited => Some(Mistake::SettledAtOnce),
-            Self::LoweredAtOnce => Some(Mistake::LoweredAtOnce),
-            Self::SharedTwice => Some(Mistake::SharedTwice),
+            Self::DownAfterOneSecond => Some(InjectedBug::DownAfterOneSecond),
+            Self::GrantWhileFailing => Some(InjectedBug::GrantWhileFailing),
+            Self::NoWaitOfNewLeader => Some(InjectedBug::NoWaitOfNewLeader),
+            Self::ResetNotAwaited => Some(InjectedBug::SettledAtOnce),
+            Self::LoweredAtOnce => Some(InjectedBug::LoweredAtOnce),
+            Self::SharedTwice => Some(InjectedBug::SharedTwice),
             Self::CountedFromArrival
             | Self::NoQuorum
             | Self::EpochNotAwaited

@@ -3,9 +3,9 @@
 use gcache::ids::{Epoch, Generation, GroupId, NodeId};
 use gcache::raft::event::{Event as RaftEvent, Outcome, RequestId};
 use gcache::topology::commands::Change;
-use gcache::topology::leader::decide::Step;
-use gcache::topology::leader::event::{Answer, Outcome as LeaderOutcome, Removal};
-use gcache::topology::leader::{Around, Effect, Event};
+use gcache::topology::leader::autopilot::Step;
+use gcache::topology::leader::interface::{RenewalResponse, Outcome as LeaderOutcome, Removal};
+use gcache::topology::leader::{EventContext, Effect, Event};
 
 use crate::faults::Fault;
 use crate::lapses::Lapse;
@@ -44,7 +44,7 @@ impl World {
         let Some(state) = node.state.clone() else {
             return Ok(());
         };
-        let around = Around {
+        let around = EventContext {
             now: leasing.clock(now),
             state: &state,
             standing: &driver.standing().leading(),
@@ -79,10 +79,10 @@ impl World {
                     return Ok(());
                 };
                 match answer {
-                    Answer::Granted(grant) => self.say(id, member, Said::Granted(grant)),
-                    Answer::Removed => self.say(id, member, Said::Removed),
+                    RenewalResponse::Granted(grant) => self.say(id, member, Said::Granted(grant)),
+                    RenewalResponse::Removed => self.say(id, member, Said::Removed),
                     // The member retries.
-                    Answer::Refused(_) | Answer::NotLeader => Ok(()),
+                    RenewalResponse::Refused(_) | RenewalResponse::NotLeader => Ok(()),
                 }
             }
             Effect::Ask(question) if self.lapse == Some(Lapse::NoQuorum) => self.lead(

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use gcache::cache::Role as CacheRole;
 use gcache::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId};
 use gcache::membership::admitting::{Admission, admit};
-use gcache::membership::announcing::{Announcing, Next};
-use gcache::membership::seen::Leads;
-use gcache::membership::superseded::fate;
-use gcache::ownership::{Duty, LeaseState};
+use gcache::membership::announce::{Announcer, AnnounceStep};
+use gcache::membership::seed_status::KnownLeader;
+use gcache::membership::obsolete_log::fate;
+use gcache::ownership::{Authority, LeaseState};
 use gcache::raft::envelope::Lane;
 use gcache::raft::event::{RequestId, Role};
 use gcache::topology::commands::{Command, Joiner};
-use gcache::topology::leader::event::{Question, Settled};
+use gcache::topology::leader::interface::{LeadershipCheck, Settled};
 use gcache::topology::leader::{Caller, Event, Leader, Settings};
 use gcache::topology::lease::{Grant, Lease, Renewal};
 use gcache::topology::moves::MoveReport;
@@ -80,14 +80,14 @@ pub(crate) struct Leasing {
     /// The member behind each caller of the leader, and when it began to wait.
     pub(crate) callers: BTreeMap<Caller, (u64, Micros)>,
     next_caller: u64,
-    pub(crate) questions: BTreeMap<RequestId, Question>,
+    pub(crate) questions: BTreeMap<RequestId, LeadershipCheck>,
     /// The terms of the steps in progress.
     pub(crate) steps: BTreeMap<RequestId, u64>,
     /// Unacknowledged resets, each with the epoch that must be settled first.
     pub(crate) resets: Vec<(Epoch, GroupId, Generation)>,
     /// The term of these resets.
     term: u64,
-    announcing: Announcing,
+    announcing: Announcer,
     /// Whether its announcement is based on its member record in the state at startup.
     is_known: bool,
     /// The earliest time of the next announcement.
@@ -119,7 +119,7 @@ impl Leasing {
             steps: BTreeMap::new(),
             resets: Vec::new(),
             term: 0,
-            announcing: Announcing::new(NodeId(id), joiner(id)),
+            announcing: Announcer::new(NodeId(id), joiner(id)),
             is_known: false,
             announces_at: 0,
             report: MoveReport::default(),
@@ -151,7 +151,7 @@ impl Leasing {
         let own = own(id, state, self.lease.incarnation());
         self.is_known = own.is_some();
         let own = own.unwrap_or_else(|| joiner(id));
-        self.announcing = Announcing::new(NodeId(id), own);
+        self.announcing = Announcer::new(NodeId(id), own);
     }
 
     /// Handles a state that its node has applied.
@@ -207,7 +207,7 @@ impl Leasing {
     }
 
     /// Its duty as the owner on this route.
-    pub(crate) fn duty(&self, route: &Route, now: Micros) -> Duty {
+    pub(crate) fn duty(&self, route: &Route, now: Micros) -> Authority {
         LeaseState::from(&self.lease).duty(CacheRole::Owner, route, self.clock(now))
     }
 
@@ -264,7 +264,7 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_up()) else {
             return Ok(());
         };
-        let leads = Leads::from(node.role);
+        let leads = KnownLeader::from(node.role);
         let (Some(leasing), Some(state)) = (&mut node.leasing, &node.state) else {
             return Ok(());
         };
@@ -277,23 +277,23 @@ impl World {
         loop {
             match leasing.announcing.next(state, leads) {
                 // Addresses never change here.
-                Next::LookForPeers => {}
-                Next::AskFate => {
+                AnnounceStep::LookForPeers => {}
+                AnnounceStep::AskFate => {
                     let shown = shown.iter().map(|state| &**state);
                     let own = (NodeId(id), leasing.lease.incarnation());
                     if fate(CLUSTER, own, shown).is_some() {
                         return self.said(id, id, Said::Removed);
                     }
                 }
-                Next::CommitHere | Next::AskOthers => {
+                AnnounceStep::CommitHere | AnnounceStep::AskOthers => {
                     let command = leasing.announcing.command(state);
                     return match state.member(NodeId(id)) {
                         Some(_) => self.tell_leader(id, &Said::Enter(command)),
                         None => Ok(()),
                     };
                 }
-                Next::Pause => return Ok(()),
-                Next::Wait(ms) => {
+                AnnounceStep::Pause => return Ok(()),
+                AnnounceStep::Wait(ms) => {
                     leasing.announces_at = now + ms * MILLISECOND;
                     return Ok(());
                 }

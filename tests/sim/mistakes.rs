@@ -1,6 +1,6 @@
 //! Every bug that can be injected into a driver is detected by the check for the invariant that it violates.
 
-use gcache::raft::driver::mistake::Mistake;
+use gcache::raft::driver::injected_bug::InjectedBug;
 
 use crate::run::{self, Flaw, Kind};
 use crate::violation::Promise;
@@ -9,7 +9,7 @@ use crate::violation::Promise;
 const SEEDS: u64 = 400;
 
 /// Asserts that one of the seeds detects the bug. Another test shows that they pass without it.
-fn is_caught(mistake: Mistake, kind: Kind, promises: &[Promise]) {
+fn is_caught(mistake: InjectedBug, kind: Kind, promises: &[Promise]) {
     let flaw = Some(Flaw::Driver(mistake));
     let batch = run::run_many_as(kind, 0, SEEDS, flaw);
     let Some(seed) = batch.broken else {
@@ -30,13 +30,13 @@ macro_rules! caught {
         $(
             #[test]
             fn $name() {
-                is_caught(Mistake::$mistake, Kind::$kind, &[$(Promise::$promise),+]);
+                is_caught(InjectedBug::$mistake, Kind::$kind, &[$(Promise::$promise),+]);
             }
         )*
 
         #[test]
         fn every_injected_bug_has_a_test() {
-            assert_eq!([$(Mistake::$mistake),*], Mistake::ALL);
+            assert_eq!([$(InjectedBug::$mistake),*], InjectedBug::ALL);
         }
     };
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gcache::ids::{ClusterId, NodeId};
-use gcache::membership::ending::Outliving;
+use gcache::membership::termination::DegradedMode;
 use gcache::membership::obstacle::{Kind, Obstacle};
-use gcache::membership::opening::{Found, Opening, open};
-use gcache::raft::driver::mistake::Mistake;
+use gcache::membership::open_log::{OpenOutcome, OpenStep, open};
+use gcache::raft::driver::injected_bug::InjectedBug;
 use gcache::raft::driver::{Driver, ELECTION_TICKS, Settings};
 use gcache::raft::event::{Effect, Event, Role};
 use gcache::raft::log::OpenError;
@@ -88,7 +88,7 @@ pub(crate) struct Node {
     /// A second process waits for its disk.
     pub(crate) has_heir: bool,
     /// Its log has failed, and its process keeps serving in degraded mode.
-    pub(crate) failed: Option<(Outliving, Micros)>,
+    pub(crate) failed: Option<(DegradedMode, Micros)>,
     /// Its state was made to diverge from the others'.
     pub(crate) is_diverged: bool,
 }
@@ -96,7 +96,7 @@ pub(crate) struct Node {
 /// Why a driver rejects its disk.
 pub(crate) struct Refused {
     /// How its node reacts.
-    pub(crate) opening: Opening<()>,
+    pub(crate) opening: OpenStep<()>,
     /// The error message.
     pub(crate) reason: String,
 }
@@ -165,7 +165,7 @@ impl Node {
     ///
     /// # Errors
     /// The driver rejects the disk.
-    pub(crate) fn start(&mut self, seed: u64, mistake: Option<Mistake>) -> Result<(), Refused> {
+    pub(crate) fn start(&mut self, seed: u64, mistake: Option<InjectedBug>) -> Result<(), Refused> {
         let settings = Settings {
             seed,
             election_ticks: ELECTION_TICKS,
@@ -181,7 +181,7 @@ impl Node {
         } else {
             self.disk.open()
         };
-        if mistake == Some(Mistake::SuffixNotTruncated) {
+        if mistake == Some(InjectedBug::SuffixNotTruncated) {
             handle = handle.keep_suffixes();
         }
         let opened = as_version(self.version, || {
@@ -265,13 +265,13 @@ impl Refused {
         Self {
             reason: error.to_string(),
             // The name and path do not matter without a usable log.
-            opening: open(Found::from(error), &joiner(0), Path::new("")),
+            opening: open(OpenOutcome::from(error), &joiner(0), Path::new("")),
         }
     }
 
     fn panicked(panic: Box<dyn std::any::Any + Send>) -> Self {
         Self {
-            opening: Opening::Refuse(Obstacle::new(Kind::Directory, String::new())),
+            opening: OpenStep::Refuse(Obstacle::new(Kind::Directory, String::new())),
             reason: told(panic),
         }
     }

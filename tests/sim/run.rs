@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use gcache::raft::driver::mistake::Mistake;
+use gcache::raft::driver::injected_bug::InjectedBug;
 use parking_lot::Mutex;
 
 use crate::expected;
@@ -27,7 +27,7 @@ pub(crate) enum Flaw {
         not(feature = "simulation"),
         expect(dead_code, reason = "nobody can ask for one")
     )]
-    Driver(Mistake),
+    Driver(InjectedBug),
     /// A lease bug.
     Lease(Lapse),
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gcache::raft::driver::mistake::Mistake;
+use gcache::raft::driver::injected_bug::InjectedBug;
 use gcache::raft::envelope::{Envelope, Lane};
 use gcache::raft::event::{Event, RequestId};
 use gcache::topology::commands::COMMAND_VERSION;
@@ -101,7 +101,7 @@ pub(crate) struct World {
     /// No more faults are injected.
     pub(crate) is_healed: bool,
     pub(crate) events: u64,
-    pub(crate) mistake: Option<Mistake>,
+    pub(crate) mistake: Option<InjectedBug>,
     /// The injected lease bug, if any.
     pub(crate) lapse: Option<Lapse>,
     /// Members have leases, and leaders replace members whose lease has expired.

@@ -15,9 +15,9 @@ use gcache::net::{Caller, DEFAULT_CLUSTER};
 use gcache::rpc::control_proto::EnterRequest;
 use gcache::rpc::control_proto::control_client::ControlClient;
 use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::topology::commands::{Agreed, COMMAND_VERSION, Command, Joiner, Resume, SetStatus};
+use gcache::topology::commands::{SharedSettings, COMMAND_VERSION, Command, Joiner, Resume, SetStatus};
 use gcache::topology::model::member::{MemberStatus, Zone};
-use gcache::topology::state::{Founding, State};
+use gcache::topology::state::{BootstrapParams, State};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
@@ -172,7 +172,7 @@ fn joiner(name: &str, incarnation: u64) -> Joiner {
         weight: 1,
         incarnation: Incarnation(incarnation),
         version: COMMAND_VERSION,
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         nonce: 0,
         leaves_on_term: false,
         cluster_name: Some("gcache".into()),
@@ -228,10 +228,10 @@ fn row(name: &str, took: &[Duration]) -> String {
 
 /// The encoded size of the cluster state with all partitions assigned.
 fn state_bytes() -> anyhow::Result<usize> {
-    let mut state = State::found(Founding {
+    let mut state = State::found(BootstrapParams {
         cluster: ClusterId(1),
         supersedes: Vec::new(),
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         first: joiner("node-1", 1),
     });
     for number in 2..=MEMBERS {

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use futures_util::FutureExt;
-use gcache::cache::{Cache, Found, Loaded, Request, Wait};
+use gcache::cache::{Cache, LookupResult, Loaded, Request, Waiter};
 use gcache::hash::KeyHash;
 use gcache::ids::{Epoch, GroupId, NodeId};
 use gcache::topology::{Member, MemberStatus, View, Zone, place};
@@ -24,7 +24,7 @@ fn keys(count: usize) -> Vec<Key> {
 /// Misses, loads and stores.
 fn store(cache: &Cache, key: &Key) {
     match cache.get_or_join(&request(black_box(key))) {
-        Found::Lead { lead, wait, .. } => {
+        LookupResult::Lead { lead, wait, .. } => {
             lead.finish(Loaded::Value(&VALUE), &fill());
             drop(wait);
         }
@@ -41,7 +41,7 @@ fn filled(memory_bytes: u64, keys: &[Key]) -> Cache {
 pub(crate) fn look_up(operations: usize, meter: &Meter) {
     let members: Vec<_> = (1..=12).map(member).collect();
     let table = place(&members, None, Epoch(1));
-    let view = View::new("counts", Epoch(1), members, &table, vec![]).expect("sound parts");
+    let view = View::build("counts", Epoch(1), members, &table, vec![]).expect("sound parts");
     let keys = keys(ENTRIES);
     let span = meter.begin();
     for key in keys.iter().cycle().take(operations) {
@@ -70,7 +70,7 @@ pub(crate) fn get(operations: usize, meter: &Meter) {
     let span = meter.begin();
     for key in keys.iter().cycle().take(operations) {
         match cache.get_or_join(&request(black_box(key))) {
-            Found::Fresh(entry) => black_box(entry.value()[0]),
+            LookupResult::Fresh(entry) => black_box(entry.value()[0]),
             other => unreachable!("everything is cached: {other:?}"),
         };
     }
@@ -112,9 +112,9 @@ pub(crate) fn join(operations: usize, meter: &Meter) {
     drop(lead);
 }
 
-fn waits(cache: &Cache, request: &Request<'_>) -> Wait {
+fn waits(cache: &Cache, request: &Request<'_>) -> Waiter {
     match cache.get_or_join(request) {
-        Found::Wait { wait, .. } => wait,
+        LookupResult::Wait { wait, .. } => wait,
         other => unreachable!("the flight is open: {other:?}"),
     }
 }
@@ -125,7 +125,7 @@ pub(crate) fn land(operations: usize, meter: &Meter) {
     let span = meter.begin();
     for key in keys.iter().cycle().take(operations) {
         let request = request(black_box(key));
-        let Found::Lead { lead, wait, .. } = cache.get_or_join(&request) else {
+        let LookupResult::Lead { lead, wait, .. } = cache.get_or_join(&request) else {
             unreachable!("the key was deleted");
         };
         let second = waits(&cache, &request);

@@ -13,7 +13,7 @@ use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, Reader
 use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, TableRule};
 use crate::changes::{Event, GroupStart};
 use crate::clock::Clock;
-use crate::config::{Config, RuntimeConfig, SourceFile, parse_groups};
+use crate::config::{RuntimeConfig, SourceFile, parse_groups};
 use crate::frontend::{self, ClientSecurity, FrontendContext, Views};
 use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Generation, GroupId, Millis, NodeId};
@@ -60,13 +60,12 @@ pub struct Listeners {
 
 /// Starts a node and its frontend as `gcache serve` connects them, but with a fixed view and no database.
 pub fn serve(
-    config: &Config,
+    config: &RuntimeConfig,
     member: Member,
     changes: ChangesState,
     ports: Listeners,
     clock: Clock,
 ) {
-    let config: RuntimeConfig = config.into();
     let address = (Arc::from(&*member.host), member.grpc_port);
     let view = watch::channel(Arc::new(view(member, changes))).1;
     let (registry, shutdown) = (Registry::new(), Shutdown::new());
@@ -84,7 +83,7 @@ pub fn serve(
         initial_members: None,
         shares_cores: false,
     };
-    let (_node, service) = node::spawn_with_service(&config, context);
+    let (_node, service) = node::spawn_with_service(config, context);
     let context = FrontendContext {
         listener: ports.http,
         cores: Cores::default(),
@@ -99,7 +98,7 @@ pub fn serve(
         local_node: Some(LocalNode { address, service }),
         startup: None,
     };
-    let _frontend = frontend::spawn(&config, context);
+    let _frontend = frontend::spawn(config, context);
 }
 
 fn view(member: Member, changes: ChangesState) -> View {

@@ -2,10 +2,10 @@
 
 use std::hint::black_box;
 
-use gcache::config::{Config, Layers, load};
 use gcache::metrics::Registry;
 use gcache::trace::Tracer;
 
+use crate::loopback::config;
 use crate::measure::Meter;
 
 /// The sampling decisions of a frontend and of a node.
@@ -26,13 +26,9 @@ pub(crate) fn off(operations: usize, meter: &Meter) {
 
 /// With a collector, but no sampled request.
 pub(crate) fn not_sampled(operations: usize, meter: &Meter) {
-    let mut config: Config = load(&Layers::default())
-        .expect("the defaults are right")
-        .config;
-    config.trace.endpoint = Some("http://127.0.0.1:9".into());
-    config.trace.sample_ratio = 0.0;
+    let config = config(&["trace.endpoint=http://127.0.0.1:9", "trace.sample_ratio=0.0"]);
     let runtime = tokio::runtime::Runtime::new().expect("a machine that runs this has threads");
     let _inside = runtime.enter();
-    let tracer = Tracer::start(&config, "counts", &Registry::new());
+    let tracer = Tracer::spawn(&config, "counts", &Registry::new());
     ask(&tracer, operations, meter);
 }

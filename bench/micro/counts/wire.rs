@@ -149,8 +149,8 @@ fn http_frontend(source: Source, operations: usize, meter: &Meter) {
     frozen(async {
         let mut peer = Peer::start(&["gets", source.word(), &operations.to_string()]);
         let (listener, port) = listener();
-        let parts = frontend_parts(source, listener, &mut peer);
-        let _ready = frontend::start(&config(&[]), parts);
+        let context = frontend_context(source, listener, &mut peer);
+        let _ready = frontend::spawn(&config(&[]), context);
         peer.write_line(&port.to_string());
         peer.measure(meter).await;
     });
@@ -160,27 +160,29 @@ fn http_frontend(source: Source, operations: usize, meter: &Meter) {
 fn resp_frontend(source: Source, depth: &str, operations: usize, meter: &Meter) {
     frozen(async {
         let mut peer = Peer::start(&["resp", source.word(), depth, &operations.to_string()]);
-        let parts = frontend_parts(source, listener().0, &mut peer);
+        let context = frontend_context(source, listener().0, &mut peer);
         let (listener, port) = listener();
-        let _ready = frontend::start_with_resp(&config(&[]), parts, listener);
+        let context = frontend::FrontendContext { resp: Some(listener), ..context };
+let _ready = frontend::spawn(&config(&[]), context);
         peer.write_line(&port.to_string());
         peer.measure(meter).await;
     });
 }
 
 /// A frontend whose node runs in `peer`.
-fn frontend_parts(source: Source, listener: TcpListener, peer: &mut Peer) -> frontend::Parts {
+fn frontend_context(source: Source, listener: TcpListener, peer: &mut Peer) -> frontend::FrontendContext {
     let node = peer.read_line().parse().expect("the port of its node");
-    frontend::Parts {
+    frontend::FrontendContext {
         listener,
         cores: Cores::default(),
         security: Security::default(),
-        entrance: frontend::Entrance::default(),
+        entrance: frontend::ClientSecurity::default(),
         views: Views::Given(watch::channel(Arc::new(source.view(node))).1),
         registry: Registry::new(),
         // No timer fires to renew the near cache's lease.
         clock: Clock::stopped(),
         shutdown: Shutdown::new(),
+resp: None,dev_manifest: None, local_node: None, startup: None,
     }
 }
 

@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 use crate::clock::unix_ms;
 use crate::ids::Epoch;
-use crate::topology::commands::{AdoptIdentity, IdentityCommand, LogCommand};
+use crate::topology::commands::{AdoptIdentity, IdentityCommand, Command};
 use crate::topology::model::identity::{DatabaseIdentity, Finding, IDENTITY_VERSION};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
@@ -26,7 +26,7 @@ pub(super) async fn accept_database(name: &str, operator: &OperatorArgs) -> Resu
         )));
     }
     let database = adoption.identity.clone();
-    let command = LogCommand::Identity(IdentityCommand::Adopt(adoption));
+    let command = Command::Identity(IdentityCommand::Adopt(adoption));
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
     if operator.json {

@@ -30,7 +30,7 @@ use crate::rpc::control_proto::remove_reply::Outcome as Removal;
 use crate::rpc::control_proto::{Committed, Process, Redirect, Removed, StatusReply, WatchRequest};
 use crate::rpc::pipeline::Target;
 use crate::task::{boxed, join_all};
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
@@ -267,7 +267,7 @@ impl Cluster {
     }
 
     /// Commits a command.
-    pub(super) async fn commit(&self, command: &LogCommand) -> Result<Committed, Failure> {
+    pub(super) async fn commit(&self, command: &Command) -> Result<Committed, Failure> {
         let command: Bytes = command.encode();
         self.call(true, async |target| {
             let reply = control::commit(target, command.clone(), REQUEST_TIMEOUT).await?;

@@ -19,7 +19,7 @@ use crate::rpc::control::process;
 use crate::rpc::control_proto::Process;
 use crate::rpc::pipeline::Target;
 use crate::task::{boxed_local, join_all};
-use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, SetGroups};
 use crate::topology::state::State;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -126,11 +126,11 @@ async fn database_warnings(cluster: &Cluster, state: &State) -> Option<DeriveRes
     };
     followed().next()?;
     let groups = followed().filter(|it| it.definition.statements().is_none());
-    let command = LogCommand::SetGroups(SetDefinitions {
+    let command = Command::SetGroups(SetGroups {
         upserts: groups
             .map(|it| (it.name.clone(), it.definition.clone()))
             .collect(),
-        ..SetDefinitions::default()
+        ..SetGroups::default()
     });
     let node = state.members().find(|member| state.is_up(member.id))?;
     let request = DeriveRequest {

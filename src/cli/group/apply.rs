@@ -19,7 +19,7 @@ use crate::clock::unix_ms;
 use crate::ids::Epoch;
 use crate::task::boxed_local;
 use crate::telemetry::complain;
-use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::changes::connections_to_follow;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::state::State;
@@ -196,7 +196,7 @@ pub(super) fn check_accepted(
     {
         check_connections(state)?;
     }
-    if !is_applied && let Err(refusal) = state.clone().apply_entry(&command) {
+    if !is_applied && let Err(refusal) = state.clone().apply(&command) {
         return Err(Failure::Failed(format!(
             "group apply would be refused: {refusal}"
         )));
@@ -231,8 +231,8 @@ impl Difference {
     }
 
     /// The command that applies this difference to `state`.
-    pub(super) fn command(&self, state: &State, note: &str) -> LogCommand {
-        LogCommand::SetGroups(SetDefinitions {
+    pub(super) fn command(&self, state: &State, note: &str) -> Command {
+        Command::SetGroups(SetGroups {
             expected: state.revision(),
             upserts: self.upserts.clone(),
             removed: self.removed.clone(),

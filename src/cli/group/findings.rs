@@ -12,7 +12,7 @@ use crate::rpc::changes::wire::DeriveRequest;
 use crate::rpc::control;
 use crate::rpc::control_proto::{CheckGroupsReply, CheckedGroup};
 use crate::rpc::pipeline::Target;
-use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -113,9 +113,9 @@ pub(super) async fn check(
     if groups.is_empty() {
         return Findings::default();
     }
-    let command = LogCommand::SetGroups(SetDefinitions {
+    let command = Command::SetGroups(SetGroups {
         upserts: groups,
-        ..SetDefinitions::default()
+        ..SetGroups::default()
     });
     let command = command.encode();
     let mut failures = Vec::new();

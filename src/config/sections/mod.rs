@@ -55,8 +55,8 @@ macro_rules! sections {
     )*) => {
         /// Every setting of a process, validated and typed.
         #[derive(Clone, Debug, PartialEq)]
-        pub(crate) struct RuntimeConfig {
-            $( pub(crate) $section: $name, )*
+        pub struct RuntimeConfig {
+            $( $(#[$doc])* pub $section: $name, )*
         }
 
         impl RuntimeConfig {
@@ -70,7 +70,7 @@ macro_rules! sections {
         $(
             $(#[$doc])*
             #[derive(Clone, PartialEq)]
-            pub(crate) struct $name {
+            pub struct $name {
                 $( $(#[$key_doc])* pub(crate) $key: $type, )*
             }
 

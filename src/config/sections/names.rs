@@ -5,13 +5,11 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use crate::config::connection::{is_keywords, strip_scheme};
 use crate::config::redact::{HIDDEN, redact, redact_path};
 use crate::config::syntax::rule::{Choice, Rule, Switch, Text};
 // An import cycle: `origin.url` carries the `[changes]` section, which has a URL of its own.
-use super::ChangesConfig;
 use super::seeds::NodeAddress;
 use crate::config::syntax::value::{RawValue, without_line_ending};
 use crate::topology::model::rules::is_name;
@@ -99,21 +97,16 @@ impl OriginUrl {
         (strip_scheme(text).is_some() || is_keywords(text)).then(|| {
             Self::Postgres(PostgresUrl {
                 text: text.to_owned(),
-                compat_changes: None,
             })
         })
     }
 }
 
 /// A PostgreSQL URL or keyword/value connection string. `Debug` and `Display` hide its credentials.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct PostgresUrl {
     text: String,
-    /// Only for `compat::config`: the `[changes]` section of a released `Config`, which has no field for it.
-    pub(crate) compat_changes: Option<Arc<ChangesConfig>>,
 }
-
-impl Eq for PostgresUrl {}
 
 impl PostgresUrl {
     /// Returns the URL with its credentials. It is meant for the database driver, and must not appear in messages.

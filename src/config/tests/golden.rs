@@ -3,17 +3,16 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::super::{Layers, SourceFile, load_layers};
+use super::super::{Layers, SourceFile, load_layers, parse_groups};
 
 /// Loads a file and returns its printed form or errors. A name that starts with `groups` denotes a groups file.
-#[expect(deprecated, reason = "the golden files show the released `GroupSpec`")]
 fn outcome(path: &Path) -> String {
     let name = path.file_name().unwrap().to_str().unwrap();
     let text = std::fs::read_to_string(path).unwrap();
     let source = SourceFile { name, text: &text };
     let mut out = String::new();
     let error = if name.starts_with("groups") {
-        crate::config::read_groups(source)
+        parse_groups(source)
             .map(|groups| write!(out, "{groups:#?}"))
             .err()
     } else {

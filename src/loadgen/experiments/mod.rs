@@ -17,7 +17,6 @@ pub(crate) mod report;
 mod run;
 pub mod scenario;
 
-pub use self::analysis::judge::judge;
 pub use self::analysis::record::{Record, Verdict};
 pub use self::analysis::repeat::merge;
 pub(crate) use self::analysis::repeat::merge_results;
@@ -28,18 +27,14 @@ pub use self::report::compare::compare;
 pub use self::report::markdown::markdown;
 pub use self::report::page::page;
 pub use self::report::{chart, save};
-pub(crate) use self::run::Environment;
-pub(crate) use self::run::live::LiveMetrics;
-pub(crate) use self::run::load_target::LoadTarget;
+pub use self::run::Environment;
+pub use self::run::live::LiveMetrics;
+pub use self::run::load_target::LoadTarget;
 pub(crate) use self::run::{WorkerSample, WorkerSampler, run_spec};
-pub use self::run::{calm, run};
+pub use self::run::calm;
 pub use self::scenario::action;
 pub use self::scenario::measure::Measure;
 
-pub use crate::compat::paths::experiments::sight;
 
-// Released names.
-pub use self::analysis::record::HypothesisOutcome as Ruling;
-pub use self::run::Environment as Setting;
-pub use self::run::live::LiveMetrics as Live;
-pub use self::run::load_target::LoadTarget as Place;
+pub use self::analysis::record::HypothesisOutcome;
+

@@ -178,35 +178,6 @@ pub(crate) const GRPC_METHODS: &[&str] = &[
     "other",
 ];
 
-// The lengths of the next two lists are part of the released API. They are not in `compat`, because the dashboard
-// generator compiles this directory without the rest of the crate.
-
-/// The first eight components. [`all`] includes the metrics of later ones.
-pub const PARTS: [Part; 8] = *COMPONENTS
-    .first_chunk()
-    .expect("components are only appended");
-
-/// The values of the `method` label, without those of later gRPC services.
-pub const METHODS: [&str; 17] = [
-    "CheckGroups",
-    "Commit",
-    "Demand",
-    "Enter",
-    "Explain",
-    "Followers",
-    "Get",
-    "HandOver",
-    "Pipeline",
-    "Reach",
-    "Remove",
-    "Renew",
-    "Settle",
-    "Status",
-    "Transfer",
-    "Watch",
-    "other",
-];
-
 pub(super) fn parts() -> impl Iterator<Item = &'static Part> {
     COMPONENTS.iter()
 }

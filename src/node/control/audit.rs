@@ -4,9 +4,7 @@ use tonic::Extensions;
 
 use crate::clock::unix_ms;
 use crate::security::Peer;
-use crate::topology::commands::{
-    AuditedCommand, Command, DatabaseCommand, GroupRef, IdentityCommand, LogCommand,
-};
+use crate::topology::commands::{Audited, Command, DatabaseCommand, GroupRef, IdentityCommand};
 use crate::topology::model::audit_log::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
 use crate::topology::model::timing::shown;
 use crate::topology::state::State;
@@ -23,7 +21,7 @@ pub(super) fn actor_name(connection: &Extensions) -> String {
 }
 
 /// Wraps the command in an audit record, if the cluster version supports auditing.
-pub(super) fn audited(state: &State, command: &LogCommand, actor: &str) -> LogCommand {
+pub(super) fn audited(state: &State, command: &Command, actor: &str) -> Command {
     if state.version() >= AUDIT_VERSION {
         audit_record(actor, &describe(state, command), Some(command))
     } else {
@@ -35,9 +33,9 @@ pub(super) fn audited(state: &State, command: &LogCommand, actor: &str) -> LogCo
 pub(super) fn audit_record(
     actor: &str,
     description: &str,
-    command: Option<&LogCommand>,
-) -> LogCommand {
-    LogCommand::Audited(AuditedCommand {
+    command: Option<&Command>,
+) -> Command {
+    Command::Audited(Audited {
         who: shortened(actor, MAX_WHO_BYTES).into(),
         what: shortened(description, MAX_WHAT_BYTES).into(),
         at_unix_ms: unix_ms(),
@@ -46,9 +44,9 @@ pub(super) fn audit_record(
 }
 
 /// Describes an operator command for the audit log.
-fn describe(state: &State, command: &LogCommand) -> String {
+fn describe(state: &State, command: &Command) -> String {
     match command {
-        LogCommand::SetGroups(set) => {
+        Command::SetGroups(set) => {
             let changed = set.upserts.iter().map(|(name, _)| format!("{name} set"));
             let removed = set.removed.iter().map(|name| format!("{name} removed"));
             let changes: Vec<_> = changed.chain(removed).collect();
@@ -58,22 +56,10 @@ fn describe(state: &State, command: &LogCommand) -> String {
                 changes.join(", ")
             )
         }
-        LogCommand::Cluster(command) => describe_cluster_command(state, command),
-        LogCommand::Audited(audited) => audited.what.to_string(),
-        LogCommand::Identity(IdentityCommand::Adopt(adoption)) => {
+        Command::Audited(audited) => audited.what.to_string(),
+        Command::Identity(IdentityCommand::Adopt(adoption)) => {
             adoption.describe(state.identity())
         }
-        // Not an operator command.
-        LogCommand::Identity(_)
-        | LogCommand::UpdateFingerprint(_)
-        | LogCommand::LearnStatements(_)
-        | LogCommand::ReviseStatements(_)
-        | LogCommand::StartStatements(_) => "a change".to_owned(),
-    }
-}
-
-fn describe_cluster_command(state: &State, command: &Command) -> String {
-    match command {
         Command::ResetGroup(GroupRef::Name(name)) => format!("group {name} reset"),
         Command::ResetGroup(GroupRef::Id(id)) => {
             let name = state.cache_groups().find(|group| group.id == *id);

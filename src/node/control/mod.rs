@@ -40,8 +40,7 @@ use crate::topology::commands::Joiner;
 
 pub(super) use self::service::Service;
 
-// Released names.
-pub use super::member::LeaveHandle as Leaver;
+pub use super::member::LeaveHandle;
 
 /// Settings and resources for starting a node's control plane.
 pub struct Parts {

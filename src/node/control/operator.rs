@@ -7,29 +7,27 @@ use crate::node::member::proposals::{REQUEST_TIMEOUT, redirect};
 use crate::raft::event::Outcome;
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::{Committed, TransferReply};
-use crate::topology::commands::{Command, DatabaseCommand, IdentityCommand, LogCommand};
+use crate::topology::commands::{Command, DatabaseCommand, IdentityCommand};
 
 /// Whether operators may commit this command. Only the leader changes member status and ownership.
-pub(super) fn is_for_operators(command: &LogCommand) -> bool {
+pub(super) fn is_for_operators(command: &Command) -> bool {
     matches!(
         command,
-        LogCommand::SetGroups(_)
-            | LogCommand::Identity(IdentityCommand::Adopt(_))
-            | LogCommand::Cluster(
-                Command::ResetGroup(_)
+        Command::SetGroups(_)
+            | Command::Identity(IdentityCommand::Adopt(_))
+            |                 Command::ResetGroup(_)
                     | Command::SetPaused(_)
                     | Command::Finalize(_)
                     | Command::SetTiming(_)
                     | Command::SetConnections(_)
                     | Command::Database(DatabaseCommand::AcceptRestore)
-            )
     )
 }
 
 /// On the leader, commits an operator's command with an audit record. If cancelled, the outcome is unknown.
 pub(super) async fn commit(
     active_member: &ActiveMember,
-    command: &LogCommand,
+    command: &Command,
     actor: &str,
 ) -> CommitOutcome {
     let state = active_member.raft.state().borrow().clone();
@@ -42,7 +40,7 @@ pub(super) async fn commit(
     }
     match active_member
         .raft
-        .propose_entry(&audited(&state, command, actor), REQUEST_TIMEOUT)
+        .propose(&audited(&state, command, actor), REQUEST_TIMEOUT)
         .await
     {
         Outcome::Applied { index, result } => match result {

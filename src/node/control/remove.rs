@@ -31,7 +31,7 @@ pub(super) async fn remove(active_member: &ActiveMember, id: NodeId, actor: &str
         );
         let _outcome = active_member
             .raft
-            .propose_entry(&request, REQUEST_TIMEOUT)
+            .propose(&request, REQUEST_TIMEOUT)
             .await;
     }
     match active_member.leader.remove(id).await {

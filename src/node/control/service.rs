@@ -41,7 +41,7 @@ use crate::rpc::control_proto::{
 use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::security::Peer;
 use crate::task::join_all;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::model::member::MemberStatus;
 
 /// Maximum members queried for their topology watchers.
@@ -185,32 +185,27 @@ impl Service {
         if let Err(reason) = is_meant(active_member.ident.cluster, expected) {
             return Ok(Err(Obstacle::new(Kind::OtherCluster, reason)));
         }
-        let command = LogCommand::decode(&request.command)
+        let mut command = Command::decode(&request.command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let unsupported =
-            || Status::invalid_argument("the command must be a join, resume or leave");
         let sender = match &command {
-            LogCommand::Identity(command) => command.sender(),
-            LogCommand::UpdateFingerprint(update) => Some(update.header.node),
-            LogCommand::LearnStatements(command) => Some(command.header.node),
-            LogCommand::ReviseStatements(command) => Some(command.header.node),
-            LogCommand::StartStatements(command) => command.start.proposer(),
+            Command::Identity(command) => command.sender(),
+            Command::UpdateFingerprint(update) => Some(update.header.node),
+            Command::LearnStatements(command) => Some(command.header.node),
+            Command::ReviseStatements(command) => Some(command.header.node),
+            Command::StartStatements(command) => command.start.proposer(),
             _ => None,
         };
         if let Some(sender) = sender {
             active_member.check_name(sender, connection)?;
             return Ok(active_member.commit_report(&command, sender).await);
         }
-        let LogCommand::Cluster(mut command) = command else {
-            return Err(unsupported());
-        };
         if let Some(node) = command.joiner_mut() {
             let name = request.cluster_name;
             node.cluster_name = (!name.is_empty()).then(|| name.into());
             node.votes_last = request.votes_last;
         }
         let Some(member_id) = member_of(&command) else {
-            return Err(unsupported());
+            return Err(Status::invalid_argument("the command must be a join, resume or leave"));
         };
         if let Some(joiner) = command.joiner_mut() {
             check_name(Some(&*joiner.name), connection)?;
@@ -362,7 +357,7 @@ impl Control for Service {
     ) -> Result<Response<CommitReply>, Status> {
         self.shared.gate.admit(&request, AllowedRoles::Operators)?;
         let actor = actor_name(request.extensions());
-        let command = LogCommand::decode(&request.into_inner().command)
+        let command = Command::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !operator::is_for_operators(&command) {
             return Err(Status::invalid_argument("not an operator command"));

@@ -21,7 +21,7 @@ use crate::origin::{Backend, BoxFuture, Finding};
 use crate::rpc::changes::wire::{DeriveResponse, derive_response};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
 use crate::statements::ADMISSION_VERSION;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
 use crate::topology::view::View;
@@ -81,10 +81,10 @@ impl Inspector {
         &self.origin
     }
 
-    /// Inspects the groups in an encoded `SetDefinitions`. Groups that time out are reported as unchecked. Cancel-safe.
+    /// Inspects the groups in an encoded `SetGroups`. Groups that time out are reported as unchecked. Cancel-safe.
     ///
     /// # Errors
-    /// The command is not a `SetDefinitions`, a group is invalid, or there are too many concurrent requests.
+    /// The command is not a `SetGroups`, a group is invalid, or there are too many concurrent requests.
     pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = decode_groups(command)?;
         let _permit = self.queue.try_acquire().map_err(|_| busy())?;
@@ -107,7 +107,7 @@ impl Inspector {
         })
     }
 
-    /// Describes the dependencies of the statements in an encoded `SetDefinitions` or, if it has none, the costly
+    /// Describes the dependencies of the statements in an encoded `SetGroups` or, if it has none, the costly
     /// replica identities. Cancel-safe.
     ///
     /// # Errors
@@ -267,8 +267,8 @@ fn to_wire(finding: Finding) -> control_proto::Finding {
 /// as the replicated state.
 fn decode_groups(command: &[u8]) -> Result<Vec<CacheGroup>, Status> {
     let command =
-        LogCommand::decode(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let LogCommand::SetGroups(set) = command else {
+        Command::decode(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let Command::SetGroups(set) = command else {
         return Err(Status::invalid_argument("only groups can be checked"));
     };
     if set.upserts.len() > MAX_GROUPS {

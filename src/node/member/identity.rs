@@ -12,7 +12,7 @@ use crate::clock::unix_ms;
 use crate::membership::seed_status::KnownLeader;
 use crate::origin::Timelines;
 use crate::ownership::identity::adoption;
-use crate::topology::commands::{AdoptIdentity, AuditedCommand, IdentityCommand, LogCommand};
+use crate::topology::commands::{AdoptIdentity, Audited, IdentityCommand, Command};
 use crate::topology::model::audit_log::{MAX_WHAT_BYTES, shortened};
 use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::state::State;
@@ -76,16 +76,16 @@ fn next_command(
     member: &ActiveMember,
     state: &State,
     since_ms: u64,
-) -> Option<(LogCommand, Option<u64>)> {
+) -> Option<(Command, Option<u64>)> {
     let me = state.member(member.ident.node);
     if let Some(me) = me.filter(|me| me.incarnation == member.ident.incarnation) {
         if let Some((report, reset)) = timelines.identity_report(state, me) {
-            return Some((LogCommand::Identity(IdentityCommand::Report(report)), reset));
+            return Some((Command::Identity(IdentityCommand::Report(report)), reset));
         }
         if timelines.has_unreported_shutdown() {
             let (reporter, known) = (me.id, state.identity().shutdowns);
             let command = IdentityCommand::Shutdown { reporter, known };
-            return Some((LogCommand::Identity(command), None));
+            return Some((Command::Identity(command), None));
         }
     }
     if member.leadership() != KnownLeader::Itself {
@@ -96,25 +96,25 @@ fn next_command(
 }
 
 /// Adds an audit record to an adoption that resets the groups.
-fn audited(state: &State, adoption: AdoptIdentity) -> LogCommand {
+fn audited(state: &State, adoption: AdoptIdentity) -> Command {
     let reporter = state.member(adoption.reporter);
     let Some(reporter) = reporter.filter(|_| adoption.resets_groups) else {
-        return LogCommand::Identity(IdentityCommand::Adopt(adoption));
+        return Command::Identity(IdentityCommand::Adopt(adoption));
     };
     let what = adoption.describe(state.identity());
     tracing::warn!(change = what, "the nodes agree on a new database");
-    LogCommand::Audited(AuditedCommand {
+    Command::Audited(Audited {
         who: reporter.name.clone(),
         what: shortened(&what, MAX_WHAT_BYTES).into(),
         at_unix_ms: adoption.at_unix_ms,
-        command: Some(Box::new(LogCommand::Identity(IdentityCommand::Adopt(
+        command: Some(Box::new(Command::Identity(IdentityCommand::Adopt(
             adoption,
         )))),
     })
 }
 
 /// Makes one attempt, and returns whether the command is known to be committed.
-async fn commit(shared: &MemberContext, member: &ActiveMember, command: &LogCommand) -> bool {
+async fn commit(shared: &MemberContext, member: &ActiveMember, command: &Command) -> bool {
     let result = submit_report(shared, member, command).await;
     result.unwrap_or_else(|refusal| {
         tracing::debug!(why = %refusal.why, "database identity report rejected");

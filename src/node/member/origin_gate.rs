@@ -14,7 +14,7 @@ use crate::rpc::control::check_groups;
 use crate::rpc::control::probe::{LOGIN_TIMEOUT, logs_in};
 use crate::rpc::pipeline::Target;
 use crate::task::boxed;
-use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, SetGroups};
 use crate::topology::connections::allowed;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
@@ -152,7 +152,7 @@ async fn loads(target: &Target, state: &State, name: &str) -> bool {
     let Some(group) = state.cache_groups().find(|group| *group.name == *name) else {
         return false;
     };
-    let command = LogCommand::SetGroups(SetDefinitions {
+    let command = Command::SetGroups(SetGroups {
         expected: 0,
         upserts: vec![(Arc::clone(&group.name), group.definition.clone())],
         removed: Vec::new(),

@@ -16,7 +16,7 @@ use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::control_proto::{Entered, Member, Redirect};
 use crate::rpc::pipeline::Target;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, Command, LogCommand, Resume};
+use crate::topology::commands::{Change, Command, Resume};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
@@ -52,16 +52,16 @@ impl ActiveMember {
     /// As [`admit`](Self::admit), for a command about the database.
     pub(in crate::node) async fn commit_report(
         &self,
-        command: &LogCommand,
+        command: &Command,
         node: NodeId,
     ) -> Result<Reply, Obstacle> {
         let obstacle = |refusal: Refusal| Obstacle::new((&refusal).into(), refusal.to_string());
         if self.leadership() == KnownLeader::Itself {
             // Retries of an invalid command must not grow the Raft log.
             let mut state = State::clone(&self.raft.state().borrow());
-            state.apply_entry(command).map_err(obstacle)?;
+            state.apply(command).map_err(obstacle)?;
         }
-        let outcome = self.raft.propose_entry(command, REQUEST_TIMEOUT).await;
+        let outcome = self.raft.propose(command, REQUEST_TIMEOUT).await;
         self.reply(outcome, node).map_err(obstacle)
     }
 

@@ -12,7 +12,7 @@ use crate::membership::seed_status::KnownLeader;
 use crate::raft::log::Ident;
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::pipeline::Target;
-use crate::topology::commands::{Command, LogCommand};
+use crate::topology::commands::Command;
 use crate::topology::state::State;
 
 /// A handle to this node's membership, which can begin and end while the handle exists.
@@ -41,13 +41,13 @@ impl Proposer {
     ///
     /// # Errors
     /// The leader refused the command.
-    pub(in crate::node) async fn propose(&self, command: &LogCommand) -> Result<(), Reason> {
+    pub(in crate::node) async fn propose(&self, command: &Command) -> Result<(), Reason> {
         let Some(active_member) = self.0.active_member() else {
             return Ok(());
         };
         let refusal = match command {
-            LogCommand::Cluster(command) => propose(&self.0, &active_member, command).await,
-            report => submit_report(&self.0, &active_member, report).await.err(),
+            Command::Identity(_) | Command::UpdateFingerprint(_) | Command::StartStatements(_) | Command::ReviseStatements(_) | Command::LearnStatements(_) => submit_report(&self.0, &active_member, command).await.err(),
+            _ => propose(&self.0, &active_member, command).await,
         };
         refusal.map_or(Ok(()), |refusal| Err(refusal.why))
     }
@@ -88,7 +88,7 @@ pub(super) async fn propose(
 pub(super) async fn submit_report(
     shared: &MemberContext,
     member: &ActiveMember,
-    command: &LogCommand,
+    command: &Command,
 ) -> Result<bool, Obstacle> {
     if member.leadership() == KnownLeader::Itself {
         let reply = member.commit_report(command, member.ident.node).await;

@@ -13,7 +13,7 @@ use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::node::diagnostics::inspect::Inspector;
 use crate::origin::{Backend, BoxFuture, RowCallback};
 use crate::rpc::control_proto::CheckGroupsReply;
-use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, GroupRef, SetGroups};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::model::rules::MAX_GROUPS;
@@ -63,7 +63,7 @@ fn definition() -> GroupDefinition {
 }
 
 fn command(upserts: Vec<(Arc<str>, GroupDefinition)>) -> Bytes {
-    let command = LogCommand::SetGroups(SetDefinitions {
+    let command = Command::SetGroups(SetGroups {
         expected: 0,
         upserts,
         removed: Vec::new(),

@@ -12,7 +12,7 @@ use crate::raft::event::{Effect, Outcome, RequestId};
 use crate::raft::quorum::{conf_state, quorum, quorum_change};
 use crate::raft::snapshot;
 use crate::topology::commands::Change;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::{DecodeError, Refusal};
 
 /// Number of state hashes retained for comparison with peers.
@@ -67,7 +67,7 @@ impl<D: Disk> Driver<D> {
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => Ok(None),
             EntryType::EntryNormal => {
-                let command = match LogCommand::decode(&entry.data) {
+                let command = match Command::decode(&entry.data) {
                     Ok(command) => self.inject_clock_bug(command),
                     Err(_) if self.has_bug(InjectedBug::UnknownCommandSkipped) => return Ok(None),
                     Err(error) => {
@@ -85,10 +85,10 @@ impl<D: Disk> Driver<D> {
                 let result = if is_unchecked {
                     state.apply_unchecked(&command)
                 } else {
-                    state.apply_entry(&command)
+                    state.apply(&command)
                 };
                 if is_applied_twice {
-                    let _result = state.apply_entry(&command);
+                    let _result = state.apply(&command);
                 }
                 self.forget_ids();
                 Ok(Some(result))
@@ -214,9 +214,9 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Returns `command` unchanged, unless the `ClockApplied` bug is injected.
-    fn inject_clock_bug(&self, mut command: LogCommand) -> LogCommand {
+    fn inject_clock_bug(&self, mut command: Command) -> Command {
         if self.has_bug(InjectedBug::ClockApplied)
-            && let LogCommand::SetGroups(set) = &mut command
+            && let Command::SetGroups(set) = &mut command
         {
             set.at_unix_ms = self.ticks;
         }

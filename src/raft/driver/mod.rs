@@ -8,7 +8,7 @@
 
 mod apply;
 mod election;
-pub(crate) mod injected_bug;
+pub mod injected_bug;
 mod open;
 pub mod orphan;
 mod peer_activity;
@@ -44,7 +44,6 @@ pub use self::settings::{
     CHECKPOINT_EVERY, ELECTION_TICKS, HEARTBEAT_TICKS, MAX_INFLIGHT_MESSAGES, Settings,
 };
 
-pub use crate::compat::paths::raft::mistake;
 
 /// An error that stops the driver permanently. The node must send no further Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

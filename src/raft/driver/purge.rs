@@ -8,11 +8,11 @@ use super::{Driver, Fatal};
 use crate::raft::disk::Disk;
 use crate::raft::snapshot;
 use crate::statements::learning::literals::is_private;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::state::State;
 
-pub(super) fn is_in_command(command: &LogCommand) -> bool {
-    matches!(command, LogCommand::LearnStatements(it) if it.update.added.iter().any(|(_, sql)| is_private(sql)))
+pub(super) fn is_in_command(command: &Command) -> bool {
+    matches!(command, Command::LearnStatements(it) if it.update.added.iter().any(|(_, sql)| is_private(sql)))
 }
 
 pub(super) fn is_in_state(state: &State) -> bool {
@@ -22,7 +22,7 @@ pub(super) fn is_in_state(state: &State) -> bool {
 
 pub(super) fn is_in_entries(entries: &[Entry]) -> bool {
     let mut entries = entries.iter();
-    entries.any(|it| LogCommand::decode(&it.data).is_ok_and(|it| is_in_command(&it)))
+    entries.any(|it| Command::decode(&it.data).is_ok_and(|it| is_in_command(&it)))
 }
 
 impl<D: Disk> Driver<D> {

@@ -9,7 +9,7 @@ use crate::ids::NodeId;
 use crate::raft::disk::Disk;
 use crate::raft::event::{Effect, Outcome, RequestId};
 use crate::raft::quorum::conf_change;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 
 /// The reasons for which raft-rs drops a proposal.
@@ -29,7 +29,7 @@ impl<D: Disk> Driver<D> {
         effects: Sink<'_>,
     ) -> Result<(), Outcome> {
         self.check_can_propose()?;
-        let decoded = LogCommand::decode(&command).map_err(|error| {
+        let decoded = Command::decode(&command).map_err(|error| {
             tracing::warn!(%error, "failed to decode a proposed command");
             Outcome::Refused("failed to decode the command")
         })?;

@@ -18,17 +18,13 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub(crate) use self::inventory::{DiscoveredLog, LogInventory};
+pub use self::inventory::{DiscoveredLog, LogInventory};
 use crate::ids::NodeId;
 use crate::topology::state::State;
 use crate::topology::state::recover::Recovery;
 
-pub(crate) use self::bootstrap_node::BootstrapNode;
+pub use self::bootstrap_node::BootstrapNode;
 pub use self::error::RecoveryError;
-
-// Released names.
-pub use self::bootstrap_node::BootstrapNode as Founder;
-pub use self::inventory::{DiscoveredLog as Found, LogInventory as Survey};
 
 /// A planned recovery. Creating it has no side effects.
 #[derive(Clone, Debug)]

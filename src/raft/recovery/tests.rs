@@ -11,7 +11,7 @@ use crate::raft::driver::{Driver, Settings};
 use crate::raft::event::{Event, RequestId};
 use crate::raft::latch::{Published, Root};
 use crate::raft::rocks::RocksDisk;
-use crate::topology::commands::{Command, GroupRef, LogCommand, SetDefinitions, SharedSettings};
+use crate::topology::commands::{Command, GroupRef, SetGroups, SharedSettings};
 use crate::topology::fixtures::named;
 use crate::topology::model::group::{GroupDefinition, GroupSource};
 use crate::topology::state::BootstrapParams;
@@ -32,7 +32,7 @@ fn three_member_state() -> State {
     state
 }
 
-fn groups() -> LogCommand {
+fn groups() -> Command {
     let definition = GroupDefinition {
         source: GroupSource::Query {
             statement: "SELECT k, v FROM rows WHERE k = ANY($1)".to_owned(),
@@ -51,7 +51,7 @@ fn groups() -> LogCommand {
         max_age: std::time::Duration::ZERO,
         ..crate::topology::fixtures::table_spec("t", 60)
     };
-    LogCommand::SetGroups(SetDefinitions {
+    Command::SetGroups(SetGroups {
         expected: 0,
         upserts: vec![("scores".into(), definition)],
         removed: Vec::new(),
@@ -67,7 +67,7 @@ fn disk(root: &TempDir, name: &str) -> RocksDisk {
 }
 
 /// Writes a bootstrapped log of `cluster`, followed by `commands`.
-fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[LogCommand]) {
+fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[Command]) {
     let mut disk = disk(root, name);
     let state = State::found(BootstrapParams {
         cluster,

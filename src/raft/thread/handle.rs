@@ -10,7 +10,7 @@ use super::exit_reason::ExitReason;
 use crate::ids::NodeId;
 use crate::raft::envelope::Envelope;
 use crate::raft::event::{DriverStatus, Event, Outcome, RequestId};
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
 
@@ -145,7 +145,7 @@ impl Handle {
     /// Proposes `command`, and waits up to `timeout` for the outcome.
     ///
     /// Dropping the future does not cancel the proposal, which may still commit.
-    pub(crate) async fn propose_entry(&self, command: &LogCommand, timeout: Duration) -> Outcome {
+    pub async fn propose(&self, command: &Command, timeout: Duration) -> Outcome {
         self.submit(Operation::Propose(command.encode()), timeout)
             .await
     }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use self::handle::Input;
 use self::metrics::Metrics;
-pub(crate) use self::sink::MessageSink;
+pub use self::sink::MessageSink;
 use self::watchdog::Watchdog;
 use super::disk::Disk;
 use super::driver::{Driver, ELECTION_TICKS};
@@ -33,16 +33,11 @@ use crate::metrics::Registry;
 use crate::topology::leader::TICK_MS;
 use crate::topology::state::State;
 
-pub(crate) use self::exit_reason::ExitReason;
+pub use self::exit_reason::ExitReason;
 pub use self::exit_reason::STALL_MAX;
 pub use self::handle::{Handle, Inbox};
 pub use self::watchdog::STALL_NOTICED;
 pub(crate) use super::event::DriverStatus;
-
-// Released names.
-pub use self::exit_reason::ExitReason as End;
-pub use self::sink::MessageSink as Post;
-pub use super::event::Standing;
 
 /// Time between two ticks of the driver.
 pub const TICK: Duration = Duration::from_millis(TICK_MS);

@@ -24,7 +24,7 @@
 //! per connection, concurrent snapshots and buffered bytes. Messages that do not fit in the inbox are dropped and
 //! counted.
 
-pub(crate) mod address_book;
+pub mod address_book;
 mod connect;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -71,7 +71,6 @@ use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::shutdown::Shutdown;
 
-pub use crate::compat::paths::raft::book;
 
 /// Parameters for starting a transport.
 pub struct Parts {

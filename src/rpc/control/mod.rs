@@ -17,9 +17,9 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use prost::bytes::Bytes;
 
-pub(crate) use self::cached_client::CachedClient;
+pub use self::cached_client::CachedClient;
 use self::departures::{FollowerList, StopNotice};
-pub(crate) use self::failure::RequestFailure;
+pub use self::failure::RequestFailure;
 use super::connect::Target;
 use super::control_proto::control_client::ControlClient;
 use super::control_proto::{
@@ -34,10 +34,6 @@ use crate::ids::{Epoch, NodeId};
 use crate::net::{Connection, Expiry};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
-
-// Released names.
-pub use self::cached_client::CachedClient as KeptClient;
-pub use self::failure::RequestFailure as Unanswered;
 
 /// Maximum size of a control request, whose command must fit in one Raft message.
 pub const MAX_CONTROL_BYTES: usize = 4 << 20;
@@ -253,7 +249,7 @@ pub fn process(member: &MemberRecord) -> Process {
     }
 }
 
-/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetDefinitions`. Has
+/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetGroups`. Has
 /// no side effects.
 ///
 /// # Errors
@@ -269,10 +265,6 @@ pub async fn check_groups(
     })
     .await
 }
-
-/// The former name of [`KeptClient`].
-#[deprecated(note = "use `KeptClient`")]
-pub type Line = CachedClient;
 
 /// Fetches the local, possibly stale, state of the node at `target`.
 ///

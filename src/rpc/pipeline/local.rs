@@ -58,7 +58,7 @@ pub(crate) struct StatementEntry<'a> {
 
 /// The node of this process.
 #[derive(Clone)]
-pub(crate) struct LocalNode {
+pub struct LocalNode {
     /// The advertised host and gRPC port, which identify the node in a view.
     pub(crate) address: (Arc<str>, u16),
     pub(crate) service: Arc<dyn LocalService>,

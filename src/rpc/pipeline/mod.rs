@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::flusher::Flusher;
-pub(crate) use self::in_flight::InFlightCall;
+pub use self::in_flight::InFlightCall;
 pub use self::inbox::CallError;
 use self::inbox::Inbox;
 use self::local::LocalService;
@@ -49,9 +49,6 @@ use super::proto::Call;
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, SpanContext};
 use crate::shutdown::Shutdown;
-
-// Released names.
-pub use self::in_flight::InFlightCall as Begun;
 
 /// A pipeline to one node. Clones share it. It is closed when the `Shutdown` passed to `open` begins.
 #[derive(Clone)]

@@ -42,7 +42,7 @@ const MAX_PREFIX_BYTES: usize = 31;
 
 /// What a group may learn.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Learning {
+pub struct Learning {
     /// Spelled as in a groups file.
     pub(crate) tables: BTreeSet<String>,
     /// Whether a statement may use tables and columns whose names suggest secrets.

@@ -6,14 +6,12 @@ use crate::topology::model::databases::{Databases, History};
 
 /// A change to the recorded system identifiers and timelines, or to the state of the change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DatabaseCommand {
     /// Records a timeline. A new system identifier resets all groups, unless it is the cluster's first.
     Observe(Observation),
     /// Clears the highest timelines and resets all groups.
     AcceptRestore,
     /// Assigns the change reader or records its progress.
-    #[doc(hidden)]
     Follow(FollowCommand),
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Command, DatabaseCommand, LogCommand};
+use super::{Command, DatabaseCommand};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::statements::Derivation;
 use crate::statements::learning::learner::Update;
@@ -11,7 +11,7 @@ use crate::topology::model::follow::ResetReason;
 
 /// Records a schema change that cannot have affected the group's values, so that a successor continues the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct UpdateFingerprint {
+pub struct UpdateFingerprint {
     pub(crate) header: ReaderHeader,
     /// The ID of the group's start. The command is refused for any other.
     pub(crate) start: u64,
@@ -20,7 +20,7 @@ pub(crate) struct UpdateFingerprint {
 
 /// Starts a statement group together with the dependencies that the reader invalidates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StartStatements {
+pub struct StartStatements {
     /// Must be a [`FollowCommand::StartFollowing`].
     pub(crate) start: FollowCommand,
     pub(crate) derivation: Arc<Derivation>,
@@ -28,7 +28,7 @@ pub(crate) struct StartStatements {
 
 /// Admits and withdraws statements of a started group, and keeps its generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReviseStatements {
+pub struct ReviseStatements {
     pub(crate) header: ReaderHeader,
     /// The ID of the group's start. The command is refused for any other.
     pub(crate) start: u64,
@@ -39,7 +39,7 @@ pub(crate) struct ReviseStatements {
 
 /// Adds and removes learned statements. Revisions then admit and withdraw them, as after an edit of listed ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LearnStatements {
+pub struct LearnStatements {
     pub(crate) header: ReaderHeader,
     /// The epoch of the definition that allows the statements. The command is refused for any other.
     pub(crate) definition: Epoch,
@@ -142,8 +142,3 @@ impl FollowCommand {
     }
 }
 
-impl From<FollowCommand> for LogCommand {
-    fn from(command: FollowCommand) -> Self {
-        Self::Cluster(command.into())
-    }
-}

@@ -5,11 +5,14 @@ use crate::topology::model::identity::{DatabaseIdentity, Finding, IdentityState}
 
 /// A change to the [`IdentityState`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum IdentityCommand {
+pub enum IdentityCommand {
+    /// Sets or withdraws a member's finding.
     Report(ReportIdentity),
+    /// Makes an identity the only one that members use.
     Adopt(AdoptIdentity),
     /// Tells all members to check whether their database servers are shutting down.
     Shutdown {
+        /// The member that has seen the shutdown.
         reporter: NodeId,
         /// The number of shutdowns that the reporter knew. The command has no effect after a later one.
         known: u64,
@@ -18,7 +21,7 @@ pub(crate) enum IdentityCommand {
 
 /// Sets or withdraws a member's finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReportIdentity {
+pub struct ReportIdentity {
     pub(crate) reporter: NodeId,
     pub(crate) incarnation: Incarnation,
     /// The finding is ignored unless this is the current round.
@@ -30,7 +33,7 @@ pub(crate) struct ReportIdentity {
 
 /// Makes an identity the only one that members use. Proposed by the leader or an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AdoptIdentity {
+pub struct AdoptIdentity {
     /// A member that has reported the identity.
     pub(crate) reporter: NodeId,
     /// The command is refused unless this is the current round.

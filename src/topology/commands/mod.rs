@@ -8,7 +8,6 @@ mod database;
 mod follow;
 mod group_version;
 mod identity;
-mod log;
 pub mod refusal;
 pub(super) mod runs;
 mod shared_settings;
@@ -16,24 +15,23 @@ mod shared_settings;
 use std::sync::Arc;
 
 pub use self::database::{DatabaseCommand, Observation};
-#[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
-pub(crate) use self::follow::{
-    LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint,
-};
-pub(crate) use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
-pub(crate) use self::log::{AuditedCommand, LogCommand, SetDefinitions};
-pub(crate) use self::shared_settings::SharedSettings;
+pub use self::follow::{LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint};
+pub use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
+pub use self::shared_settings::SharedSettings;
+use self::group_version::required_version;
+use crate::statements::comparison::COMPARISON_VERSION;
+use crate::statements::learning::{LEARNING_VERSION, LONG_SQL_VERSION, MAX_SHORT_SQL_BYTES};
+use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION, TEXT_LISTS_VERSION};
+use crate::topology::model::audit_log::AUDIT_VERSION;
+use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
+use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::member::{MemberStatus, Zone};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::command::{Audited, SetGroups};
-
-// Released names.
-pub use self::shared_settings::SharedSettings as Agreed;
 
 /// The highest command version that this executable can apply. Each version adds:
 ///
@@ -74,7 +72,6 @@ pub const SHARES_VERSION: u32 = 5;
 
 /// A state machine command: the payload of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
-#[cfg_attr(test, expect(deprecated, reason = "released payloads"))]
 pub enum Command {
     /// Assigns an ID to a new node and adds it as a [`MemberStatus::Joining`] member.
     Join(Joiner),
@@ -119,6 +116,44 @@ pub enum Command {
     Audited(Audited),
     /// Updates the recorded system identifiers and timelines of the database.
     Database(DatabaseCommand),
+    /// Reports or adopts a database identity.
+    Identity(IdentityCommand),
+    /// Changes a followed group's fingerprint without a reset.
+    UpdateFingerprint(UpdateFingerprint),
+    /// Starts following a statement group.
+    StartStatements(StartStatements),
+    /// Changes which of its statements are cached.
+    ReviseStatements(ReviseStatements),
+    /// Changes which statements it has learned.
+    LearnStatements(LearnStatements),
+}
+
+/// A new revision of the groups.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SetGroups {
+    /// The expected current revision; 0 if there is none.
+    pub expected: u64,
+    /// Groups that are created or changed, by name.
+    pub upserts: Vec<(Arc<str>, GroupDefinition)>,
+    /// Names of groups that are removed.
+    pub removed: Vec<Arc<str>>,
+    /// The proposer's Unix time in milliseconds. Informational only; never compared.
+    pub at_unix_ms: u64,
+    /// The operator's note.
+    pub note: String,
+}
+
+/// An audit record and the command that it describes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Audited {
+    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit_log::MAX_WHO_BYTES).
+    pub who: Arc<str>,
+    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit_log::MAX_WHAT_BYTES).
+    pub what: Arc<str>,
+    /// The proposer's wall-clock time. Informational only; never compared.
+    pub at_unix_ms: u64,
+    /// The command to apply; `None` if separate commands make the change.
+    pub command: Option<Box<Command>>,
 }
 
 /// The metadata that a node sends when it joins or resumes.
@@ -406,7 +441,43 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
-            Self::SetGroups(_) | Self::Audited(_) => LogCommand::from(self).version(),
+            Self::SetGroups(set) => set
+                .upserts
+                .iter()
+                .map(|(_, definition)| required_version(definition))
+                .max()
+                .unwrap_or(1),
+            Self::Audited(audited) => audited
+                .command
+                .as_deref()
+                .map_or(1, Self::version)
+                .max(AUDIT_VERSION),
+            Self::Identity(_) => IDENTITY_VERSION,
+            Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
+            Self::LearnStatements(learn)
+                if learn
+                    .update
+                    .added
+                    .iter()
+                    .any(|(_, sql)| sql.len() > MAX_SHORT_SQL_BYTES) =>
+            {
+                LONG_SQL_VERSION
+            }
+            Self::LearnStatements(_) => LEARNING_VERSION,
+            Self::StartStatements(StartStatements { derivation, .. })
+            | Self::ReviseStatements(ReviseStatements { derivation, .. })
+                if derivation.has_text_lists() =>
+            {
+                TEXT_LISTS_VERSION
+            }
+            Self::ReviseStatements(_) => ADMISSION_VERSION,
+            Self::StartStatements(start) if start.derivation.admissions.is_some() => {
+                ADMISSION_VERSION
+            }
+            Self::StartStatements(start) if start.derivation.comparison.is_some() => {
+                COMPARISON_VERSION
+            }
+            Self::StartStatements(_) => STATEMENTS_VERSION,
             Self::SetPaused(_) | Self::SetCopies(_) => 2,
             // Applying this command requires support for the version that it enables.
             Self::Finalize(finalize) => finalize.version,

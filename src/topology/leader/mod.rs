@@ -14,10 +14,10 @@
 //!
 //! Running the production logic in a simulation is modeled on Neon's safekeepers.
 
-pub(crate) mod autopilot;
-pub(crate) mod injected_bug;
+pub mod autopilot;
+pub mod injected_bug;
 mod inputs;
-pub(crate) mod interface;
+pub mod interface;
 mod pending_removals;
 mod reader;
 mod removal;
@@ -29,7 +29,7 @@ mod voters;
 
 pub use self::interface::{Caller, Effect, Event};
 use self::interface::{CheckPurpose, LeadershipCheck, Outcome, Removal, RenewalResponse, Settled};
-pub(crate) use self::interface::{EventContext, RaftStatus};
+pub use self::interface::{EventContext, RaftStatus};
 pub use self::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 pub use self::settings::Settings;
 pub(crate) use self::slow_member::LoadReport;
@@ -39,10 +39,6 @@ pub use self::voters::may_give_vote;
 use crate::ids::{Millis, NodeId};
 use crate::topology::lease::Renewal;
 
-pub use crate::compat::paths::leader::{decide, event, mistake};
-
-// Released names.
-pub use self::interface::{EventContext as Around, RaftStatus as Standing};
 
 /// The duration of a Raft tick, the unit of time since last contact.
 pub const TICK_MS: u64 = 100;

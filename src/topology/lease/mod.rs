@@ -46,15 +46,14 @@ use std::collections::VecDeque;
 
 use thiserror::Error;
 
-pub(crate) use self::grants::LeaseTable;
+pub use self::grants::LeaseTable;
 pub use self::grants::{FROZEN_MS, Round};
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::topology::connections::Connections;
 pub use crate::topology::model::timing::{DOWN_MS, LEASE_MS};
 use crate::topology::moves::MoveReport;
 
-// Released names.
-pub use self::grants::{LeaseTable as LeaseBook, RenewalResults as Answers};
+pub use self::grants::RenewalResults;
 
 /// The renewal interval. Reduced for short leases, so that each spans [`RENEWALS`] renewals.
 pub const RENEW_EVERY_MS: u64 = 500;

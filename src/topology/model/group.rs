@@ -12,23 +12,21 @@ pub use crate::keys::MAX_KEY_COLUMNS;
 use crate::statements::learning::Learning;
 use crate::statements::{Derivation, Statements};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::group::{Group, GroupSpec, Source, TableValue};
 
 /// A group in the topology: its definition and its assigned identity.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct CacheGroup {
+pub struct CacheGroup {
     /// Never reused, not even for a later group of the same name.
-    pub(crate) id: GroupId,
+    pub id: GroupId,
     /// The name in URLs and metrics: 1 to 64 of `a-z 0-9 _ -`, beginning with a letter.
-    pub(crate) name: Arc<str>,
+    pub name: Arc<str>,
     /// Entries from older generations are invalid.
-    pub(crate) generation: Generation,
+    pub generation: Generation,
     /// The epoch that last changed the number of copies; 0 if none did. Until all members have applied that epoch, some
     /// may still serve copies.
-    pub(crate) copies_since: Epoch,
+    pub copies_since: Epoch,
     /// The group's definition.
-    pub(crate) definition: GroupDefinition,
+    pub definition: GroupDefinition,
     /// For a statement group: the analysis of its latest start, unless its statements have changed since.
     pub(crate) derivation: Option<Arc<Derivation>>,
     /// If it has learned any statements: these together with the listed ones.
@@ -86,51 +84,53 @@ pub(crate) const DEFAULT_NEGATIVE_TTL: Duration = Duration::from_secs(5);
 
 /// A group definition. Parsed and validated by `config::groups`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct GroupDefinition {
+pub struct GroupDefinition {
     /// The table or query that supplies the rows.
-    pub(crate) source: GroupSource,
+    pub source: GroupSource,
     /// The `Content-Type` of a value.
-    pub(crate) content_type: String,
+    pub content_type: String,
     /// How long a value is fresh, before jitter.
-    pub(crate) ttl: Duration,
+    pub ttl: Duration,
     /// The maximum fraction of `ttl` subtracted at random, 0.0 to 0.5, so that entries loaded together do not expire
     /// together.
-    pub(crate) ttl_jitter: f64,
+    pub ttl_jitter: f64,
     /// How long after `ttl` a value may still be served while one refresh runs.
-    pub(crate) stale: Duration,
+    pub stale: Duration,
     /// How long after `ttl` a value may be served when the origin fails. A hard cap.
-    pub(crate) stale_if_error: Duration,
+    pub stale_if_error: Duration,
     /// How long a missing key is cached.
-    pub(crate) negative_ttl: Duration,
+    pub negative_ttl: Duration,
     /// How long a load error is cached before the origin is queried again: 100 ms to 1 s.
-    pub(crate) error_ttl: Duration,
+    pub error_ttl: Duration,
     /// The size of the largest value that is cached.
-    pub(crate) max_value_bytes: u64,
-    pub(crate) on_oversize: OnOversize,
-    pub(crate) on_primary_down: OnPrimaryDown,
+    pub max_value_bytes: u64,
+    /// How a larger value is handled.
+    pub on_oversize: OnOversize,
+    /// How keys are read while the primary is unreachable.
+    pub on_primary_down: OnPrimaryDown,
     /// How a node without a lease serves reads.
-    pub(crate) on_isolated: OnIsolated,
+    pub on_isolated: OnIsolated,
     /// The number of members that store a value: 1 (owner only) to [`MAX_COPIES`] (owner and standby).
-    pub(crate) copies: u8,
+    pub copies: u8,
     /// How long downstream HTTP caches may use a value without revalidating it; 0 to always revalidate.
-    pub(crate) max_age: Duration,
+    pub max_age: Duration,
     /// The cache admission and eviction policy.
-    pub(crate) admission: Admission,
+    pub admission: Admission,
     /// The fraction of each node's memory budget that the group's entries may use.
-    pub(crate) memory_share: f64,
+    pub memory_share: f64,
     /// The options for WAL-based invalidation, if enabled.
-    pub(crate) follow: Option<Follow>,
+    pub follow: Option<Follow>,
     /// Whether the group opts in to the near cache. The setting `hot.max_age` also enables it for other groups.
-    pub(crate) near_cache: bool,
+    pub near_cache: bool,
     /// For a statement group: the SHA-256 digests of the tokens that may read it. If empty, `frontend.access` applies.
-    pub(crate) tokens: Vec<[u8; 32]>,
+    pub tokens: Vec<[u8; 32]>,
     /// For a composite key: bit `i` is set if key column `i` is a UUID.
-    pub(crate) uuid_columns: u8,
+    pub uuid_columns: u8,
     /// Whether the source is validated by the rules of command version 11, which allow a column list, any name, and
     /// `$2` in a query's comments and strings.
     ///
     /// This is stored, not derived, so that an older log entry with such a source is still refused when it is replayed.
-    pub(crate) has_extended_syntax: bool,
+    pub has_extended_syntax: bool,
 }
 
 /// The command version that introduces `near_cache`.
@@ -217,7 +217,7 @@ impl GroupDefinition {
 
 /// How a group reads a key that needs the primary while the primary is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnPrimaryDown {
+pub enum OnPrimaryDown {
     /// The load fails.
     Fail,
     /// A read replica serves the key. The response is marked and not cached, because the row can predate an
@@ -241,7 +241,7 @@ impl OnPrimaryDown {
 
 /// How a group handles a value above its `max_value_bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnOversize {
+pub enum OnOversize {
     /// Serve it without caching it, up to the transport limit.
     Serve,
     /// Do not transfer the value from the database, and respond with 413.
@@ -323,7 +323,7 @@ impl OnIsolated {
 
 /// The columns that make up a table group's value. Names are unquoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum GroupValue {
+pub enum GroupValue {
     /// One column, as text or bytes.
     Column(String),
     /// All columns, as a JSON object.
@@ -334,13 +334,13 @@ pub(crate) enum GroupValue {
 
 /// The source of a group's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum GroupSource {
+pub enum GroupSource {
     /// One table, looked up by one column or by several.
     Table {
         /// `table` or `schema.table`. A part that is not a plain ASCII identifier is in double quotes, as in SQL.
         table: String,
         /// The key columns: 1 to [`MAX_KEY_COLUMNS`]. A composite key has one part per column; see
-        /// [`parts`](super::keys::parts).
+        /// [`parts`](crate::keys::parts).
         key_columns: Vec<String>,
         /// The columns that form the value.
         value: GroupValue,

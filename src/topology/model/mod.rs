@@ -2,12 +2,10 @@
 //!
 //! Plain data and validation rules, independent of the Raft log and of placement.
 
-pub(crate) mod audit_log;
-#[doc(hidden)]
+pub mod audit_log;
 pub mod changes;
 pub mod connections;
 pub(crate) mod databases;
-#[doc(hidden)]
 pub mod follow;
 pub mod group;
 pub(crate) mod identity;
@@ -17,4 +15,3 @@ pub mod quorum;
 pub mod rules;
 pub mod timing;
 
-pub use crate::compat::paths::model::{audit, keys};

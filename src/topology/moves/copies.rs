@@ -5,14 +5,11 @@
 
 mod unresponsive;
 
-pub(crate) use self::unresponsive::UnresponsiveStandby;
+pub use self::unresponsive::UnresponsiveStandby;
 use crate::ids::{Epoch, Millis, NodeId, Partition};
 use crate::topology::commands::runs::runs;
 use crate::topology::commands::{Command, CopiesRun};
 use crate::topology::state::State;
-
-// Released names.
-pub use self::unresponsive::UnresponsiveStandby as Unheard;
 
 /// The initial backoff before copies are re-enabled. It doubles, up to [`COPIES_PAUSE_MAX_MS`], whenever a standby is
 /// reported again soon afterwards.

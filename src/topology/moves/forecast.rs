@@ -7,15 +7,12 @@ mod error;
 
 use std::collections::BTreeMap;
 
-pub(crate) use self::error::ForecastError;
+pub use self::error::ForecastError;
 use crate::ids::{Epoch, NodeId};
 use crate::topology::model::member::{MAX_WEIGHT, Member, MemberRecord, MemberStatus, Zone};
 use crate::topology::model::partitions::PartitionTable;
 use crate::topology::placement::place;
 use crate::topology::state::State;
-
-// Released names.
-pub use self::error::ForecastError as Impossible;
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ mod tracker;
 
 use std::collections::BTreeMap;
 
-pub(crate) use self::tracker::MoveTracker;
+pub use self::tracker::MoveTracker;
 use crate::ids::{NodeId, Partition, Tenure};
 use crate::topology::commands::runs::runs;
 use crate::topology::commands::{AbortRun, ActivateRun, Command, MoveRun, PrepareMoves};
@@ -25,9 +25,6 @@ use crate::topology::moves::copies::UnresponsiveStandby;
 use crate::topology::placement::place;
 use crate::topology::state::State;
 use crate::topology::state::apply::epoch::next_epoch;
-
-// Released names.
-pub use self::tracker::MoveTracker as MoveBook;
 
 /// The maximum number of partitions in one wave of moves, excluding those of leaving members.
 pub const WAVE_MAX: usize = 1_024;

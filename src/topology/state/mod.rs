@@ -13,8 +13,7 @@ pub mod snapshot_file;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) use self::bootstrap::BootstrapParams;
-use crate::compat::Mirror;
+pub use self::bootstrap::BootstrapParams;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{SHARES_VERSION, SharedSettings};
@@ -31,11 +30,6 @@ use crate::topology::model::timing::Timing;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::topology::Revision;
-
-// Released names.
-pub use self::bootstrap::BootstrapParams as Founding;
 
 /// The maximum number of tombstones retained. The IDs of members removed earlier stay reserved.
 pub const KEPT_TOMBSTONES: usize = 64;
@@ -104,8 +98,6 @@ pub struct State {
     pub(super) changes: ChangesState,
     /// The database that members use. Empty before version 14.
     pub(super) identity: IdentityState,
-    /// A lazily built copy of the groups in their released form. Used only by `compat`.
-    pub(crate) mirror: Mirror,
 }
 
 impl State {
@@ -174,7 +166,6 @@ impl State {
             databases: Databases::default(),
             changes: ChangesState::default(),
             identity: IdentityState::default(),
-            mirror: Mirror::default(),
         }
     }
 
@@ -287,7 +278,6 @@ impl State {
     }
 
     /// The change reader, its spare and the progress of the followed groups.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes(&self) -> &ChangesState {
         &self.changes
@@ -362,7 +352,7 @@ impl State {
     }
 
     /// All groups, sorted by ID.
-    pub(crate) fn cache_groups(&self) -> impl ExactSizeIterator<Item = &CacheGroup> {
+    pub fn cache_groups(&self) -> impl ExactSizeIterator<Item = &CacheGroup> {
         self.groups.values()
     }
 

@@ -116,7 +116,7 @@ fn tombstone(record: &MemberRecord) -> Tombstone {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{Command, LogCommand};
+    use crate::topology::commands::Command;
     use crate::topology::fixtures::{cluster, joiner, query_spec, set_groups, table_spec};
 
     const NEW: ClusterId = ClusterId(0xabc);
@@ -131,10 +131,10 @@ mod tests {
             ),
         ];
         for command in [
-            LogCommand::SetGroups(set_groups(0, &groups, &[])),
-            LogCommand::SetGroups(set_groups(1, &[], &["teams"])),
+            Command::SetGroups(set_groups(0, &groups, &[])),
+            Command::SetGroups(set_groups(1, &[], &["teams"])),
         ] {
-            old.apply_entry(&command).unwrap();
+            old.apply(&command).unwrap();
         }
         old
     }

@@ -13,7 +13,7 @@ use crate::ids::{Generation, Partition, Tenure};
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, Change, GroupRef, MoveRun, PrepareMoves, Resume, Run, SetStatus,
 };
-use crate::topology::commands::{Command, Joiner, LogCommand};
+use crate::topology::commands::{Command, Joiner};
 use crate::topology::fixtures::{cluster, founding, joiner, query_spec, set_groups, table_spec};
 use crate::topology::model::member::MAX_WEIGHT;
 
@@ -190,7 +190,7 @@ fn member_command(state: &State, template: &Template) -> Option<Command> {
 }
 
 /// Resolves any other template to a command, if possible.
-fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
+fn other_command(state: &State, template: &Template) -> Option<Command> {
     let id = |member_index| Some(any_id(state, member_index)).filter(|id| id.0 != 0);
     let command = match *template {
         Template::Assign {
@@ -269,7 +269,7 @@ fn other_command(state: &State, template: &Template) -> Option<LogCommand> {
                 &[][..]
             };
             let expected = state.revision() + u64::from(is_stale);
-            return Some(LogCommand::SetGroups(set_groups(
+            return Some(Command::SetGroups(set_groups(
                 expected, upserts, removed,
             )));
         }
@@ -365,15 +365,14 @@ proptest! {
                 change_quorum(&mut restored, member_index, *is_member);
             }
             let command = member_command(&in_memory, template)
-                .map(LogCommand::from)
                 .or_else(|| other_command(&in_memory, template));
             if let Some(command) = command {
                 let before = in_memory.clone();
-                let change = in_memory.apply_entry(&command);
+                let change = in_memory.apply(&command);
                 checker.check(&before, &in_memory, &change);
-                let decoded = LogCommand::decode(&command.encode()).unwrap();
+                let decoded = Command::decode(&command.encode()).unwrap();
                 prop_assert_eq!(&decoded, &command);
-                prop_assert_eq!(restored.apply_entry(&decoded), change);
+                prop_assert_eq!(restored.apply(&decoded), change);
             }
             restored = State::decode(&restored.encode()).unwrap();
             prop_assert_eq!(in_memory.hash(), restored.hash());
@@ -448,12 +447,12 @@ fn a_state_with_12_members_and_20_groups_is_below_64_kib() {
         .map(|(n, name)| (name.as_str(), statement(n, 0)));
     let all: Vec<_> = all.collect();
     state
-        .apply_entry(&LogCommand::SetGroups(set_groups(0, &all, &[])))
+        .apply(&Command::SetGroups(set_groups(0, &all, &[])))
         .unwrap();
     for round in 1..KEPT_REVISIONS as u64 {
         let changed = [(names[0].as_str(), statement(0, round))];
         state
-            .apply_entry(&LogCommand::SetGroups(set_groups(round, &changed, &[])))
+            .apply(&Command::SetGroups(set_groups(round, &changed, &[])))
             .unwrap();
     }
     for (first, to) in (0..4096).step_by(64).zip((1..=12).cycle().map(NodeId)) {

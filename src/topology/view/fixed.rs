@@ -8,8 +8,6 @@ use crate::topology::model::member::Member;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
 
-#[cfg_attr(test, expect(deprecated, reason = "released path"))]
-pub use crate::compat::topology::fixed_view;
 
 /// The only epoch.
 const EPOCH: Epoch = Epoch(1);
@@ -21,7 +19,7 @@ pub const CLUSTER: &str = "static";
 ///
 /// # Errors
 /// Returns a [`ViewError`] with all validation errors.
-pub(crate) fn static_view(
+pub fn static_view(
     members: Vec<Member>,
     groups: Vec<(String, GroupDefinition)>,
 ) -> Result<View, ViewError> {

@@ -11,7 +11,6 @@ mod stamps;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::compat::Mirror;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
 use crate::statements::key_plan::SETTLED_TERMS_VERSION;
@@ -24,15 +23,12 @@ use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
 
-#[cfg(test)]
-pub(crate) use check::ViewViolation;
 pub use check::{PartitionRule, ViewError};
 pub use stamps::Stamps;
-pub(crate) use stamps::{PartitionRole, stamps};
+pub(crate) use stamps::stamps;
+pub use stamps::PartitionRole;
 
-// Released names.
-pub use check::ViewViolation as ViewMistake;
-pub use stamps::PartitionRole as Standing;
+pub use check::ViewViolation;
 
 /// The topology at one epoch.
 #[derive(Debug)]
@@ -60,8 +56,6 @@ pub struct View {
     changes: ChangesState,
     /// Sorted by group ID.
     following: Box<[(GroupId, Following)]>,
-    /// A lazily built copy of the groups in their released form. Used only by `compat`.
-    pub(crate) mirror: Mirror,
 }
 
 /// A dense index into [`View::members`], which lets a frontend store per-member data in a parallel `Vec`. Valid only
@@ -140,7 +134,7 @@ impl View {
     /// # Errors
     ///
     /// Returns all validation errors.
-    pub(crate) fn build(
+    pub fn build(
         cluster: impl Into<Arc<str>>,
         epoch: Epoch,
         mut members: Vec<Member>,
@@ -192,7 +186,6 @@ impl View {
             database: None,
             changes: ChangesState::default(),
             following: Box::default(),
-            mirror: Mirror::default(),
         })
     }
 
@@ -208,7 +201,6 @@ impl View {
     }
 
     /// Returns the view with this state of the change stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_changes(mut self, changes: ChangesState) -> Self {
         let following = changes.groups.iter().filter_map(|(id, progress)| {
@@ -226,14 +218,12 @@ impl View {
     }
 
     /// The change reader, its spare and the progress of the followed groups.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes(&self) -> &ChangesState {
         &self.changes
     }
 
     /// The options and progress of a group with `follow`. A binary search among the followed groups.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn following(&self, id: GroupId) -> Option<&Following> {
@@ -327,13 +317,13 @@ impl View {
     }
 
     /// All groups, sorted by ID.
-    pub(crate) fn cache_groups(&self) -> impl ExactSizeIterator<Item = &Arc<CacheGroup>> {
+    pub fn cache_groups(&self) -> impl ExactSizeIterator<Item = &Arc<CacheGroup>> {
         self.groups.iter()
     }
 
     /// Looks up a group by ID, using binary search.
     #[must_use]
-    pub(crate) fn cache_group(&self, id: GroupId) -> Option<&Arc<CacheGroup>> {
+    pub fn cache_group(&self, id: GroupId) -> Option<&Arc<CacheGroup>> {
         let position = self
             .groups
             .binary_search_by_key(&id, |group| group.id)
@@ -343,7 +333,7 @@ impl View {
 
     /// Looks up a group by name.
     #[must_use]
-    pub(crate) fn cache_group_by_name(&self, name: &str) -> Option<&Arc<CacheGroup>> {
+    pub fn cache_group_by_name(&self, name: &str) -> Option<&Arc<CacheGroup>> {
         self.groups_by_name.get(name)
     }
 

@@ -54,7 +54,7 @@ impl PartitionRole {
     /// Returns the valid stamps for `group` in this partition.
     #[must_use]
     #[inline]
-    pub(crate) fn stamps_of(&self, group: &CacheGroup) -> Stamps {
+    pub fn stamps_of(&self, group: &CacheGroup) -> Stamps {
         stamps(&self.route, self.copies, group.generation)
     }
 }
@@ -83,7 +83,7 @@ impl View {
     /// Returns the valid stamps for `group` in `partition`; panics as [`route_of`](Self::route_of) does.
     #[must_use]
     #[inline]
-    pub(crate) fn stamps_of(&self, partition: Partition, group: &CacheGroup) -> Stamps {
+    pub fn stamps_of(&self, partition: Partition, group: &CacheGroup) -> Stamps {
         stamps(
             &self.route_of(partition),
             self.copies_of(partition),

@@ -8,7 +8,7 @@ use gcache::rpc::control;
 use gcache::rpc::control_proto::EnterRequest;
 use gcache::rpc::control_proto::enter_reply::Outcome;
 use gcache::rpc::pipeline::Target;
-use gcache::topology::commands::{Agreed, COMMAND_VERSION, Command, Joiner, Resume};
+use gcache::topology::commands::{SharedSettings, COMMAND_VERSION, Command, Joiner, Resume};
 use gcache::topology::model::member::Zone;
 
 use crate::harness::control::NOWHERE;
@@ -26,7 +26,7 @@ fn joiner(name: &str) -> Joiner {
         weight: 1,
         incarnation: Incarnation(1),
         version: COMMAND_VERSION,
-        settings: Agreed::ours(),
+        settings: SharedSettings::ours(),
         nonce: 5,
         leaves_on_term: false,
         cluster_name: Some("gcache".into()),
@@ -68,9 +68,9 @@ async fn the_reason_for_a_refused_join_is_returned_and_logged_by_the_leader() {
     };
     let before = grown.json(&["cluster", "members"]).await;
     let other_hash = Joiner {
-        settings: Agreed {
+        settings: SharedSettings {
             hash: "md5".into(),
-            ..Agreed::ours()
+            ..SharedSettings::ours()
         },
         ..joiner("other-hash")
     };

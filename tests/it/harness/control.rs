@@ -11,7 +11,7 @@ use gcache::net::DEFAULT_CLUSTER;
 use gcache::rpc::control;
 use gcache::rpc::control_proto::enter_reply::Outcome;
 use gcache::rpc::control_proto::{EnterRequest, Member, StatusReply};
-use gcache::topology::commands::{Agreed, COMMAND_VERSION, Command, Joiner, Resume};
+use gcache::topology::commands::{SharedSettings, COMMAND_VERSION, Command, Joiner, Resume};
 use gcache::topology::model::member::Zone;
 
 use crate::harness::grown::with_rows;
@@ -324,7 +324,7 @@ impl Absent {
             weight: 1,
             incarnation: Incarnation(1),
             version: COMMAND_VERSION,
-            settings: Agreed::ours(),
+            settings: SharedSettings::ours(),
             nonce: 7,
             leaves_on_term: false,
             cluster_name: Some("gcache".into()),

@@ -268,7 +268,7 @@ impl Followed {
     /// The number of resets, once the first start of every group is counted. The reader counts a start
     /// after the nodes have applied it.
     pub(crate) async fn resets(&self) -> f64 {
-        let groups = self.cluster.state().await.groups().len();
+        let groups = self.cluster.state().await.cache_groups().len();
         let resets = || self.metric("gcache_changes_resets_total", &[]);
         until_in("the reset count", groups as f64.., resets).await
     }

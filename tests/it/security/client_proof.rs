@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gcache::client::{OF_COMMANDS, ask_as};
-use gcache::security::Visitor as ClientCredentials;
+use gcache::security::ClientCredentials;
 use http::Method;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use gcache::changes::{After, PartitionSet, Position};
 use gcache::hash::{KeyHash, PARTITIONS};
 use gcache::ids::{Epoch, GroupId, Millis, Partition};
-use gcache::near_cache::{self, Found, Holder, Loan, Renewal, Store, Tracker, Validity};
+use gcache::near_cache::{self, LookupResult, Holder, Loan, Renewal, Store, Tracker, Validity};
 use gcache::ownership::LeaseState;
 use gcache::ownership::loans::LOAN_MAX_MS;
 
@@ -154,7 +154,7 @@ impl World {
                     is_usable.then_some((entry.value().0, age))
                 })
             });
-            if let Found::Hit(Some((Payload::Row(value), age_ms))) = found {
+            if let LookupResult::Hit(Some((Payload::Row(value), age_ms))) = found {
                 world.count("near-cache hit");
                 if age_ms > LOAN_MAX_MS {
                     world.count("renewed near-cache hit");
@@ -231,7 +231,7 @@ impl World {
             ..
         } = &mut streams[node];
         with_key(key, value.digest(), |key| {
-            if store.get(key, sent_at, |_, _| ()) == Found::Wanted {
+            if store.get(key, sent_at, |_, _| ()) == LookupResult::Wanted {
                 let fill = holder.begin_fill(key.hash, sent_at);
                 let loan = tracker.lend(key.hash, epoch, 100, now).then_some(Loan {
                     value: Stored(value, Rc::clone(covered.entry(key.group).or_default())),

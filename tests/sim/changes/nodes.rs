@@ -4,7 +4,7 @@ use std::mem;
 
 use bytes::Bytes;
 use gcache::changes::takeover::SlotCopy;
-use gcache::changes::{Applied, Barrier, Coverage, GroupStart, KeyScope, Lsn, Recorded};
+use gcache::changes::{Applied, Barrier, Coverage, GroupStart, KeyScope, Lsn, BarrierOutcome};
 use gcache::ids::{Epoch, GroupId, Millis, Partition};
 use gcache::topology::model::changes::{Assignee, Started};
 
@@ -290,13 +290,13 @@ impl World {
             applied.epoch = Epoch(u64::MAX);
         }
         match self.nodes[node].coverage.record(&barrier, applied) {
-            Recorded::Counted => {
+            BarrierOutcome::Counted => {
                 self.near.record_pending(&barrier.pending);
                 self.barrier_counted(node, &barrier);
                 self.wake_reads(node);
             }
-            Recorded::Void => self.count("void barrier"),
-            Recorded::Early => {
+            BarrierOutcome::Void => self.count("void barrier"),
+            BarrierOutcome::Early => {
                 self.count("early barrier");
                 self.nodes[node].early.push(barrier);
             }

@@ -284,7 +284,7 @@ impl World {
     }
 
     pub(super) fn generation(&self, node: usize, group: GroupId) -> Generation {
-        let group = self.nodes[node].applied.view.group(group);
+        let group = self.nodes[node].applied.view.cache_group(group);
         group.expect("all groups exist").generation
     }
 

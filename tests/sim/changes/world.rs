@@ -9,7 +9,7 @@ use gcache::ids::{GroupId, NodeId, Partition};
 use gcache::topology::commands::{Command, SetGroups};
 use gcache::topology::model::changes::Following;
 use gcache::topology::model::follow::{Consistency, Follow, OnBehind};
-use gcache::topology::model::group::Source as GroupSource;
+use gcache::topology::model::group::{GroupSource, GroupValue};
 use gcache::topology::state::State;
 use gcache::topology::view::View;
 
@@ -158,8 +158,9 @@ fn define_groups(state: &State, accounts: Source) -> Command {
     ];
     let upserts = groups.map(|(name, source, follow)| {
         let mut spec = template.upserts[0].1.clone();
-        spec.source = GroupSource::table(&format!("t{}", source as usize), "k", "v");
-        (name.into(), spec.with_follow(Some(follow)))
+        spec.source = GroupSource::Table { table: format!("t{}", source as usize), key_columns: vec!["k".to_owned()], value: GroupValue::Column("v".to_owned()), key_type: None };
+        spec.follow = Some(follow.clone());
+(name.into(), spec)
     });
     Command::SetGroups(SetGroups {
         expected: state.revision(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use gcache::ids::{Epoch, Generation, GroupId, NodeId, Partition};
-use gcache::ownership::Duty;
+use gcache::ownership::Authority;
 use gcache::topology::model::member::MemberStatus;
 use gcache::topology::state::State;
 use gcache::topology::view::Route;
@@ -112,7 +112,7 @@ impl Leases {
                 state.epoch()
             )
         })?;
-        for group in state.groups() {
+        for group in state.cache_groups() {
             let least = self.resets.get(&group.id).copied().unwrap_or_default();
             ensure(group.generation >= least, Promise::ResetsAreKnown, || {
                 format!(
@@ -137,7 +137,7 @@ impl Holder<'_> {
             inherits: at.inherits,
             since: at.since,
         };
-        at.owner == Some(self.id) && self.leasing.duty(&route, self.now) == Duty::Acts
+        at.owner == Some(self.id) && self.leasing.duty(&route, self.now) == Authority::Acts
     }
 }
 

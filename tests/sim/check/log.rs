@@ -285,7 +285,7 @@ fn print(state: &State) -> u64 {
     for tombstone in state.tombstones() {
         add(tombstone.id.0);
     }
-    for group in state.groups() {
+    for group in state.cache_groups() {
         add(u64::from(group.id.0));
         add(u64::from(group.generation.0));
     }

@@ -2,8 +2,8 @@
 
 use gcache::cache::{Receipt, Role};
 use gcache::ids::Epoch;
-use gcache::ownership::answer::may_answer;
-use gcache::ownership::borrowed::Question;
+use gcache::ownership::read_action::may_answer;
+use gcache::ownership::loan_cache::LoanRequest;
 use gcache::topology::view::Route;
 
 use super::loans::Recalled;
@@ -30,7 +30,7 @@ pub(super) struct Call {
     pub(super) epoch: Epoch,
     tries: u32,
     /// The start of the per-key loan that it requests, if any.
-    pub(super) wish: Option<Question>,
+    pub(super) wish: Option<LoanRequest>,
     /// Set if it asks for a fill under a stream lease.
     pub(super) fill: Option<FillRequest>,
     /// What a delete waits for, once it does.

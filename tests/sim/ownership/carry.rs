@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gcache::cache::{End, Entry, Heard, Item, Receipt, Role, Walk, Worth};
+use gcache::cache::{FeedEndReason, Entry, AckStatus, Item, Receipt, Role, ExportProgress, StampValidity};
 use gcache::hash::KeyHash;
 use gcache::ids::Tenure;
 use gcache::ownership::streams;
@@ -79,7 +79,7 @@ impl World {
             return;
         }
         self.seen.broken += 1;
-        stream.feed.finish(End::Broken);
+        stream.feed.finish(FeedEndReason::Broken);
         let (from, to, tenure) = (stream.from, stream.to, stream.tenure);
         let is_same = self.members[&from].start == stream.starts.0;
         self.tell(|| format!("{from}: stream to {to} breaks"));
@@ -111,7 +111,7 @@ impl World {
         let (clock, view, slip) = (member.clock(now), Arc::clone(&member.view), self.slip);
         let is_meant = |entry: &Entry| {
             let stamps = stamps(&view, entry.partition(), slip);
-            entry.worth(&stamps, Some(Role::Owner)) == Worth::Valid
+            entry.worth(&stamps, Some(Role::Owner)) == StampValidity::Valid
         };
         let cache = member.cache.clone();
         let stream = self.streams.get_mut(&number).expect("a known stream");
@@ -121,7 +121,7 @@ impl World {
             }
         }
         let batch = stream.feed.take(self.dice.within(1..ITEMS_MAX) as usize);
-        let has_walked = stream.walk.as_ref().is_none_or(Walk::is_over);
+        let has_walked = stream.walk.as_ref().is_none_or(ExportProgress::is_over);
         let is_move = stream.copied.is_none();
         let is_warm = is_move && has_walked && batch.items.is_empty() && !stream.is_warm;
         let is_first = !std::mem::replace(&mut stream.is_open, true);
@@ -160,7 +160,7 @@ impl World {
             return;
         }
         let carries = self.carries(stream.from, stream.to);
-        let is_broken = stream.feed.end() == Some(End::Broken);
+        let is_broken = stream.feed.end() == Some(FeedEndReason::Broken);
         // A copy may arrive long after its sender has given up.
         let outlives = stream.copied.is_some();
         let stream = self.streams.get_mut(&number).expect("a known stream");
@@ -260,7 +260,7 @@ impl World {
         }
         if receipts
             .iter()
-            .any(|receipt| receipt.heard() != Heard::Applied)
+            .any(|receipt| receipt.heard() != AckStatus::Applied)
         {
             // Acknowledge only after the forwarded invalidations are applied. If they never are, the owner gets no
             // acknowledgment.

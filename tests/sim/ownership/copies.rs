@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gcache::cache::Role::Owner;
-use gcache::cache::{End, Entry, Item, PartitionSet, Receipt, Walk, Worth};
+use gcache::cache::{FeedEndReason, Entry, Item, PartitionSet, Receipt, ExportProgress, StampValidity};
 use gcache::hash::KeyHash;
 use gcache::ids::{Partition, Tenure};
 use gcache::ownership::streams::{self, CopyStamps};
@@ -73,7 +73,7 @@ impl World {
             match wanted.remove(&stream.to).filter(|_| keeps) {
                 Some(stamps) => self.keep(number, stamps),
                 None => {
-                    stream.feed.finish(End::Over);
+                    stream.feed.finish(FeedEndReason::Over);
                     self.members[&id].cache.untap(&stream.feed);
                     let stream = self.streams.get_mut(&number).expect("a known stream");
                     let copied = stream.copied.as_mut().expect("it is a copy stream");
@@ -120,7 +120,7 @@ impl World {
             // Restart the walk, so that it covers the unvisited partitions together with the new ones.
             stream.partitions.extend(walked);
             let walked = stream.partitions.iter().copied();
-            stream.walk = Some(Walk::spare(walked.collect()));
+            stream.walk = Some(ExportProgress::spare(walked.collect()));
         }
         let (to, feed) = (stream.to, stream.feed.clone());
         let cache = &self.members[&stream.from].cache;
@@ -133,7 +133,7 @@ impl World {
         for number in self.copying(id) {
             let stream = self.streams.get_mut(&number).expect("a known stream");
             let copied = stream.copied.as_mut().expect("it is a copy stream");
-            if stream.feed.end() == Some(End::Broken) {
+            if stream.feed.end() == Some(FeedEndReason::Broken) {
                 let broken = copied.broken.unwrap_or_default();
                 let report = streams::unheard(node(stream.to), broken, &copied.stamps);
                 copied.broken = Some(Tenure(report.since.0));
@@ -217,7 +217,7 @@ impl World {
         let is_meant = |entry: &Entry| {
             let stamps = member.stamps(entry.partition(), self.slip);
             let is_copied = copied.stamps.contains_key(&entry.partition());
-            is_copied && entry.worth(&stamps, Some(Owner)) == Worth::Valid
+            is_copied && entry.worth(&stamps, Some(Owner)) == StampValidity::Valid
         };
         let clock = member.clock(now);
         member
@@ -228,8 +228,8 @@ impl World {
 
     /// The command that toggles the group between one and two copies.
     pub(super) fn other_copies(state: &State) -> Command {
-        let group = state.groups().next().expect("the group exists");
-        let mut spec = group.spec.clone();
+        let group = state.cache_groups().next().expect("the group exists");
+        let mut spec = group.definition.clone();
         spec.copies = 3 - spec.copies;
         Command::SetGroups(SetGroups {
             expected: state.revision(),

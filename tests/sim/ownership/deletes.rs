@@ -1,12 +1,12 @@
 //! A node's deletes: the entry is dropped at once, and the delete is acknowledged when every holder has applied it.
 
-use gcache::cache::{Heard, Receipt, Role};
+use gcache::cache::{AckStatus, Receipt, Role};
 use gcache::ids::Epoch;
-use gcache::ownership::Duty;
+use gcache::ownership::Authority;
 use gcache::ownership::settle::{self, AfterDrop, AfterWait};
-use gcache::topology::model::group::Group;
+use gcache::topology::model::group::CacheGroup;
 use gcache::topology::model::partitions::Copies;
-use gcache::topology::view::Standing;
+use gcache::topology::view::PartitionRole;
 
 use super::call::{Call, LOOK_EVERY, WaitsFor};
 use super::member::Member;
@@ -23,7 +23,7 @@ impl World {
         let now = self.now();
         let member = &self.members[&call.to];
         let (standing, group) = self.settles_by(member, call.key);
-        let route = settle::acts_by(&standing, Some(&group));
+        let route = settle::effective_route(&standing, Some(&group));
         let hash = self.hash(call.key);
         self.fence_in_time(call.to, call.key);
         let member = &self.members[&call.to];
@@ -31,7 +31,7 @@ impl World {
         let recalled = self.recall(call.to, Some(hash));
         let member = &self.members[&call.to];
         let duty = match (self.slip, member.duty(Role::Owner, &route, now)) {
-            (Some(Slip::ActsAtOnce), Duty::TakesOver) => Duty::Acts,
+            (Some(Slip::ActsAtOnce), Authority::TakesOver) => Authority::Acts,
             (_, duty) => duty,
         };
         let has_receipts = self.slip != Some(Slip::AcknowledgedAlone)
@@ -56,7 +56,7 @@ impl World {
     }
 
     /// The standing and the group by which this member decides whether a delete is settled.
-    fn settles_by(&self, member: &Member, key: usize) -> (Standing, Group) {
+    fn settles_by(&self, member: &Member, key: usize) -> (PartitionRole, CacheGroup) {
         let standing = member.standing(self.partition(key));
         let group = member.group().clone();
         match self.slip {
@@ -66,11 +66,11 @@ impl World {
                     since,
                     ..standing.copies
                 };
-                let group = Group {
+                let group = CacheGroup {
                     copies_since: since,
                     ..group
                 };
-                (Standing { copies, ..standing }, group)
+                (PartitionRole { copies, ..standing }, group)
             }
             _ => (standing, group),
         }
@@ -105,21 +105,21 @@ impl World {
         let (goes_on, after) = match call.waits_for.as_ref().expect("the call is waiting") {
             WaitsFor::Arrival(route) => {
                 let duty = member.duty(Role::Owner, route, now);
-                (duty != Duty::Acts, settle::after_arrival(duty))
+                (duty != Authority::Acts, settle::after_arrival(duty))
             }
             WaitsFor::Receipts(receipts, _, since) => {
                 let mut heard = receipts.iter().map(Receipt::heard);
-                let heard = heard.find(|heard| *heard != Heard::Applied);
-                let heard = heard.unwrap_or(Heard::Applied);
+                let heard = heard.find(|heard| *heard != AckStatus::Applied);
+                let heard = heard.unwrap_or(AckStatus::Applied);
                 let (standing, group) = self.settles_by(member, call.key);
                 let (lease, clock) = (member.lease_state(), member.clock(now));
-                let is_done = settle::is_done(&standing, Some(&group), lease, clock);
+                let is_done = settle::is_settled(&standing, Some(&group), lease, clock);
                 // A partition that has moved away and back can bring the old entry with it. Its echo removes that entry, but
                 // recalls no copy that was lent in between.
                 let has_returned =
                     self.protocols != Protocols::None && standing.route.since != *since;
                 let after = settle::after_receipts(heard, is_done && !has_returned, is_over);
-                (heard == Heard::Waits, after)
+                (heard == AckStatus::Waits, after)
             }
         };
         if goes_on && !is_over {

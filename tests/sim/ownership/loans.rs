@@ -10,7 +10,7 @@ use gcache::cache::{Entry, Role};
 use gcache::hash::KeyHash;
 use gcache::ids::Millis;
 use gcache::near_cache::Revocation;
-use gcache::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Recalls, Room};
+use gcache::ownership::loan_cache::{LoanCache, Key, GrantedLoan, LoanLookup, LoanRequest, Recalls, LoanBudget};
 use gcache::ownership::loans::{LOAN_MAX_MS, Loan, Loans, over_at, term_ms};
 use gcache::topology::view::Route;
 
@@ -37,7 +37,7 @@ pub(super) struct Lending {
 /// A frontend's loans from one start of a member.
 pub(super) struct Borrower {
     start: u64,
-    borrowed: Borrowed<u64>,
+    borrowed: LoanCache<u64>,
     recalls: Recalls,
     /// The arrival time of that member's last message. Messages arrive in order.
     heard_until: Micros,
@@ -69,7 +69,7 @@ pub(super) struct Ends {
 
 /// A message on such a stream, or a member's poll.
 pub(super) enum Said {
-    Lent(Ends, usize, Question, Lent<u64>),
+    Lent(Ends, usize, LoanRequest, GrantedLoan<u64>),
     Recall(Ends, u64, KeyHash),
     Returned(Ends, u64),
     /// Polls whether this start may report the view with this index.
@@ -93,12 +93,12 @@ impl World {
         };
         let borrower = self.borrowers.entry((frontend, owner)).or_default();
         let version = match borrower.borrowed.look(&key, now) {
-            Look::Borrowed(version) => *version,
-            Look::Hot => {
+            LoanLookup::Borrowed(version) => *version,
+            LoanLookup::Hot => {
                 call.wish = Some(borrower.borrowed.ask(now));
                 return false;
             }
-            Look::Cold => return false,
+            LoanLookup::Cold => return false,
         };
         self.seen.borrowed += 1;
         self.tell(|| {
@@ -142,7 +142,7 @@ impl World {
             return;
         };
         if term_ms > 0 {
-            let lent = Lent {
+            let lent = GrantedLoan {
                 value: u64::from_le_bytes(version),
                 bytes: version.len(),
                 term_ms,
@@ -270,7 +270,7 @@ impl World {
         }
     }
 
-    fn borrow(&mut self, ends: Ends, key: usize, question: Question, lent: Lent<u64>) {
+    fn borrow(&mut self, ends: Ends, key: usize, question: LoanRequest, lent: GrantedLoan<u64>) {
         let (bytes, hash, group) = (key_of(key), self.hash(key), self.group());
         let slip = self.slip;
         let Some(borrower) = self.borrower(ends) else {
@@ -328,7 +328,7 @@ impl Default for Borrower {
     fn default() -> Self {
         Self {
             start: 0,
-            borrowed: Borrowed::new(LOAN_MAX_MS, Room::new(1 << 20)),
+            borrowed: LoanCache::new(LOAN_MAX_MS, LoanBudget::new(1 << 20)),
             recalls: Recalls::default(),
             heard_until: 0,
         }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use gcache::cache::{Cache, Limits, Request, Role, Stamps};
 use gcache::ids::{Generation, Incarnation, Millis, NodeId, Partition, Tenure};
-use gcache::ownership::fences::Fences;
-use gcache::ownership::{Duty, LeaseState};
+use gcache::ownership::replica_fences::Fences;
+use gcache::ownership::{Authority, LeaseState};
 use gcache::topology::lease::Lease;
-use gcache::topology::model::group::Group;
+use gcache::topology::model::group::CacheGroup;
 use gcache::topology::moves::MoveReport;
-use gcache::topology::view::{Route, Standing, View};
+use gcache::topology::view::{Route, PartitionRole, View};
 
 use super::copies::FOR_EVER;
 use super::loans::Lending;
@@ -108,12 +108,12 @@ impl Member {
     }
 
     /// Its standing in a partition, according to its own view.
-    pub(super) fn standing(&self, partition: Partition) -> Standing {
+    pub(super) fn standing(&self, partition: Partition) -> PartitionRole {
         self.view.standing(NodeId(self.id), partition)
     }
 
-    pub(super) fn group(&self) -> &Group {
-        self.view.group_by_name(GROUP).expect("the group exists")
+    pub(super) fn group(&self) -> &CacheGroup {
+        self.view.cache_group_by_name(GROUP).expect("the group exists")
     }
 
     pub(super) fn stamps(&self, partition: Partition, slip: Option<Slip>) -> Stamps {
@@ -125,15 +125,15 @@ impl Member {
     }
 
     /// Its duty as `role` on `route`.
-    pub(super) fn duty(&self, role: Role, route: &Route, now: Micros) -> Duty {
+    pub(super) fn duty(&self, role: Role, route: &Route, now: Micros) -> Authority {
         self.lease_state().duty(role, route, self.clock(now))
     }
 }
 
 /// The stamps of valid entries in a partition under a view, as altered by the injected bug.
 pub(super) fn stamps(view: &View, partition: Partition, slip: Option<Slip>) -> Stamps {
-    let group = view.group_by_name(GROUP).expect("the group exists");
-    let stamps = view.stamps(partition, group);
+    let group = view.cache_group_by_name(GROUP).expect("the group exists");
+    let stamps = view.stamps_of(partition, group);
     match slip {
         Some(Slip::NoTenure) => Stamps {
             tenure: Tenure(1),

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gcache::ids::{Epoch, Incarnation, NodeId};
 use gcache::topology::commands::{Command, GroupRef, MoveRun, PrepareMoves, Resume};
-use gcache::topology::leader::decide::Step;
-use gcache::topology::leader::event::{Answer, Outcome, Question};
-use gcache::topology::leader::mistake::Mistake;
-use gcache::topology::leader::{
-    Around, Caller, Effect, Event, Leader, Settings, Standing, TICK_MS,
-};
+use gcache::topology::leader::autopilot::Step;
+use gcache::topology::leader::interface::{RenewalResponse, Outcome, LeadershipCheck};
+use gcache::topology::leader::injected_bug::InjectedBug;
+use gcache::topology::leader::{EventContext, Caller, Effect, Event, Leader, Settings, RaftStatus, TICK_MS};
 use gcache::topology::lease::{Grant, Renewal};
 use gcache::topology::model::member::MemberStatus;
 use gcache::topology::model::quorum::Progress;
@@ -73,11 +71,11 @@ impl Office {
 
 impl Slip {
     /// The corresponding bug in the production leader, if this is a leader bug.
-    fn of_leader(self) -> Option<Mistake> {
+    fn of_leader(self) -> Option<InjectedBug> {
         match self {
-            Self::DownAfterOneSecond => Some(Mistake::DownAfterOneSecond),
-            Self::ActivatedUnsettled => Some(Mistake::ActivatedUnsettled),
-            Self::LoweredAtOnce => Some(Mistake::LoweredAtOnce),
+            Self::DownAfterOneSecond => Some(InjectedBug::DownAfterOneSecond),
+            Self::ActivatedUnsettled => Some(InjectedBug::ActivatedUnsettled),
+            Self::LoweredAtOnce => Some(InjectedBug::LoweredAtOnce),
             _ => None,
         }
     }
@@ -141,7 +139,7 @@ impl World {
         while let Some(event) = events.pop() {
             let state = self.seen_by_leader();
             let standing = self.standing();
-            let around = Around {
+            let around = EventContext {
                 now: self.members[&on].clock(now),
                 state: &state,
                 standing: &standing,
@@ -153,7 +151,7 @@ impl World {
     }
 
     /// The leader's view of Raft, in which every committed entry is applied.
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> RaftStatus {
         let last = self.log.len() as u64;
         let others = self.members.iter().filter(|(id, _)| **id != self.office.on);
         let progress = others.map(|(id, member)| {
@@ -166,7 +164,7 @@ impl World {
                 silent_ticks: heard.map(silence),
             }
         });
-        Standing {
+        RaftStatus {
             leads: Some(self.office.term),
             commit: last,
             applied: last,
@@ -191,7 +189,7 @@ impl World {
                 };
                 Some(Event::Ended { term, outcome })
             }
-            Effect::Answer(_, Answer::Granted(grant)) => {
+            Effect::Answer(_, RenewalResponse::Granted(grant)) => {
                 self.send_grant(grant);
                 None
             }
@@ -239,7 +237,7 @@ impl World {
         may_lead && quorum.is_quorum(|id| is_with(id.0))
     }
 
-    pub(super) fn round_ended(&mut self, question: Question) {
+    pub(super) fn round_ended(&mut self, question: LeadershipCheck) {
         if question.term == self.office.term {
             let outcome = if self.has_quorum(self.office.on) {
                 Outcome::Applied

@@ -1,7 +1,7 @@
 //! The guarantee: a read that begins after an acknowledged invalidation returns no older version.
 
 use gcache::cache::Role;
-use gcache::ownership::answer;
+use gcache::ownership::read_action;
 
 use super::world::KEYS;
 use crate::queue::{MILLISECOND, Micros};
@@ -19,9 +19,9 @@ pub(super) enum Detail {
 
 impl Detail {
     /// The detail that a client sees in a response from this role.
-    pub(super) fn of(role: Role, detail: answer::Detail) -> Self {
+    pub(super) fn of(role: Role, detail: read_action::Detail) -> Self {
         match (detail, role) {
-            (answer::Detail::Isolated, _) => Self::Isolated,
+            (read_action::Detail::Isolated, _) => Self::Isolated,
             (_, Role::Owner) => Self::Owner,
             (_, Role::Standby) => Self::Standby,
             (_, Role::LastResort) => Self::LastResort,

@@ -4,9 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use gcache::cache::{Entry, Fill, Found, Freshness, LoadOutcome, Loaded, Role};
-use gcache::ownership::Duty;
-use gcache::ownership::answer::{Answer, answer};
+use gcache::cache::{Entry, Fill, LookupResult, Freshness, LoadOutcome, Loaded, Role};
+use gcache::ownership::Authority;
+use gcache::ownership::read_action::{ReadAction, answer};
 use gcache::topology::view::Route;
 
 use super::call::Call;
@@ -32,16 +32,16 @@ impl World {
         let route = member.standing(self.partition(call.key)).route;
         let duty = member.duty(role, &route, now);
         let cache = member.cache.clone();
-        let (role, detail) = match answer(duty, role, member.group().spec.on_isolated) {
-            Answer::LookUp(role, detail) => (role, Detail::of(role, detail)),
-            Answer::CachedOrLastResort(role) => {
+        let (role, detail) = match answer(duty, role, member.group().definition.on_isolated) {
+            ReadAction::LookUp(role, detail) => (role, Detail::of(role, detail)),
+            ReadAction::CachedOrLastResort(role) => {
                 let request = self.request(member, call.key, &bytes, role);
                 if let Some(entry) = cache.get(&request) {
                     return self.answer(&call, &entry, Detail::Isolated);
                 }
                 (Role::Standby, Detail::Isolated)
             }
-            Answer::Refusal => {
+            ReadAction::Refusal => {
                 self.seen.refused += 1;
                 return;
             }
@@ -49,21 +49,21 @@ impl World {
         let term_ms = self.lend(&call, role, &route);
         let is_tracked = self.track(&call, role, duty);
         let request = self.request(&self.members[&call.to], call.key, &bytes, role);
-        self.seen.took_over += u64::from(duty == Duty::TakesOver);
+        self.seen.took_over += u64::from(duty == Authority::TakesOver);
         match cache.get_or_join(&request) {
-            Found::Fresh(entry) | Found::Stale { entry, .. } => {
+            LookupResult::Fresh(entry) | LookupResult::Stale { entry, .. } => {
                 self.seen.hits += 1;
                 self.lent(&call, &entry, term_ms);
                 self.respond_to_fill(&call, &entry, is_tracked);
                 self.answer(&call, &entry, detail);
             }
-            Found::Lead { lead, wait, .. } => {
+            LookupResult::Lead { lead, wait, .. } => {
                 let (member, key) = (call.to, call.key);
                 self.wait(call, detail, wait.outcome());
                 self.load(member, key, lead, &route);
             }
-            Found::Wait { wait, .. } => self.wait(call, detail, wait.outcome()),
-            Found::Refused { .. } => {}
+            LookupResult::Wait { wait, .. } => self.wait(call, detail, wait.outcome()),
+            LookupResult::Refused { .. } => {}
         }
     }
 
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Loads a key for a flight: from the old owner if it may have the entry, otherwise from the origin.
-    fn load(&mut self, id: u64, key: usize, lead: gcache::cache::Lead, route: &Route) {
+    fn load(&mut self, id: u64, key: usize, lead: gcache::cache::LoadPermit, route: &Route) {
         let number = self.number();
         let member = &self.members[&id];
         let is_owner = lead.role() == Role::Owner;
@@ -149,7 +149,7 @@ impl World {
         let Some(load) = self.loads.get(&number) else {
             return;
         };
-        let role = load.lead.as_ref().map(gcache::cache::Lead::role);
+        let role = load.lead.as_ref().map(gcache::cache::LoadPermit::role);
         let (id, key, is_alive) = (
             load.member,
             load.key,

@@ -2,8 +2,8 @@
 
 use gcache::cache::Role;
 use gcache::ids::NodeId;
-use gcache::ownership::Duty;
-use gcache::ownership::fences::{Loaded, Need, Position};
+use gcache::ownership::Authority;
+use gcache::ownership::replica_fences::{LoadKey, ServerRequirement, Position};
 
 use super::slips::Slip;
 use super::world::{Happening, KEYS, World};
@@ -147,7 +147,7 @@ impl World {
         member.is_asking = true;
         for partition in partitions {
             let route = member.view.route_of(partition);
-            let acts = member.duty(Role::Owner, &route, now) == Duty::Acts;
+            let acts = member.duty(Role::Owner, &route, now) == Authority::Acts;
             if acts && member.view.is_owner(NodeId(id), partition) {
                 member.fences.acts(partition, route.tenure);
             }
@@ -192,7 +192,7 @@ impl World {
         }
         let partition = self.partition(key);
         let stamps = self.members[&id].stamps(partition, self.slip);
-        let loaded = Loaded {
+        let loaded = LoadKey {
             hash: self.hash(key),
             tenure: match self.slip {
                 Some(Slip::UnfencedOwner) => gcache::ids::Tenure(1),
@@ -215,7 +215,7 @@ impl World {
             };
         }
         let is_met = |replayed: Position| match (need, slip) {
-            (Need::Replayed(needed), Some(Slip::AnyTimeline)) => replayed.lsn >= needed.lsn,
+            (ServerRequirement::Replayed(needed), Some(Slip::AnyTimeline)) => replayed.lsn >= needed.lsn,
             _ => need.is_met(replayed),
         };
         let is_enough = match shown.replayed {

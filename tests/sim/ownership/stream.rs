@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use gcache::cache::{Batch, End, Feed, PartitionSet, StreamId, Walk};
+use gcache::cache::{Batch, FeedEndReason, Feed, PartitionSet, StreamId, ExportProgress};
 use gcache::ids::{Incarnation, NodeId, Partition, Tenure};
 use gcache::ownership::streams;
 use gcache::topology::view::{Stamps, View};
@@ -31,7 +31,7 @@ pub(super) struct Stream {
     pub(super) partitions: BTreeSet<Partition>,
     pub(super) feed: Feed,
     /// `None` if existing entries are left to peeks.
-    pub(super) walk: Option<Walk>,
+    pub(super) walk: Option<ExportProgress>,
     /// The deliveries in flight, in order.
     pub(super) on_its_way: VecDeque<Delivery>,
     /// The arrival time of the last message in each direction, which keeps messages in order.
@@ -140,7 +140,7 @@ impl World {
             let stream = Stream {
                 is_slow: self.dice.chance(SLOW),
                 partitions,
-                walk: (!is_hurried).then(|| Walk::over(set.clone())),
+                walk: (!is_hurried).then(|| ExportProgress::over(set.clone())),
                 ..Stream::new((id, to), starts, (number, tenure))
             };
             self.members[&id]
@@ -164,7 +164,7 @@ impl World {
             if streams::is_moving(view, (node(id), node(to)), tenure) {
                 continue;
             }
-            stream.feed.finish(End::Over);
+            stream.feed.finish(FeedEndReason::Over);
             let member = self.members.get_mut(&id).expect("a known member");
             member.cache.untap(&stream.feed);
             for partition in &stream.partitions {

@@ -2,14 +2,14 @@
 
 use gcache::cache::{Entry, EntryParts};
 use gcache::ids::{Millis, Tenure};
-use gcache::rpc::transfer::{self, CameEntry};
+use gcache::rpc::transfer::{self, ReceivedEntry};
 
 use super::oracle::Oracle;
 use super::slips::Slip;
 
 /// An entry in transit.
 pub(super) struct Sent {
-    message: CameEntry,
+    message: ReceivedEntry,
     ttl_left_ms: i64,
     fresh_ms: u32,
 }

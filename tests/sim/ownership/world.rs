@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gcache::cache::Lead;
+use gcache::cache::LoadPermit;
 use gcache::hash::KeyHash;
 use gcache::ids::{GroupId, NodeId, Partition};
 use gcache::topology::Refusal;
@@ -71,7 +71,7 @@ pub(super) enum Happening {
     /// The leader's tick.
     Office,
     /// The leader's quorum round completes.
-    Round(gcache::topology::leader::event::Question),
+    Round(gcache::topology::leader::interface::LeadershipCheck),
     /// A message between members.
     Carried(Carried),
     /// An event of per-key loans.
@@ -123,7 +123,7 @@ pub(super) struct Load {
     pub(super) member: u64,
     pub(super) start: u64,
     pub(super) key: usize,
-    pub(super) lead: Option<Lead>,
+    pub(super) lead: Option<LoadPermit>,
     pub(super) began: Micros,
     /// The row version that it read.
     pub(super) version: u64,
@@ -281,7 +281,7 @@ impl World {
 
     pub(super) fn group(&self) -> GroupId {
         let (_, view) = &self.log[0];
-        view.group_by_name(GROUP).expect("it is never removed").id
+        view.cache_group_by_name(GROUP).expect("it is never removed").id
     }
 
     pub(super) fn hash(&self, key: usize) -> KeyHash {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gcache::ids::NodeId;
-use gcache::membership::ending::{self, After, Outliving, is_relieved};
+use gcache::membership::termination::{self, EndAction, DegradedMode, is_relieved};
 use gcache::topology::state::State as Topology;
 
 use super::Deed;
@@ -17,7 +17,7 @@ pub(super) struct Without {
     pub(super) node: u64,
     /// Its last known state.
     known: Arc<Topology>,
-    outliving: Outliving,
+    outliving: DegradedMode,
 }
 
 impl World {
@@ -32,11 +32,11 @@ impl World {
         let shown = shown.iter().map(|state| &**state);
         let is_relieved = is_relieved(known, NodeId(node), shown);
         match outliving.next(self.millis(), is_relieved) {
-            ending::Next::Stops => {
+            termination::DegradedStep::Stops => {
                 self.did(Deed::Relieved);
                 self.replace_task();
             }
-            ending::Next::Probes if self.nodes[&node].disk.failure() == Trouble::None => {
+            termination::DegradedStep::Probes if self.nodes[&node].disk.failure() == Trouble::None => {
                 self.did(Deed::Reopened);
                 if let Some(node) = self.nodes.get_mut(&node) {
                     node.is_gone = false;
@@ -44,7 +44,7 @@ impl World {
                 self.set(number, State::Member(node));
                 self.queue.push(0, Happening::Restart(node));
             }
-            ending::Next::Waits | ending::Next::Probes => {
+            termination::DegradedStep::Waits | termination::DegradedStep::Probes => {
                 self.set(number, State::WithoutLog(without));
             }
         }
@@ -64,13 +64,13 @@ impl World {
             State::Joining | State::WithoutLog(..) | State::Over => false,
         });
         if let Some(task) = task {
-            task.state = match ending::after(known) {
-                After::ServesOn(known) => State::WithoutLog(Box::new(Without {
+            task.state = match termination::after(known) {
+                EndAction::ServesOn(known) => State::WithoutLog(Box::new(Without {
                     node: id,
                     known,
-                    outliving: Outliving::new(now),
+                    outliving: DegradedMode::new(now),
                 })),
-                After::Stops => State::Over,
+                EndAction::Stops => State::Over,
             };
         }
         true

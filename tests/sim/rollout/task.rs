@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use gcache::ids::{Incarnation, Millis, NodeId};
 use gcache::membership::admitting::{Admission, admit};
-use gcache::membership::ending;
+use gcache::membership::termination;
 use gcache::membership::founding::Candidate;
-use gcache::membership::joining::{Beginning, begin};
-use gcache::membership::leaving::{self, Leaving, Next, Seen, Stage, StopNext, Stopping};
+use gcache::membership::join::{JoinStep, begin};
+use gcache::membership::leave::{self, GracefulLeave, LeaveStep, LeaveInputs, Stage, ShutdownStep, ShutdownTimer};
 use gcache::membership::readiness::{Membership, checks, is_up};
-use gcache::membership::seen::{Leads, SeedStatus};
+use gcache::membership::seed_status::{KnownLeader, SeedStatus};
 use gcache::raft::event::{Outcome, RequestId};
-use gcache::topology::commands::{Agreed, Change, Command, Joiner};
+use gcache::topology::commands::{SharedSettings, Change, Command, Joiner};
 use gcache::topology::leader::heir;
 use gcache::topology::state::State as Topology;
 
@@ -62,8 +62,8 @@ pub(super) enum State {
 
 /// A stopping task.
 pub(super) struct Leaver {
-    leaving: Leaving,
-    stopping: Stopping,
+    leaving: GracefulLeave,
+    stopping: ShutdownTimer,
     stage: Stage,
     /// The deadline for its exit. It transfers leadership first.
     stops_by: Option<Micros>,
@@ -74,8 +74,8 @@ impl State {
     pub(super) fn looks_every(&self) -> Option<Micros> {
         match self {
             Self::Joining | Self::Member(_) => Some(JOIN_EVERY),
-            Self::Leaving(..) => Some(leaving::SAY_EVERY_MS * MILLISECOND),
-            Self::WithoutLog(..) => Some(ending::LOOK_EVERY_MS * MILLISECOND),
+            Self::Leaving(..) => Some(leave::SAY_EVERY_MS * MILLISECOND),
+            Self::WithoutLog(..) => Some(termination::LOOK_EVERY_MS * MILLISECOND),
             Self::Over => None,
         }
     }
@@ -168,9 +168,9 @@ impl World {
             is_fixed: false,
         };
         match begin(Some(CLUSTER), &seeds, &own) {
-            Beginning::Enter(_) => self.enter(number),
-            Beginning::Found => Ok(()),
-            Beginning::Wait(why) => {
+            JoinStep::Enter(_) => self.enter(number),
+            JoinStep::Found => Ok(()),
+            JoinStep::Wait(why) => {
                 self.wait_for(number, why);
                 Ok(())
             }
@@ -325,11 +325,11 @@ impl World {
             return;
         };
         let (clock, incarnation) = (leasing.clock(now), leasing.lease.incarnation());
-        let Some(stopping) = Stopping::begin(clock, LEAVE_TIMEOUT_MS, true, false) else {
+        let Some(stopping) = ShutdownTimer::begin(clock, LEAVE_TIMEOUT_MS, true, false) else {
             return;
         };
         let leaver = Leaver {
-            leaving: Leaving::new(NodeId(id), incarnation, clock),
+            leaving: GracefulLeave::new(NodeId(id), incarnation, clock),
             stopping,
             stage: Stage::Leaves,
             stops_by: None,
@@ -359,32 +359,32 @@ impl World {
             self.set(number, State::Leaving(id, leaver));
             return Ok(());
         }
-        let leads = Leads::from(node.role);
+        let leads = KnownLeader::from(node.role);
         let mut said = None;
         if leaver.stage == Stage::Leaves {
-            let seen = Seen {
+            let seen = LeaveInputs {
                 state: &state,
                 settled,
                 leads,
             };
             match leaver.leaving.next(clock, &seen) {
-                Next::CommitHere | Next::AskOthers => said = Some(leaver.leaving.command()),
-                Next::Wait => {}
-                Next::HandOver => self.hand_over(id, &state)?,
-                Next::HasLeft => {
+                LeaveStep::CommitHere | LeaveStep::AskOthers => said = Some(leaver.leaving.command()),
+                LeaveStep::Wait => {}
+                LeaveStep::HandOver => self.hand_over(id, &state)?,
+                LeaveStep::HasLeft => {
                     self.did(Deed::Left);
                     leaver.stage = Stage::HasLeft;
                 }
-                Next::GiveUp(_) => {
+                LeaveStep::GiveUp(_) => {
                     self.did(Deed::GaveUp);
                     leaver.stage = Stage::GaveUp;
                 }
             }
         }
         match leaver.stopping.next(clock, leaver.stage) {
-            StopNext::Wait(_) => {}
-            StopNext::StopsSoon => self.stops_soon(id),
-            StopNext::HasLeft | StopNext::GaveUp | StopNext::TimeIsUp => {
+            ShutdownStep::Wait(_) => {}
+            ShutdownStep::StopsSoon => self.stops_soon(id),
+            ShutdownStep::HasLeft | ShutdownStep::GaveUp | ShutdownStep::TimeIsUp => {
                 leaver.stops_by = Some(now + HAND_OVER);
                 self.hand_over(id, &state)?;
             }
@@ -447,7 +447,7 @@ impl World {
 }
 
 /// Settings that are incompatible with every simulated cluster.
-fn other_settings(own: &Joiner) -> Agreed {
+fn other_settings(own: &Joiner) -> SharedSettings {
     let mut settings = own.settings.clone();
     settings.partitions += 1;
     settings

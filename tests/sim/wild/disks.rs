@@ -1,7 +1,7 @@
 //! Disk faults: hangs, corruption, restores from an old copy, and directory locking.
 
 use gcache::ids::NodeId;
-use gcache::membership::ending::{LOOK_EVERY_MS, Next, Outliving, is_relieved};
+use gcache::membership::termination::{LOOK_EVERY_MS, DegradedStep, DegradedMode, is_relieved};
 use gcache::raft::thread::STALL_MAX;
 
 use super::Step;
@@ -73,7 +73,7 @@ impl World {
 
     /// The watchdog aborts a node's driver. Its process keeps serving without a log.
     pub(super) fn give_up(&mut self, id: u64, start: u64, well_at: Micros) {
-        let outliving = Outliving::new(self.millis());
+        let outliving = DegradedMode::new(self.millis());
         let is_same = |node: &&mut Node| node.start == start && node.is_up();
         let Some(node) = self.nodes.get_mut(&id).filter(is_same) else {
             return;
@@ -107,9 +107,9 @@ impl World {
         let is_relieved = is_relieved(&known, NodeId(id), shown);
         // A process that stops is restarted, and reopening the log is equivalent to a restart.
         let starts = match outliving.next(self.millis(), is_relieved) {
-            Next::Stops => true,
-            Next::Probes => self.queue.now() >= well_at,
-            Next::Waits => false,
+            DegradedStep::Stops => true,
+            DegradedStep::Probes => self.queue.now() >= well_at,
+            DegradedStep::Waits => false,
         };
         if starts {
             if let Some(node) = self.nodes.get_mut(&id) {

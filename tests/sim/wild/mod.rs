@@ -14,7 +14,7 @@ mod witnesses;
 
 use std::collections::BTreeMap;
 
-use gcache::membership::opening::Opening;
+use gcache::membership::open_log::OpenStep;
 use gcache::raft::envelope::Envelope;
 
 use crate::dice::Dice;
@@ -241,7 +241,7 @@ impl World {
             self.set_aside(id);
             return Ok(());
         }
-        let sets_aside = matches!(refused.opening, Opening::SetAside(_));
+        let sets_aside = matches!(refused.opening, OpenStep::SetAside(_));
         if self.is_rolled_back(id) && !sets_aside {
             self.roll_forward(id);
             return Ok(());

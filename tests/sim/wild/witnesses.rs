@@ -2,7 +2,7 @@
 //! with the data that production requests from the seeds.
 
 use gcache::ids::{Incarnation, NodeId};
-use gcache::membership::promises::{Witness, stale};
+use gcache::membership::rollback::{Witness, stale};
 
 use crate::faults::Fault;
 use crate::node::CLUSTER;

@@ -38,7 +38,7 @@ use crate::loadgen::plan::is_resp_url;
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
 use crate::task::boxed_local;
-use crate::topology::commands::{LogCommand, SetDefinitions};
+use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::group::GroupDefinition;
 
 /// The environment variable with the directory of the local ECS emulator.
@@ -414,7 +414,7 @@ async fn set_groups(
     removed: Vec<Arc<str>>,
 ) -> Result<(), Failure> {
     let state = cluster.state().await?;
-    let command = LogCommand::SetGroups(SetDefinitions {
+    let command = Command::SetGroups(SetGroups {
         expected: state.revision(),
         upserts,
         removed,

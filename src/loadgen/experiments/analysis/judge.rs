@@ -9,22 +9,9 @@ mod whole_run;
 use self::findings::Findings;
 use super::record::{HypothesisOutcome, Record, Verdict};
 use super::results::{Case, Detail, Results, Stretch};
-use crate::loadgen::experiments::scenario::Hypothesis;
 use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Measure, Metric};
 use crate::loadgen::experiments::scenario::run_measure::RunMeasure;
 use crate::loadgen::experiments::scenario::spec::{HypothesisSpec, Spec};
-
-/// Returns a verdict for each hypothesis.
-#[must_use]
-pub fn judge(hypotheses: &[Hypothesis], record: &Record) -> Vec<Verdict> {
-    let spec = Spec {
-        hypotheses: hypotheses.iter().cloned().map(Into::into).collect(),
-        ..Spec::default()
-    };
-    let mut results = Results::from(record.clone());
-    evaluate_hypotheses(&spec, &mut results);
-    results.record.verdicts
-}
 
 /// Sets the verdicts and details of `results`.
 pub(crate) fn evaluate_hypotheses(spec: &Spec, results: &mut Results) {

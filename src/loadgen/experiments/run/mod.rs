@@ -24,7 +24,6 @@ use crate::loadgen::experiments::analysis::results::Results;
 use crate::loadgen::experiments::analysis::ring;
 use crate::loadgen::experiments::analysis::sample::Cluster;
 use crate::loadgen::experiments::driver::Driver;
-use crate::loadgen::experiments::scenario::Scenario;
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::shutdown::Shutdown;
 
@@ -41,25 +40,11 @@ pub struct Environment<'a, C> {
     pub live: &'a LiveMetrics,
 }
 
-/// Runs an experiment and adds its results and verdicts to `record`, which must already describe the environment. After
-/// an interrupt or an error, `record` has the partial results. The driver's actions are undone in every case.
+/// Runs an experiment and adds its measurements and verdicts to `results`, which must already describe the environment.
+/// After an interrupt or an error, they are partial. The driver's actions are undone in every case.
 ///
 /// # Errors
 /// No frontend responds, the cluster cannot be sampled, or an action could not be undone.
-pub async fn run<C: Cluster>(
-    scenario: &Scenario,
-    env: &Environment<'_, C>,
-    record: &mut Record,
-    shutdown: &Shutdown,
-) -> anyhow::Result<()> {
-    let mut results = Results::from(record.clone());
-    let spec = Spec::from(scenario.clone());
-    let result = Box::pin(run_spec(&spec, env, None, &mut results, shutdown)).await;
-    *record = results.record;
-    result
-}
-
-/// Like [`run`], but takes a [`Spec`], which supports the whole scenario file format.
 pub(crate) async fn run_spec<C: Cluster>(
     scenario: &Spec,
     env: &Environment<'_, C>,

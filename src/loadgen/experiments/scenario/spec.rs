@@ -26,26 +26,35 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("cost", include_str!("../scenarios/cost.toml")),
 ];
 
-/// A scenario file. [`Scenario`](super::Scenario) documents the keys that both types have.
+/// A scenario file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
+    /// The name that selects the experiment.
     pub(crate) name: String,
+    /// The question that the experiment investigates.
     pub(crate) question: String,
+    /// A groups file whose queries generate a row for any key. The groups exist only during the experiment.
     pub(crate) groups: String,
+    /// The background load of the phases; `None` if there are no phases.
     pub(crate) load: Option<LoadSpec>,
     #[serde(default, rename = "phase")]
     pub(crate) phases: Vec<PhaseSpec>,
     #[serde(default, rename = "wave")]
     pub(crate) waves: Vec<Wave>,
+    /// The cluster sizes to measure after the phases or waves.
     #[serde(default, rename = "stage")]
     pub(crate) stages: Vec<Stage>,
+    /// The workloads to run in each stage.
     #[serde(default, rename = "workload")]
     pub(crate) workloads: Vec<Workload>,
+    /// How long each stage saturates the nodes with direct lookups; `None` skips this.
     #[serde(default, deserialize_with = "durations::optional_seconds")]
     pub(crate) direct_seconds: Option<u64>,
+    /// The deployment that cost estimates assume.
     #[serde(default)]
     pub(crate) price: Price,
+    /// Whether the report includes computed placement statistics.
     #[serde(default)]
     pub(crate) has_rings: bool,
     #[serde(rename = "hypothesis")]
@@ -82,10 +91,13 @@ pub(crate) struct PhaseSpec {
     /// The minimum time from the command until `seconds` starts to count.
     #[serde(default, deserialize_with = "durations::seconds")]
     pub(crate) hold_seconds: u32,
+    /// How long the load continues after the cluster has stabilized.
     #[serde(deserialize_with = "durations::seconds")]
     pub(crate) seconds: u64,
+    /// Whether the load uses keys that no warm phase has requested. Cold phases must come last.
     #[serde(default)]
     pub(crate) is_cold: bool,
+    /// Whether `--quick` omits the phase.
     #[serde(default)]
     pub(crate) is_long: bool,
     /// Replaces `[load]`. Consecutive phases with the same load share one warm-up.

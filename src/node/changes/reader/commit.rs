@@ -18,7 +18,7 @@ use crate::statements::Derivation;
 use crate::statements::learning::learner::Update;
 use crate::task::boxed;
 use crate::topology::commands::{
-    FollowCommand, LearnStatements, LogCommand, ReaderHeader, ReviseStatements, StartStatements,
+    FollowCommand, LearnStatements, Command, ReaderHeader, ReviseStatements, StartStatements,
     UpdateFingerprint,
 };
 use crate::topology::model::changes::Started;
@@ -78,7 +78,7 @@ impl Committer {
             at_unix_ms: unix_ms(),
         };
         let command = |header| match start.derivation {
-            Some(derivation) => LogCommand::StartStatements(StartStatements {
+            Some(derivation) => Command::StartStatements(StartStatements {
                 start: command(header),
                 derivation: derivation.for_version(self.cluster_version()),
             }),
@@ -110,7 +110,7 @@ impl Committer {
         // One GRANT can change hundreds of groups, and their updates are not urgent.
         let _turn = self.fingerprint_lock.lock().await;
         let command = |header| {
-            LogCommand::UpdateFingerprint(UpdateFingerprint {
+            Command::UpdateFingerprint(UpdateFingerprint {
                 header,
                 start: start.start,
                 fingerprint,
@@ -127,7 +127,7 @@ impl Committer {
         derivation: Arc<Derivation>,
     ) -> Result<(), Reason> {
         let command = |header| {
-            LogCommand::ReviseStatements(ReviseStatements {
+            Command::ReviseStatements(ReviseStatements {
                 header,
                 start: start.start,
                 definition,
@@ -145,7 +145,7 @@ impl Committer {
         update: Update,
     ) -> Result<(), Reason> {
         let command = |header| {
-            LogCommand::LearnStatements(LearnStatements {
+            Command::LearnStatements(LearnStatements {
                 header,
                 definition,
                 update,
@@ -187,7 +187,7 @@ impl Committer {
         }
     }
 
-    async fn commit_for<C: Into<LogCommand>>(
+    async fn commit_for<C: Into<Command>>(
         &self,
         group: GroupId,
         command: impl FnOnce(ReaderHeader) -> C,
@@ -214,7 +214,7 @@ impl Committer {
 
     async fn commit(
         &self,
-        command: LogCommand,
+        command: Command,
         is_applied: impl Fn(&View) -> bool,
     ) -> Result<Arc<View>, Reason> {
         let rejection = async {

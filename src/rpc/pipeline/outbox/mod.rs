@@ -346,13 +346,6 @@ impl<F: Frame> Outbox<F> {
         self.wait_until(|state| self.has_capacity(state)).await;
     }
 
-    /// Resolves once fewer than `bytes` are queued, or the stream has ended. Cancel-safe.
-    #[deprecated(note = "use `room`")]
-    pub async fn below(&self, bytes: usize) {
-        self.wait_until(|state| state.waiting_bytes < bytes || state.closed)
-            .await;
-    }
-
     /// Returns the number of queued bytes.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::ids::Incarnation;
-use crate::topology::commands::{AdoptIdentity, IdentityCommand, LogCommand, ReportIdentity};
+use crate::topology::commands::{AdoptIdentity, IdentityCommand, Command, ReportIdentity};
 use crate::topology::commands::{COMMAND_VERSION, Joiner, Resume};
 use crate::topology::connections::{self, Connections};
 use crate::topology::fixtures::{cluster, following, joiner, set_groups, status};
@@ -37,8 +37,8 @@ fn only_a_cluster_with_followed_groups_has_a_reader() {
         None,
         "an election changes no role"
     );
-    let remove = LogCommand::SetGroups(set_groups(1, &[], &["a", "b"]));
-    state.apply_entry(&remove).unwrap();
+    let remove = Command::SetGroups(set_groups(1, &[], &["a", "b"]));
+    state.apply(&remove).unwrap();
     assert_eq!(roles(&mut state), [0, 0]);
 }
 
@@ -81,7 +81,7 @@ fn a_member_on_another_database_is_the_last_choice() {
         resets_groups: false,
     });
     for command in [adopt, report] {
-        state.apply_entry(&LogCommand::Identity(command)).unwrap();
+        state.apply(&Command::Identity(command)).unwrap();
     }
     assert_eq!(roles(&mut state), [2, 1]);
 }

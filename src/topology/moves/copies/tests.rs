@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::hash::PARTITIONS;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::fixtures::{cluster, set_groups, table_spec};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::partitions::Assignment;
@@ -21,7 +21,7 @@ fn cluster_with_copies() -> State {
         ..table_spec("t", 60)
     };
     let set = set_groups(0, &[("a", definition)], &[]);
-    state.apply_entry(&LogCommand::SetGroups(set)).unwrap();
+    state.apply(&Command::SetGroups(set)).unwrap();
     state
 }
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use super::apply_to;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{AuditedCommand, Change, Command, LogCommand};
+use crate::topology::commands::{Audited, Change, Command};
 use crate::topology::model::audit_log::{
     AUDIT_VERSION, AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES,
 };
 use crate::topology::state::State;
 
 /// Applies the wrapped command, if any, and appends its audit record.
-pub(super) fn apply(state: &mut State, audited: &AuditedCommand) -> Result<Change, Refusal> {
-    let AuditedCommand {
+pub(super) fn apply(state: &mut State, audited: &Audited) -> Result<Change, Refusal> {
+    let Audited {
         who,
         what,
         at_unix_ms,
@@ -22,7 +22,7 @@ pub(super) fn apply(state: &mut State, audited: &AuditedCommand) -> Result<Chang
         return Err(Refusal::LongNote);
     }
     let change = match command.as_deref() {
-        Some(LogCommand::Audited(_)) => return Err(Refusal::LongNote),
+        Some(Command::Audited(_)) => return Err(Refusal::LongNote),
         Some(command) => apply_to(state, command)?,
         None => Change::Nothing,
     };
@@ -31,10 +31,10 @@ pub(super) fn apply(state: &mut State, audited: &AuditedCommand) -> Result<Chang
 }
 
 /// Appends an audit record for a member's join or removal.
-pub(super) fn record_membership(state: &mut State, command: &LogCommand, name: Option<Arc<str>>) {
+pub(super) fn record_membership(state: &mut State, command: &Command, name: Option<Arc<str>>) {
     let (name, what) = match command {
-        LogCommand::Cluster(Command::Join(joiner)) => (joiner.name.clone(), "joined"),
-        LogCommand::Cluster(Command::RemoveMember(_)) => (name.unwrap_or_default(), "is removed"),
+        Command::Join(joiner) => (joiner.name.clone(), "joined"),
+        Command::RemoveMember(_) => (name.unwrap_or_default(), "is removed"),
         _ => return,
     };
     if state.version() >= AUDIT_VERSION {
@@ -43,9 +43,9 @@ pub(super) fn record_membership(state: &mut State, command: &LogCommand, name: O
 }
 
 /// Returns the name of the member that `command` removes. Must be called before the command is applied.
-pub(super) fn removed_member_name(state: &State, command: &LogCommand) -> Option<Arc<str>> {
+pub(super) fn removed_member_name(state: &State, command: &Command) -> Option<Arc<str>> {
     match command {
-        LogCommand::Cluster(Command::RemoveMember(id)) => Some(state.member(*id)?.name.clone()),
+        Command::RemoveMember(id) => Some(state.member(*id)?.name.clone()),
         _ => None,
     }
 }
@@ -73,8 +73,8 @@ mod tests {
     use crate::topology::fixtures::named;
     use crate::topology::state::BootstrapParams;
 
-    fn audited(who: &str, command: Option<LogCommand>) -> LogCommand {
-        LogCommand::Audited(AuditedCommand {
+    fn audited(who: &str, command: Option<Command>) -> Command {
+        Command::Audited(Audited {
             who: who.into(),
             what: "tried".into(),
             at_unix_ms: 7,
@@ -98,7 +98,7 @@ mod tests {
             cluster_name: "east".into(),
         });
         state
-            .apply_entry(&audited("operator/ann", Some(finalize.into())))
+            .apply(&audited("operator/ann", Some(finalize.into())))
             .unwrap();
         assert_eq!(state.version(), COMMAND_VERSION + 1);
     }

@@ -54,7 +54,7 @@ pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Ch
 mod tests {
     use super::*;
     use crate::ids::{ClusterId, NodeId};
-    use crate::topology::commands::{Command, Joiner, LogCommand};
+    use crate::topology::commands::{Command, Joiner};
     use crate::topology::fixtures::{cluster, joiner, set_groups, table_spec};
     use crate::topology::model::databases::{DATABASES_VERSION, History, MAX_DATABASES};
     use crate::topology::state::recover::Recovery;
@@ -68,8 +68,8 @@ mod tests {
             member.version = DATABASES_VERSION;
         }
         let groups = [("a", table_spec("a", 60)), ("b", table_spec("b", 60))];
-        let set = LogCommand::SetGroups(set_groups(0, &groups, &[]));
-        state.apply_entry(&set).unwrap();
+        let set = Command::SetGroups(set_groups(0, &groups, &[]));
+        state.apply(&set).unwrap();
         state
     }
 
@@ -155,7 +155,7 @@ mod tests {
         state.set_version(DATABASES_VERSION - 1);
         for command in [observe_command(-1, 2, 3), ACCEPT_RESTORE] {
             assert_eq!(
-                LogCommand::decode(&command.encode()).unwrap(),
+                Command::decode(&command.encode()).unwrap(),
                 (&command).into()
             );
             let result = state.apply(&command);

@@ -13,7 +13,7 @@ use crate::ids::{Generation, GroupId};
 use crate::statements::learning::carry_over;
 use crate::statements::{ADMISSION_VERSION, Derivation, MAX_STATEMENTS, Statements};
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, GroupRef, GroupsChange, SetDefinitions};
+use crate::topology::commands::{Change, GroupRef, GroupsChange, SetGroups};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
 use crate::topology::state::definitions::{Pool, Specs, text_bytes};
@@ -33,7 +33,7 @@ const MAX_HISTORY_BYTES: usize = 1 << 20;
 const MAX_EXTRA_BYTES: usize = 1536 << 10;
 
 /// Creates the next revision of the groups.
-pub(super) fn set(state: &mut State, set: &SetDefinitions) -> Result<Change, Refusal> {
+pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal> {
     check(state, set)?;
     let before = state.revisions.last();
     let mut specs: Specs = before
@@ -102,7 +102,7 @@ fn copy_counts(state: &State) -> BTreeMap<GroupId, u8> {
 }
 
 /// Checks that the command is based on the current revision, is valid, and lists each group once.
-fn check(state: &State, set: &SetDefinitions) -> Result<(), Refusal> {
+fn check(state: &State, set: &SetGroups) -> Result<(), Refusal> {
     let found = state.revision();
     if set.expected != found {
         return Err(Refusal::StaleRevision {

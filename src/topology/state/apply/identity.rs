@@ -86,7 +86,7 @@ fn adopt(state: &mut State, adoption: &AdoptIdentity) -> Result<Change, Refusal>
 mod tests {
     use super::*;
     use crate::ids::NodeId;
-    use crate::topology::commands::{Command, DatabaseCommand, LogCommand};
+    use crate::topology::commands::{Command, DatabaseCommand};
     use crate::topology::fixtures::{cluster, set_groups, table_spec};
     use crate::topology::model::identity::{
         Continuity, DatabaseIdentity, Finding, IDENTITY_VERSION, ServerRun,
@@ -99,12 +99,12 @@ mod tests {
             member.version = IDENTITY_VERSION;
         }
         let set = set_groups(0, &[("a", table_spec("a", 60))], &[]);
-        state.apply_entry(&LogCommand::SetGroups(set)).unwrap();
+        state.apply(&Command::SetGroups(set)).unwrap();
         state
     }
 
-    fn adoption(round: u64, identity: DatabaseIdentity, resets_groups: bool) -> LogCommand {
-        LogCommand::Identity(IdentityCommand::Adopt(AdoptIdentity {
+    fn adoption(round: u64, identity: DatabaseIdentity, resets_groups: bool) -> Command {
+        Command::Identity(IdentityCommand::Adopt(AdoptIdentity {
             reporter: NodeId(1),
             round,
             identity,
@@ -113,9 +113,9 @@ mod tests {
         }))
     }
 
-    fn report(state: &State, round: u64, resets_groups: bool) -> LogCommand {
+    fn report(state: &State, round: u64, resets_groups: bool) -> Command {
         let finding = Finding::Other(DatabaseIdentity::example(9), Continuity::Overlap);
-        LogCommand::Identity(IdentityCommand::Report(ReportIdentity {
+        Command::Identity(IdentityCommand::Report(ReportIdentity {
             reporter: NodeId(2),
             incarnation: state.member(NodeId(2)).unwrap().incarnation,
             round,
@@ -144,10 +144,10 @@ mod tests {
         ];
         for (round, (identity, resets, expected)) in (0..).zip(steps) {
             let (epoch, command) = (state.epoch(), adoption(round, identity, resets));
-            state.apply_entry(&command).unwrap();
+            state.apply(&command).unwrap();
             assert_eq!(generation(&state), expected);
             assert_eq!(state.epoch().0, epoch.0 + u64::from(resets));
-            assert!(state.apply_entry(&command).is_err(), "the round has ended");
+            assert!(state.apply(&command).is_err(), "the round has ended");
         }
     }
 
@@ -159,23 +159,23 @@ mod tests {
             timeline: 2,
             started_at_unix_us: 2,
         });
-        state.apply_entry(&adoption(0, promoted, false)).unwrap();
+        state.apply(&adoption(0, promoted, false)).unwrap();
         let former = |round| adoption(round, DatabaseIdentity::example(1), true);
-        assert!(state.apply_entry(&former(1)).is_err());
+        assert!(state.apply(&former(1)).is_err());
         let accept = Command::Database(DatabaseCommand::AcceptRestore);
         state.apply(&accept).unwrap();
         assert_eq!(state.identity().adopted, None);
-        state.apply_entry(&former(2)).unwrap();
+        state.apply(&former(2)).unwrap();
     }
 
     #[test]
     fn a_report_counts_only_in_its_round_and_survives_a_snapshot() {
         let mut state = state(IDENTITY_VERSION);
         let adopt = adoption(0, DatabaseIdentity::example(1), false);
-        state.apply_entry(&adopt).unwrap();
-        state.apply_entry(&report(&state, 0, true)).unwrap();
+        state.apply(&adopt).unwrap();
+        state.apply(&report(&state, 0, true)).unwrap();
         assert_eq!((state.identity().reports.len(), generation(&state)), (0, 2));
-        state.apply_entry(&report(&state, 1, false)).unwrap();
+        state.apply(&report(&state, 1, false)).unwrap();
         assert_eq!((state.identity().reports.len(), generation(&state)), (1, 2));
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
     }
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn nothing_changes_before_the_cluster_is_finalized() {
         let mut state = state(IDENTITY_VERSION - 1);
-        let refusal = state.apply_entry(&report(&state, 0, false));
+        let refusal = state.apply(&report(&state, 0, false));
         assert!(matches!(refusal, Err(Refusal::NotFinalized { .. })));
         let accept = Command::Database(DatabaseCommand::AcceptRestore);
         state.apply(&accept).unwrap();

@@ -19,7 +19,7 @@ mod timing;
 use self::epoch::bump;
 use crate::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, Command, Finalize, LogCommand, UNFINALIZED_VERSION};
+use crate::topology::commands::{Change, Command, Finalize, UNFINALIZED_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::state::{BootstrapParams, State};
 
@@ -42,7 +42,7 @@ impl State {
     ///
     /// # Errors
     /// Returns the reason if the command is refused. The state is then unchanged.
-    pub(crate) fn apply_entry(&mut self, command: &LogCommand) -> Result<Change, Refusal> {
+    pub fn apply(&mut self, command: &Command) -> Result<Change, Refusal> {
         self.check_version(command)?;
         self.apply_unchecked(command)
     }
@@ -52,24 +52,24 @@ impl State {
     ///
     /// # Errors
     /// Fails if the version is unsupported or not finalized, or if `command` is an unnecessary finalization.
-    pub(crate) fn check_version(&self, command: &LogCommand) -> Result<(), Refusal> {
+    pub fn check_version(&self, command: &Command) -> Result<(), Refusal> {
         let needs = command.version();
         self.must_know(needs)?;
         let in_use = self.version.max(UNFINALIZED_VERSION);
         // An audit wrapper must not prevent a finalization.
         let inner = match command {
-            LogCommand::Audited(audited) if self.version >= AUDIT_VERSION => {
+            Command::Audited(audited) if self.version >= AUDIT_VERSION => {
                 audited.command.as_deref()
             }
             _ => None,
         };
         match inner.unwrap_or(command) {
-            LogCommand::Cluster(Command::Finalize(finalize))
+            Command::Finalize(finalize)
                 if finalize.version <= UNFINALIZED_VERSION =>
             {
                 Err(Refusal::NeedsNoFinalizing(finalize.version))
             }
-            LogCommand::Cluster(Command::Finalize(_)) => Ok(()),
+            Command::Finalize(_) => Ok(()),
             _ if needs <= in_use => Ok(()),
             _ => Err(Refusal::NotFinalized { needs, in_use }),
         }
@@ -94,7 +94,7 @@ impl State {
     ///
     /// # Errors
     /// A message for the operator that names a member to upgrade.
-    pub(crate) fn check_members_support(&self, command: &LogCommand) -> Result<(), String> {
+    pub(crate) fn check_members_support(&self, command: &Command) -> Result<(), String> {
         let needed = command.version();
         let oldest = self.members().min_by_key(|member| member.version);
         match oldest.filter(|member| member.version < needed) {
@@ -107,11 +107,11 @@ impl State {
         }
     }
 
-    /// Like [`apply_entry`](Self::apply_entry), but skips the version check.
+    /// Like [`apply`](Self::apply), but skips the version check.
     ///
     /// # Errors
     /// Returns the reason if the command is refused. The state is then unchanged.
-    pub(crate) fn apply_unchecked(&mut self, command: &LogCommand) -> Result<Change, Refusal> {
+    pub(crate) fn apply_unchecked(&mut self, command: &Command) -> Result<Change, Refusal> {
         // Modify a clone, so that a refusal leaves no partial changes.
         let mut next = self.clone();
         let removed_name = audit::removed_member_name(&next, command);
@@ -124,20 +124,7 @@ impl State {
 }
 
 /// Dispatches `command` to its handler.
-fn apply_to(state: &mut State, command: &LogCommand) -> Result<Change, Refusal> {
-    match command {
-        LogCommand::Cluster(command) => apply_cluster_command(state, command),
-        LogCommand::SetGroups(set) => groups::set(state, set),
-        LogCommand::Audited(audited) => audit::apply(state, audited),
-        LogCommand::Identity(command) => identity::apply(state, command),
-        LogCommand::UpdateFingerprint(update) => changes::update_fingerprint(state, update),
-        LogCommand::ReviseStatements(command) => changes::revise_statements(state, command),
-        LogCommand::LearnStatements(command) => changes::learn_statements(state, command),
-        LogCommand::StartStatements(command) => changes::start_statements(state, command),
-    }
-}
-
-fn apply_cluster_command(state: &mut State, command: &Command) -> Result<Change, Refusal> {
+fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
     match command {
         Command::Join(joiner) => members::join(state, joiner),
         Command::Resume(resume) => members::resume(state, resume),
@@ -157,8 +144,14 @@ fn apply_cluster_command(state: &mut State, command: &Command) -> Result<Change,
         Command::LowerDown(since) => timing::lower_down(state, *since),
         Command::SetConnections(budget) => connections::set(state, *budget),
         Command::ShareConnections(plan) => connections::share(state, plan),
-        Command::SetGroups(_) | Command::Audited(_) => apply_to(state, &command.into()),
         Command::Database(command) => databases::apply(state, command),
+        Command::SetGroups(set) => groups::set(state, set),
+        Command::Audited(audited) => audit::apply(state, audited),
+        Command::Identity(command) => identity::apply(state, command),
+        Command::UpdateFingerprint(update) => changes::update_fingerprint(state, update),
+        Command::ReviseStatements(command) => changes::revise_statements(state, command),
+        Command::LearnStatements(command) => changes::learn_statements(state, command),
+        Command::StartStatements(command) => changes::start_statements(state, command),
     }
 }
 

@@ -13,28 +13,28 @@ use crate::ids::{Epoch, Tenure};
 use crate::topology::fixtures::{cluster, joiner, status};
 
 /// Applies a command that must be refused, and asserts that the state is unchanged.
-fn apply_refused(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Refusal {
+fn apply_refused(state: &mut State, command: &(impl Clone + Into<Command>)) -> Refusal {
     let command = &command.clone().into();
     let before = state.encode();
-    let refusal = state.apply_entry(command).unwrap_err();
+    let refusal = state.apply(command).unwrap_err();
     assert_eq!(state.encode(), before, "{refusal}");
     refusal
 }
 
 /// Applies a command that must increment the epoch.
-fn apply_change(state: &mut State, command: &(impl Clone + Into<LogCommand>)) -> Change {
+fn apply_change(state: &mut State, command: &(impl Clone + Into<Command>)) -> Change {
     let command = &command.clone().into();
     let before = state.epoch();
-    let change = state.apply_entry(command).unwrap();
+    let change = state.apply(command).unwrap();
     assert_eq!(state.epoch().0, before.0 + 1, "{command:?}");
     state.view().unwrap();
     change
 }
 
 /// Applies a command that must be a no-op.
-fn apply_noop(state: &mut State, command: &(impl Clone + Into<LogCommand>)) {
+fn apply_noop(state: &mut State, command: &(impl Clone + Into<Command>)) {
     let command = &command.clone().into();
     let before = state.encode();
-    assert_eq!(state.apply_entry(command), Ok(Change::Nothing));
+    assert_eq!(state.apply(command), Ok(Change::Nothing));
     assert_eq!(state.encode(), before);
 }

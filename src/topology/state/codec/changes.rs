@@ -6,7 +6,7 @@ use super::error::{DecodeError, bad_field};
 use super::pb;
 use super::pb::follow_command::Command as Wire;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, as_millis};
-use crate::topology::commands::{FollowCommand, LogCommand, ReaderHeader, UpdateFingerprint};
+use crate::topology::commands::{FollowCommand, Command, ReaderHeader, UpdateFingerprint};
 use crate::topology::model::changes::{
     Assignee, ChangesState, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
 };
@@ -131,8 +131,8 @@ pub(super) fn update_to_wire(update: &UpdateFingerprint) -> pb::UpdateFingerprin
     }
 }
 
-pub(super) fn update(wire: pb::UpdateFingerprint) -> Result<LogCommand, DecodeError> {
-    Ok(LogCommand::UpdateFingerprint(UpdateFingerprint {
+pub(super) fn update(wire: pb::UpdateFingerprint) -> Result<Command, DecodeError> {
+    Ok(Command::UpdateFingerprint(UpdateFingerprint {
         header: header(wire.header.ok_or_else(|| bad_field("header"))?),
         start: wire.start,
         fingerprint: wire.fingerprint,
@@ -141,8 +141,8 @@ pub(super) fn update(wire: pb::UpdateFingerprint) -> Result<LogCommand, DecodeEr
 
 /// A command for the golden file.
 #[cfg(test)]
-pub(super) fn example_update() -> LogCommand {
-    LogCommand::UpdateFingerprint(UpdateFingerprint {
+pub(super) fn example_update() -> Command {
+    Command::UpdateFingerprint(UpdateFingerprint {
         header: ReaderHeader {
             node: NodeId(1),
             term: 2,

@@ -9,13 +9,9 @@ use super::pb::command_envelope::Command as Wire;
 use super::pb::reset_group::Group as WireGroup;
 use super::{changes, databases, decode_all, identity, pb};
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
-use crate::topology::commands::{
-    AbortRun, ActivateRun, Assign, AuditedCommand, Command, CopiesRun, DatabaseCommand, FailOver,
-    Finalize, GroupRef, LogCommand, MoveRun, NewShare, PrepareMoves, Resume, Run, SetDefinitions,
-    SetStatus, SetTiming, SetVoting, ShareConnections,
-};
+use crate::topology::commands::{AbortRun, ActivateRun, Assign, Audited, Command, CopiesRun, DatabaseCommand, FailOver, Finalize, GroupRef, MoveRun, NewShare, PrepareMoves, Resume, Run, SetGroups, SetStatus, SetTiming, SetVoting, ShareConnections};
 
-fn audited_to_wire(audited: &AuditedCommand) -> pb::Audited {
+fn audited_to_wire(audited: &Audited) -> pb::Audited {
     let command = audited.command.as_deref();
     pb::Audited {
         who: audited.who.to_string(),
@@ -25,14 +21,14 @@ fn audited_to_wire(audited: &AuditedCommand) -> pb::Audited {
     }
 }
 
-fn audited(wire: pb::Audited) -> Result<LogCommand, DecodeError> {
+fn audited(wire: pb::Audited) -> Result<Command, DecodeError> {
     let command = wire.command.map(|command| from_wire(*command));
     let command = command.transpose()?;
     // Reject nested audit records, which would allow unbounded recursion.
-    if matches!(command, Some(LogCommand::Audited(_))) {
+    if matches!(command, Some(Command::Audited(_))) {
         return Err(bad_field("the command of an audit record"));
     }
-    Ok(LogCommand::Audited(AuditedCommand {
+    Ok(Command::Audited(Audited {
         who: wire.who.into(),
         what: wire.what.into(),
         at_unix_ms: wire.at_unix_ms,
@@ -40,35 +36,14 @@ fn audited(wire: pb::Audited) -> Result<LogCommand, DecodeError> {
     }))
 }
 
-pub(super) fn to_wire(command: &LogCommand) -> pb::CommandEnvelope {
+pub(super) fn to_wire(command: &Command) -> pb::CommandEnvelope {
     pb::CommandEnvelope {
         version: command.version(),
         command: Some(payload_to_wire(command)),
     }
 }
 
-fn payload_to_wire(command: &LogCommand) -> Wire {
-    match command {
-        LogCommand::Cluster(command) => cluster_command_to_wire(command),
-        LogCommand::SetGroups(set) => Wire::SetGroups(set_groups_to_wire(set)),
-        LogCommand::Audited(audited) => Wire::Audited(Box::new(audited_to_wire(audited))),
-        LogCommand::Identity(command) => Wire::Identity(identity::command_to_wire(command)),
-        LogCommand::UpdateFingerprint(update) => {
-            Wire::UpdateFingerprint(changes::update_to_wire(update))
-        }
-        LogCommand::LearnStatements(command) => {
-            Wire::LearnStatements(super::statements::update_to_wire(command))
-        }
-        LogCommand::ReviseStatements(command) => {
-            Wire::ReviseStatements(super::statements::revision_to_wire(command))
-        }
-        LogCommand::StartStatements(command) => {
-            Wire::StartStatements(super::statements::start_to_wire(command))
-        }
-    }
-}
-
-fn cluster_command_to_wire(command: &Command) -> Wire {
+fn payload_to_wire(command: &Command) -> Wire {
     match command {
         Command::Join(node) => Wire::Join(joiner_to_wire(node)),
         Command::Resume(resume) => Wire::Resume(pb::Resume {
@@ -130,18 +105,32 @@ fn cluster_command_to_wire(command: &Command) -> Wire {
         Command::SetConnections(budget) => {
             Wire::SetConnections(pb::SetConnections { most: *budget })
         }
-        Command::SetGroups(_) | Command::Audited(_) => payload_to_wire(&command.into()),
         Command::ShareConnections(plan) => Wire::ShareConnections(shares_to_wire(plan)),
         Command::Database(command) => databases::command_to_wire(command),
+        Command::SetGroups(set) => Wire::SetGroups(set_groups_to_wire(set)),
+        Command::Audited(audited) => Wire::Audited(Box::new(audited_to_wire(audited))),
+        Command::Identity(command) => Wire::Identity(identity::command_to_wire(command)),
+        Command::UpdateFingerprint(update) => {
+            Wire::UpdateFingerprint(changes::update_to_wire(update))
+        }
+        Command::LearnStatements(command) => {
+            Wire::LearnStatements(super::statements::update_to_wire(command))
+        }
+        Command::ReviseStatements(command) => {
+            Wire::ReviseStatements(super::statements::revision_to_wire(command))
+        }
+        Command::StartStatements(command) => {
+            Wire::StartStatements(super::statements::start_to_wire(command))
+        }
     }
 }
 
-pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, DecodeError> {
+pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, DecodeError> {
     let version = envelope.version;
     let wire = envelope
         .command
         .ok_or_else(|| malformed("the command is unknown to this executable"))?;
-    Ok(LogCommand::Cluster(match wire {
+    Ok(match wire {
         Wire::Join(node) => Command::Join(joiner(node)?),
         Wire::Resume(resume) => Command::Resume(Resume {
             id: NodeId(resume.id),
@@ -170,7 +159,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
             incarnation: Incarnation(fail_over.incarnation),
             runs: decode_all(fail_over.runs, run)?,
         }),
-        Wire::SetGroups(set) => return set_groups(set).map(LogCommand::SetGroups),
+        Wire::SetGroups(set) => Command::SetGroups(set_groups(set)?),
         Wire::ResetGroup(reset) => Command::ResetGroup(group_ref(reset.group)?),
         Wire::RemoveMember(remove) => Command::RemoveMember(NodeId(remove.id)),
         Wire::SetPaused(set) => Command::SetPaused(set.is_paused),
@@ -194,17 +183,17 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<LogCommand, Dec
         Wire::ObserveDatabase(wire) => databases::observation(&wire),
         Wire::AcceptRestore(_) => Command::Database(DatabaseCommand::AcceptRestore),
         Wire::Follow(wire) => changes::command(wire)?.into(),
-        Wire::Audited(wire) => return audited(*wire),
-        Wire::Identity(wire) => return identity::command(wire).map(LogCommand::Identity),
-        Wire::UpdateFingerprint(wire) => return changes::update(wire),
-        Wire::LearnStatements(wire) => return super::statements::update(wire),
-        Wire::ReviseStatements(wire) => return super::statements::revision(wire),
-        Wire::StartStatements(wire) => return super::statements::start(wire),
+        Wire::Audited(wire) => audited(*wire)?,
+        Wire::Identity(wire) => Command::Identity(identity::command(wire)?),
+        Wire::UpdateFingerprint(wire) => changes::update(wire)?,
+        Wire::LearnStatements(wire) => super::statements::update(wire)?,
+        Wire::ReviseStatements(wire) => super::statements::revision(wire)?,
+        Wire::StartStatements(wire) => super::statements::start(wire)?,
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),
             shares: plan.shares.into_iter().map(share).collect(),
         }),
-    }))
+    })
 }
 
 fn group_ref(wire: Option<WireGroup>) -> Result<GroupRef, DecodeError> {
@@ -332,7 +321,7 @@ fn share(wire: pb::NewShare) -> NewShare {
     }
 }
 
-fn set_groups_to_wire(set: &SetDefinitions) -> pb::SetGroups {
+fn set_groups_to_wire(set: &SetGroups) -> pb::SetGroups {
     let upserts = set.upserts.iter();
     pb::SetGroups {
         expected_revision: set.expected,
@@ -345,8 +334,8 @@ fn set_groups_to_wire(set: &SetDefinitions) -> pb::SetGroups {
     }
 }
 
-fn set_groups(wire: pb::SetGroups) -> Result<SetDefinitions, DecodeError> {
-    Ok(SetDefinitions {
+fn set_groups(wire: pb::SetGroups) -> Result<SetGroups, DecodeError> {
+    Ok(SetGroups {
         expected: wire.expected_revision,
         upserts: decode_all(wire.upserts, definition)?,
         removed: wire.removed.into_iter().map(Into::into).collect(),

@@ -24,7 +24,7 @@ pub use self::error::DecodeError;
 use self::error::malformed;
 #[cfg(feature = "simulation")]
 pub use self::version::as_version;
-use crate::topology::commands::LogCommand;
+use crate::topology::commands::Command;
 use crate::topology::state::State;
 
 /// Checks that a decoded value re-encodes to the original bytes.
@@ -46,10 +46,10 @@ fn decode_all<W, T>(
     wires.into_iter().map(decode).collect()
 }
 
-impl LogCommand {
+impl Command {
     /// Encodes the command for a Raft log entry.
     #[must_use]
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         command::to_wire(self).encode_to_vec().into()
     }
 
@@ -58,7 +58,7 @@ impl LogCommand {
     /// # Errors
     /// Fails if the entry is malformed or has a newer version. The node must then stop, because skipping an entry that
     /// other nodes apply would make its state diverge.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let envelope = pb::CommandEnvelope::decode(bytes).map_err(malformed)?;
         version::check(envelope.version)?;
         let command = command::from_wire(envelope)?;

@@ -117,7 +117,6 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
     let members = decode_all(wire.members, record)?;
     let groups = decode_all(wire.groups, |wire| group(&wire, &specs))?;
     Ok(State {
-        mirror: Default::default(),
         version: wire.version,
         cluster: cluster(&wire.cluster)?,
         supersedes: decode_all(wire.supersedes, |id| cluster(&id))?,

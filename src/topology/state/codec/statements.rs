@@ -12,7 +12,7 @@ use crate::statements::learning::learner::Update;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
 };
-use crate::topology::commands::{LearnStatements, LogCommand, ReviseStatements, StartStatements};
+use crate::topology::commands::{LearnStatements, Command, ReviseStatements, StartStatements};
 
 pub(super) fn texts_to_wire<'a>(
     texts: impl Iterator<Item = (&'a String, &'a String)>,
@@ -61,8 +61,8 @@ pub(super) fn update_to_wire(command: &LearnStatements) -> pb::LearnStatements {
     }
 }
 
-pub(super) fn update(wire: pb::LearnStatements) -> Result<LogCommand, DecodeError> {
-    Ok(LogCommand::LearnStatements(LearnStatements {
+pub(super) fn update(wire: pb::LearnStatements) -> Result<Command, DecodeError> {
+    Ok(Command::LearnStatements(LearnStatements {
         header: changes::header(wire.header.ok_or_else(|| bad_field("header"))?),
         definition: Epoch(wire.definition),
         update: Update {
@@ -79,8 +79,8 @@ pub(super) fn start_to_wire(command: &StartStatements) -> pb::StartStatements {
     }
 }
 
-pub(super) fn start(wire: pb::StartStatements) -> Result<LogCommand, DecodeError> {
-    Ok(LogCommand::StartStatements(StartStatements {
+pub(super) fn start(wire: pb::StartStatements) -> Result<Command, DecodeError> {
+    Ok(Command::StartStatements(StartStatements {
         start: changes::command(wire.start.ok_or_else(|| bad_field("start"))?)?,
         derivation: derivation(wire.derivation.ok_or_else(|| bad_field("derivation"))?)?,
     }))
@@ -95,9 +95,9 @@ pub(super) fn revision_to_wire(command: &ReviseStatements) -> pb::ReviseStatemen
     }
 }
 
-pub(super) fn revision(wire: pb::ReviseStatements) -> Result<LogCommand, DecodeError> {
+pub(super) fn revision(wire: pb::ReviseStatements) -> Result<Command, DecodeError> {
     let admitted = wire.derivation.filter(|it| it.has_admissions);
-    Ok(LogCommand::ReviseStatements(ReviseStatements {
+    Ok(Command::ReviseStatements(ReviseStatements {
         header: changes::header(wire.header.ok_or_else(|| bad_field("header"))?),
         start: wire.start,
         definition: Epoch(wire.definition),
@@ -238,7 +238,7 @@ pub(super) fn derivation(wire: pb::Derivation) -> Result<Arc<Derivation>, Decode
 
 /// The commands for the golden file.
 #[cfg(test)]
-pub(super) fn example_commands() -> [(&'static str, LogCommand); 4] {
+pub(super) fn example_commands() -> [(&'static str, Command); 4] {
     let plain = example_start(Epoch(7));
     let mut start = plain.clone();
     Arc::make_mut(&mut start.derivation).attach(Arc::new(Comparison {
@@ -246,15 +246,15 @@ pub(super) fn example_commands() -> [(&'static str, LogCommand); 4] {
         digests: [("hnsw.ef_search".into(), vec![8, u64::MAX])].into(),
     }));
     [
-        ("start_statements", LogCommand::StartStatements(plain)),
-        ("start_with_comparison", LogCommand::StartStatements(start)),
+        ("start_statements", Command::StartStatements(plain)),
+        ("start_with_comparison", Command::StartStatements(start)),
         (
             "revise_statements",
-            LogCommand::ReviseStatements(example_revision(Epoch(7))),
+            Command::ReviseStatements(example_revision(Epoch(7))),
         ),
         (
             "learn_statements",
-            LogCommand::LearnStatements(example_update(Epoch(7))),
+            Command::LearnStatements(example_update(Epoch(7))),
         ),
     ]
 }
@@ -368,9 +368,9 @@ mod tests {
 
     const GROUP: GroupId = GroupId(1);
 
-    fn apply(state: &mut State, command: &LogCommand) -> Result<(), Refusal> {
-        assert_eq!(LogCommand::decode(&command.encode()).unwrap(), *command);
-        state.apply_entry(command)?;
+    fn apply(state: &mut State, command: &Command) -> Result<(), Refusal> {
+        assert_eq!(Command::decode(&command.encode()).unwrap(), *command);
+        state.apply(command)?;
         assert_eq!(State::decode(&state.encode()).unwrap(), *state);
         Ok(())
     }
@@ -381,7 +381,7 @@ mod tests {
             GroupSource::Statements(Arc::new(Statements::new([("a".into(), sql.into())].into())));
         apply(
             state,
-            &LogCommand::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
+            &Command::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
         )
     }
 
@@ -422,7 +422,7 @@ mod tests {
             definition.source = GroupSource::Statements(Arc::new(Statements::new(texts.collect())));
             let set = set_groups(state.revision(), &[("a", definition)], &[]);
             state.version = version;
-            apply(&mut state, &LogCommand::SetGroups(set)).map(|()| state.revisions.len())
+            apply(&mut state, &Command::SetGroups(set)).map(|()| state.revisions.len())
         };
         assert!(matches!(list(18, 512), Err(Refusal::GroupsTooLarge { .. })));
         list(19, 512).unwrap();
@@ -454,7 +454,7 @@ mod tests {
         let mut state = with_reader();
         let definition = state.changes.groups[&GROUP].definition;
         let mut revision = example_revision(definition);
-        let start = LogCommand::StartStatements(StartStatements {
+        let start = Command::StartStatements(StartStatements {
             derivation: revision.derivation.clone(),
             ..example_start(definition)
         });
@@ -464,13 +464,13 @@ mod tests {
         let is_admitted =
             |state: &State| state.groups[&GROUP].derivation.as_ref().unwrap().covers(8);
         list(&mut state, "SELECT 2").unwrap();
-        apply(&mut state, &LogCommand::ReviseStatements(revision.clone())).unwrap_err();
+        apply(&mut state, &Command::ReviseStatements(revision.clone())).unwrap_err();
         revision.definition = state.changes.groups[&GROUP].definition;
         let other_start = ReviseStatements {
             start: 2,
             ..revision.clone()
         };
-        apply(&mut state, &LogCommand::ReviseStatements(other_start)).unwrap_err();
+        apply(&mut state, &Command::ReviseStatements(other_start)).unwrap_err();
         assert!(!is_admitted(&state));
         let resign = FollowCommand::Resign {
             node: NodeId(1),
@@ -478,7 +478,7 @@ mod tests {
         };
         apply(&mut state, &resign.into()).unwrap();
         revision.header.term = 2;
-        apply(&mut state, &LogCommand::ReviseStatements(revision)).unwrap();
+        apply(&mut state, &Command::ReviseStatements(revision)).unwrap();
         assert!(is_admitted(&state));
         assert_eq!(state.groups[&GROUP].generation, generation);
         assert_eq!(state.changes.groups[&GROUP].started.unwrap().term, 2);
@@ -491,17 +491,17 @@ mod tests {
         let mut large = start.clone();
         Arc::make_mut(&mut large.derivation).dependencies[0].table = "t".repeat(512 << 10);
         for refused in [example_start(Epoch(0)), large] {
-            apply(&mut state, &LogCommand::StartStatements(refused)).unwrap_err();
+            apply(&mut state, &Command::StartStatements(refused)).unwrap_err();
         }
         assert_eq!(state.groups[&GROUP].derivation, None);
-        apply(&mut state, &LogCommand::StartStatements(start.clone())).unwrap();
+        apply(&mut state, &Command::StartStatements(start.clone())).unwrap();
         assert_eq!(
             state.groups[&GROUP].derivation.as_ref(),
             Some(&start.derivation)
         );
         list(&mut state, "SELECT 2").unwrap();
         // A retry of the earlier start must not bring its derivation back.
-        apply(&mut state, &LogCommand::StartStatements(start)).unwrap();
+        apply(&mut state, &Command::StartStatements(start)).unwrap();
         assert_eq!(state.groups[&GROUP].derivation, None);
     }
 
@@ -518,7 +518,7 @@ mod tests {
             (GroupSource::Statements(Arc::new(listed)), vec![[1; 32]]);
         apply(
             state,
-            &LogCommand::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
+            &Command::SetGroups(set_groups(state.revision(), &[("a", definition)], &[])),
         )
     }
 
@@ -538,11 +538,11 @@ mod tests {
         assert_eq!(hash(&start.derivation), hash(&plain));
         assert_eq!(Arc::clone(&start.derivation).for_version(21), plain);
         for command in [
-            LogCommand::StartStatements(start),
-            LogCommand::ReviseStatements(revision),
+            Command::StartStatements(start),
+            Command::ReviseStatements(revision),
         ] {
             assert_eq!(command.version(), 22);
-            assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
+            assert_eq!(Command::decode(&command.encode()).unwrap(), command);
         }
     }
 
@@ -558,7 +558,7 @@ mod tests {
         assert_eq!(
             apply(
                 &mut state,
-                &LogCommand::LearnStatements(example_update(Epoch(7)))
+                &Command::LearnStatements(example_update(Epoch(7)))
             ),
             refusal
         );
@@ -578,16 +578,16 @@ mod tests {
                     .cloned(),
             )
         };
-        let outdated = LogCommand::LearnStatements(update(&state));
+        let outdated = Command::LearnStatements(update(&state));
         apply(&mut state, &outdated).unwrap_err();
         learn(&mut state, &[]).unwrap();
         apply(&mut state, &outdated).unwrap_err();
 
-        let (mut large, valid) = (update(&state), LogCommand::LearnStatements(update(&state)));
+        let (mut large, valid) = (update(&state), Command::LearnStatements(update(&state)));
         large.update.added = (0..65)
             .map(|it| (format!("s{it}"), format!("SELECT {:16300}", 1)))
             .collect();
-        apply(&mut state, &LogCommand::LearnStatements(large)).unwrap_err();
+        apply(&mut state, &Command::LearnStatements(large)).unwrap_err();
         apply(&mut state, &valid).unwrap();
         let resign = FollowCommand::Resign {
             node: NodeId(1),
@@ -600,7 +600,7 @@ mod tests {
         learn(&mut state, &["b"]).unwrap();
         let mut excluded = update(&state);
         excluded.header.term = 2;
-        apply(&mut state, &LogCommand::LearnStatements(excluded)).unwrap_err();
+        apply(&mut state, &Command::LearnStatements(excluded)).unwrap_err();
         assert_eq!(names(&state), ["a"]);
     }
 

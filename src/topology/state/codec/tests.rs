@@ -9,7 +9,7 @@ use super::*;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, COMMAND_VERSION, Command, CopiesRun, FailOver, GroupRef, Joiner,
-    MoveRun, PrepareMoves, Resume, Run, SetDefinitions, SetStatus,
+    MoveRun, PrepareMoves, Resume, Run, SetGroups, SetStatus,
 };
 use crate::topology::fixtures::{
     cluster, founding, joiner, query_spec, set_groups, status, table_spec,
@@ -20,7 +20,7 @@ use crate::topology::model::partitions::Assignment;
 use crate::topology::model::quorum::Quorum;
 
 /// One command of each kind, with every field set.
-fn commands() -> Vec<(&'static str, LogCommand)> {
+fn commands() -> Vec<(&'static str, Command)> {
     let run = Run {
         first: Partition(4000),
         count: 96,
@@ -125,14 +125,14 @@ fn commands() -> Vec<(&'static str, LogCommand)> {
     ];
     let to_log_command = |(name, command): (_, Command)| (name, command.into());
     let mut all = Vec::from(early.map(to_log_command));
-    all.push(("set_groups", LogCommand::SetGroups(set)));
+    all.push(("set_groups", Command::SetGroups(set)));
     all.extend(
         rest.into_iter()
             .chain(databases::example_commands())
             .map(to_log_command),
     );
     let identities = super::identity::example_commands();
-    all.extend(identities.map(|(name, command)| (name, LogCommand::Identity(command))));
+    all.extend(identities.map(|(name, command)| (name, Command::Identity(command))));
     all.push(("update_fingerprint", super::changes::example_update()));
     all.extend(super::statements::example_commands());
     all
@@ -149,16 +149,16 @@ fn version_1_joiner(n: u64) -> Joiner {
 /// A state with every field populated.
 fn state() -> State {
     let mut state = cluster(4);
-    let mut apply = |command: LogCommand| state.apply_entry(&command).unwrap();
+    let mut apply = |command: Command| state.apply(&command).unwrap();
     apply(Command::Join(joiner(5)).into());
     apply(Command::RemoveMember(NodeId(5)).into());
     let scores = table_spec("public.scores", 60);
-    apply(LogCommand::SetGroups(set_groups(
+    apply(Command::SetGroups(set_groups(
         0,
         &[("scores", scores), ("accounts", query_spec("SELECT $1"))],
         &[],
     )));
-    apply(LogCommand::SetGroups(set_groups(
+    apply(Command::SetGroups(set_groups(
         1,
         &[("scores", table_spec("s", 9))],
         &["accounts"],
@@ -252,7 +252,7 @@ fn commands_match_the_golden_encodings() {
     );
     for (name, command) in commands() {
         let bytes = command.encode();
-        assert_eq!(LogCommand::decode(&bytes).unwrap(), command);
+        assert_eq!(Command::decode(&bytes).unwrap(), command);
         writeln!(rendered, "{name} {}", hex(&bytes)).unwrap();
     }
     check_golden("commands_v1.txt", &rendered);
@@ -316,7 +316,7 @@ fn a_later_version_stops_decoding_and_is_reported() {
         known: COMMAND_VERSION,
     };
     assert_eq!(
-        LogCommand::decode(&later.encode_to_vec()),
+        Command::decode(&later.encode_to_vec()),
         Err(unknown.clone())
     );
     let mut wire = state::to_wire(&State::found(founding()));
@@ -332,7 +332,7 @@ fn a_newer_field_of_a_group_needs_a_newer_version() {
             on_isolated,
             ..table_spec("scores", 60)
         };
-        LogCommand::SetGroups(SetDefinitions {
+        Command::SetGroups(SetGroups {
             expected: 0,
             upserts: vec![("scores".into(), definition)],
             removed: Vec::new(),
@@ -348,7 +348,7 @@ fn a_newer_field_of_a_group_needs_a_newer_version() {
             2
         };
         assert_eq!(command.version(), version);
-        assert_eq!(LogCommand::decode(&command.encode()), Ok(command));
+        assert_eq!(Command::decode(&command.encode()), Ok(command));
     }
 }
 
@@ -362,9 +362,9 @@ fn a_state_keeps_copies_and_their_start_epoch() {
         copies: 2,
         ..table_spec("s", 9)
     };
-    let set = LogCommand::SetGroups(set_groups(2, &[("scores", definition)], &[]));
+    let set = Command::SetGroups(set_groups(2, &[("scores", definition)], &[]));
     assert_eq!(set.version(), 2, "older executables cannot apply it");
-    state.apply_entry(&set).unwrap();
+    state.apply(&set).unwrap();
     let (first, assignment) = state.table().iter().next().unwrap();
     let disable = Command::SetCopies(vec![CopiesRun {
         first,
@@ -399,12 +399,12 @@ fn a_state_keeps_whether_it_is_paused() {
 #[test]
 fn unknown_fields_are_not_skipped() {
     let is_malformed =
-        |bytes: &[u8]| matches!(LogCommand::decode(bytes), Err(DecodeError::Malformed(_)));
+        |bytes: &[u8]| matches!(Command::decode(bytes), Err(DecodeError::Malformed(_)));
     // Two cases: a version 1 envelope whose command is the unknown field 100, and a known command with an extra field
     // 100.
     assert!(is_malformed(&[0x08, 0x01, 0xa2, 0x06, 0x00]));
     let mut bytes = Command::RemoveMember(NodeId(2)).encode().to_vec();
-    assert!(LogCommand::decode(&bytes).is_ok());
+    assert!(Command::decode(&bytes).is_ok());
     bytes.extend([0xa0, 0x06, 0x01]);
     assert!(is_malformed(&bytes));
     assert!(is_malformed(&[]) && is_malformed(b"\x08\x01") && is_malformed(&[0xff; 40]));
@@ -465,7 +465,7 @@ fn a_column_of_another_length_is_malformed() {
 proptest! {
     #[test]
     fn random_bytes_are_refused_or_canonical(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        if let Ok(command) = LogCommand::decode(&bytes) {
+        if let Ok(command) = Command::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes.clone());
         }
         prop_assert!(State::decode(&bytes).is_err());
@@ -482,7 +482,7 @@ proptest! {
         let mut bytes = command_index.get(&commands).1.encode().to_vec();
         let offset = offset.index(bytes.len());
         if is_truncated { bytes.truncate(offset) } else { bytes[offset] = byte }
-        if let Ok(command) = LogCommand::decode(&bytes) {
+        if let Ok(command) = Command::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes);
         }
     }

@@ -52,7 +52,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{Command, LogCommand, SetTiming};
+    use crate::topology::commands::{Command, SetTiming};
     use crate::topology::fixtures::cluster;
 
     fn state() -> State {
@@ -121,7 +121,7 @@ mod tests {
         });
         for command in [set, Command::LowerDown(Epoch(7))] {
             assert_eq!(command.version(), 3);
-            assert_eq!(LogCommand::decode(&command.encode()), Ok(command.into()));
+            assert_eq!(Command::decode(&command.encode()), Ok(command.into()));
         }
     }
 }

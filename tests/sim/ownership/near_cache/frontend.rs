@@ -1,7 +1,7 @@
 //! The frontend's end of the lease streams: local hits, fills, renewals and confirmations.
 
 use gcache::ids::{Epoch, Millis};
-use gcache::near_cache::{Found, Holder, Key, Loan, Renewal, Update};
+use gcache::near_cache::{LookupResult, Holder, Key, Loan, Renewal, Update};
 use gcache::ownership::loans::LOAN_MAX_MS;
 
 use super::{CORES, Endpoints, Event, FillRequest, Message, Response, Stream};
@@ -20,7 +20,7 @@ impl World {
         let key = self.near_key(call.key, &bytes);
         let store = &self.near.stores[frontend as usize];
         match store.get(&key, now, |entry, age_ms| (*entry.value(), age_ms)) {
-            Found::Hit((version, age_ms)) => {
+            LookupResult::Hit((version, age_ms)) => {
                 self.seen.near_hits += 1;
                 self.seen.renewed_hits += u64::from(age_ms > LOAN_MAX_MS);
                 let (key, began) = (call.key, call.began);
@@ -28,8 +28,8 @@ impl World {
                 self.oracle.answered(key, version, began, Detail::Owner);
                 return true;
             }
-            Found::Wanted => call.fill = self.begin_fill(frontend, call.key),
-            Found::Unwanted => {}
+            LookupResult::Wanted => call.fill = self.begin_fill(frontend, call.key),
+            LookupResult::Unwanted => {}
         }
         false
     }

@@ -4,7 +4,7 @@ use gcache::cache::{Entry, Role};
 use gcache::hash::KeyHash;
 use gcache::ids::{Epoch, Millis};
 use gcache::near_cache::{Renewal, Revocation, Tracker, Validity};
-use gcache::ownership::Duty;
+use gcache::ownership::Authority;
 use gcache::ownership::loans::{LOAN_MAX_MS, over_at};
 
 use super::{Event, FillRequest, Message, Response};
@@ -55,12 +55,12 @@ impl World {
     }
 
     /// Tracks the key of a read before its lookup. Returns whether a hit may be lent.
-    pub(in crate::ownership) fn track(&mut self, call: &Call, role: Role, duty: Duty) -> bool {
+    pub(in crate::ownership) fn track(&mut self, call: &Call, role: Role, duty: Authority) -> bool {
         let Some(FillRequest { stream, .. }) = call.fill else {
             return false;
         };
-        let is_acting = duty == Duty::Acts
-            || (duty == Duty::TakesOver && self.has_slip(Slip::LentBeforeSettled));
+        let is_acting = duty == Authority::Acts
+            || (duty == Authority::TakesOver && self.has_slip(Slip::LentBeforeSettled));
         let is_owner = (call.role, role) == (Role::Owner, Role::Owner);
         let is_late = self.has_slip(Slip::TrackedAfterLookup);
         is_acting && is_owner && (is_late || self.track_key(stream, call.key))

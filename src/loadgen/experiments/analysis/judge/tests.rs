@@ -45,21 +45,28 @@ fn step(action: &str, failed: u64, settled_seconds: Option<f64>) -> Step {
     }
 }
 
+fn bounded(measure: Measure, at_least: Option<f64>, at_most: Option<f64>) -> HypothesisSpec {
+    HypothesisSpec { claim: "it holds".into(), of: HypothesisKind::Stricter, measure: Metric::Basic(measure), after: Vec::new(), at_most, below: None, at_least, stretch: None, scope: String::new() }
+}
+
+fn judge(hypothesis: HypothesisSpec, record: &Record) -> Verdict {
+    let spec = Spec { hypotheses: vec![hypothesis], ..Spec::default() };
+    let mut results = Results::from(record.clone());
+    evaluate_hypotheses(&spec, &mut results);
+    results.record.verdicts.remove(0)
+}
+
 fn evaluate_measure(
     measure: Measure,
     limit: f64,
     record: &Record,
     after: &[&str],
 ) -> (Option<f64>, HypothesisOutcome) {
-    let hypothesis = Hypothesis {
-        claim: "it holds".into(),
-        of: HypothesisKind::Stricter,
-        measure,
+    let hypothesis = HypothesisSpec {
         after: after.iter().map(ToString::to_string).collect(),
-        at_most: Some(limit),
-        at_least: None,
+        ..bounded(measure, None, Some(limit))
     };
-    let verdict = judge(&[hypothesis], record).remove(0);
+    let verdict = judge(hypothesis, record);
     (verdict.value, verdict.verdict)
 }
 
@@ -112,15 +119,8 @@ fn every_case_must_satisfy_every_bound() {
         (Some(1.0), Some(3.0), (0.0, HypothesisOutcome::Refuted)),
         (Some(1.0), None, (0.0, HypothesisOutcome::Refuted)),
     ] {
-        let hypothesis = Hypothesis {
-            claim: "the surplus is in range".into(),
-            of: HypothesisKind::Stricter,
-            measure: Measure::SurplusQueries,
-            after: Vec::new(),
-            at_most,
-            at_least,
-        };
-        let verdict = judge(&[hypothesis], &record).remove(0);
+        let hypothesis = bounded(Measure::SurplusQueries, at_least, at_most);
+        let verdict = judge(hypothesis, &record);
         assert_eq!(
             (verdict.value, verdict.verdict),
             (Some(expected.0), expected.1),

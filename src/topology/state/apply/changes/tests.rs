@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::ids::{ClusterId, Epoch, Incarnation};
-use crate::topology::commands::{
-    COMMAND_VERSION, Command, DatabaseCommand, GroupRef, Joiner, LogCommand,
-};
+use crate::topology::commands::{COMMAND_VERSION, Command, DatabaseCommand, GroupRef, Joiner};
 use crate::topology::fixtures::{following, joiner, query_spec, set_groups, table_spec};
 use crate::topology::model::follow::{
     Consistency, FOLLOW_VERSION, Follow, FollowAction, FollowedTable, OnChange,
@@ -31,10 +29,10 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, command: impl Into<LogCommand>) -> Result<Change, Refusal> {
+    fn apply(&mut self, command: impl Into<Command>) -> Result<Change, Refusal> {
         let (command, before) = (command.into(), self.0.clone());
-        assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
-        let result = self.0.apply_entry(&command);
+        assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+        let result = self.0.apply(&command);
         assert!(result.is_ok() || self.0 == before);
         assert!(self.0.epoch.0 <= before.epoch.0 + 1);
         // Views are replaced only at a new epoch, so every change must increment it.
@@ -90,8 +88,8 @@ impl Cluster {
     }
 
     /// The command that defines group `a`.
-    fn define(&self, spec: GroupDefinition) -> LogCommand {
-        LogCommand::SetGroups(set_groups(self.0.revision(), &[("a", spec)], &[]))
+    fn define(&self, spec: GroupDefinition) -> Command {
+        Command::SetGroups(set_groups(self.0.revision(), &[("a", spec)], &[]))
     }
 
     fn progress(&self, group: GroupId) -> &GroupProgress {
@@ -150,7 +148,7 @@ fn every_option(follow: &mut Follow) {
     };
 }
 
-fn observe_command(system_id: i64, timeline: u32) -> LogCommand {
+fn observe_command(system_id: i64, timeline: u32) -> Command {
     Command::Database(DatabaseCommand::Observe(Observation {
         reporter: NodeId(3),
         history: History {
@@ -248,7 +246,7 @@ fn a_fingerprint_update_keeps_the_entries_and_belongs_to_one_start() {
     let (before, generations) = (cluster.progress(A).started.unwrap(), cluster.generations(A));
     let header = cluster.header(A);
     let update = |start| {
-        LogCommand::UpdateFingerprint(UpdateFingerprint {
+        Command::UpdateFingerprint(UpdateFingerprint {
             header,
             start,
             fingerprint: 7,
@@ -272,7 +270,7 @@ fn only_a_gap_in_the_same_history_retains_entries() {
         with_gap.apply(with_gap.start(A, true, |_| {})).unwrap();
         assert_eq!(with_gap.generations(A), [2, generation]);
     }
-    let commands: [LogCommand; 10] = [
+    let commands: [Command; 10] = [
         with_gap.start(A, false, |_| {}).into(),
         with_gap
             .start(A, true, |started| started.fingerprint = 1)
@@ -348,7 +346,7 @@ fn a_new_source_or_list_restarts_a_group_and_other_options_do_not() {
     cluster.apply(redefine).unwrap();
     assert!(cluster.apply(stale).is_err());
     let remove = set_groups(cluster.0.revision(), &[], &["a", "b"]);
-    cluster.apply(LogCommand::SetGroups(remove)).unwrap();
+    cluster.apply(Command::SetGroups(remove)).unwrap();
     assert!(cluster.0.changes.groups.is_empty());
 }
 
@@ -397,7 +395,7 @@ fn followed_groups_and_the_reader_wait_for_finalize() {
     let mut old = cluster.0.clone();
     old.set_version(FOLLOW_VERSION - 1);
     for command in [cluster.define(spec("c", |_| {})), cluster.reset(A).into()] {
-        let result = old.apply_entry(&command);
+        let result = old.apply(&command);
         assert!(matches!(result, Err(Refusal::NotFinalized { .. })));
     }
 }
@@ -462,7 +460,7 @@ fn follow_encodings_match_the_golden_values() {
     };
     let (node, term) = (header.node, header.term);
     let define = cluster.define(spec("a", every_option));
-    let commands: [(&str, LogCommand); 6] = [
+    let commands: [(&str, Command); 6] = [
         ("set_groups", define.clone()),
         ("set_reader", set_reader.into()),
         ("resign", FollowCommand::Resign { node, term }.into()),

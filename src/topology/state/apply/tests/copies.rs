@@ -17,7 +17,7 @@ fn definition(copies: u8) -> GroupDefinition {
 }
 
 fn set(state: &mut State, upserts: &[(&str, GroupDefinition)], removed: &[&str]) {
-    let command = LogCommand::SetGroups(set_groups(state.revision(), upserts, removed));
+    let command = Command::SetGroups(set_groups(state.revision(), upserts, removed));
     apply_change(state, &command);
 }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::*;
 use crate::ids::{Generation, GroupId};
-use crate::topology::commands::{GroupRef, GroupsChange, SetDefinitions};
+use crate::topology::commands::{GroupRef, GroupsChange, SetGroups};
 use crate::topology::fixtures::{query_spec, set_groups, table_spec};
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::rules::{MAX_GROUPS, MAX_STATEMENT_BYTES};
 use crate::topology::state::KEPT_REVISIONS;
 
 fn set(state: &mut State, upserts: &[(&str, GroupDefinition)], removed: &[&str]) -> GroupsChange {
-    let command = LogCommand::SetGroups(set_groups(state.revision(), upserts, removed));
+    let command = Command::SetGroups(set_groups(state.revision(), upserts, removed));
     match apply_change(state, &command) {
         Change::Groups(groups) => groups,
         other => panic!("{other:?}"),
@@ -47,7 +47,7 @@ fn a_source_change_invalidates_entries_and_a_freshness_change_does_not() {
     set(&mut state, &[("b", table_spec("t", 30))], &[]);
     assert_eq!(generation(&state, "b"), (2, 3));
     assert_eq!(generation(&state, "a"), (1, 1));
-    let same = LogCommand::SetGroups(set_groups(4, &[("b", table_spec("t", 30))], &[]));
+    let same = Command::SetGroups(set_groups(4, &[("b", table_spec("t", 30))], &[]));
     apply_noop(&mut state, &same);
 }
 
@@ -114,7 +114,7 @@ fn the_latest_revisions_are_kept_in_full() {
 fn a_change_for_another_revision_is_refused() {
     let mut state = cluster(1);
     set(&mut state, &[("a", table_spec("t", 60))], &[]);
-    let stale = LogCommand::SetGroups(set_groups(0, &[("b", table_spec("t", 60))], &[]));
+    let stale = Command::SetGroups(set_groups(0, &[("b", table_spec("t", 60))], &[]));
     assert_eq!(
         apply_refused(&mut state, &stale),
         Refusal::StaleRevision {
@@ -132,7 +132,7 @@ fn an_invalid_group_name_is_rejected() {
     let mut refuse = |upserts: &[(&str, GroupDefinition)], removed: &[&str]| {
         apply_refused(
             &mut state,
-            &LogCommand::SetGroups(set_groups(1, upserts, removed)),
+            &Command::SetGroups(set_groups(1, upserts, removed)),
         )
     };
     let a = || Arc::from("a");
@@ -231,7 +231,7 @@ fn a_spec_that_the_groups_file_does_not_allow_is_refused() {
         ),
     ];
     for (definition, field) in cases {
-        let command = LogCommand::SetGroups(set_groups(0, &[("a", definition)], &[]));
+        let command = Command::SetGroups(set_groups(0, &[("a", definition)], &[]));
         let group = Arc::from("a");
         assert_eq!(
             apply_refused(&mut state, &command),
@@ -248,7 +248,7 @@ fn groups_are_limited_in_number_and_text_size() {
         let upserts = names[..count]
             .iter()
             .map(|name| (name.as_str(), definition.clone()));
-        LogCommand::SetGroups(set_groups(0, &upserts.collect::<Vec<_>>(), &[]))
+        Command::SetGroups(set_groups(0, &upserts.collect::<Vec<_>>(), &[]))
     };
     let short = table_spec("t", 60);
     assert_eq!(
@@ -264,12 +264,12 @@ fn groups_are_limited_in_number_and_text_size() {
         apply_refused(&mut state, &command_with_groups(&long, 33)),
         Refusal::GroupsTooLarge { .. }
     ));
-    let note = SetDefinitions {
+    let note = SetGroups {
         note: "n".repeat(257),
         ..set_groups(0, &[("a", short)], &[])
     };
     assert!(matches!(
-        apply_refused(&mut state, &LogCommand::SetGroups(note)),
+        apply_refused(&mut state, &Command::SetGroups(note)),
         Refusal::NoteTooLong { .. }
     ));
 }
@@ -288,7 +288,7 @@ fn large_revisions_are_pruned_earlier_and_deterministically() {
             .iter()
             .map(|name| (name.as_str(), definition.clone()))
             .collect();
-        let command = LogCommand::SetGroups(set_groups(state.revision(), &upserts, &[]));
+        let command = Command::SetGroups(set_groups(state.revision(), &upserts, &[]));
         apply_change(&mut state, &command);
         apply_change(&mut other, &command);
         other = State::decode(&other.encode()).unwrap();

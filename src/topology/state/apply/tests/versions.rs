@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::ids::{Incarnation, NodeId};
-use crate::topology::commands::{Finalize, Joiner, Resume, SetDefinitions, SetVoting};
+use crate::topology::commands::{Finalize, Joiner, Resume, SetGroups, SetVoting};
 use crate::topology::fixtures::{founding, set_groups, table_spec};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
@@ -68,14 +68,14 @@ fn reads_from_a_replica_wait_for_version_10_and_survive_encoding() {
         (definition.max_value_bytes, definition.on_oversize),
         (1_024, OnOversize::Refuse)
     );
-    let command = LogCommand::SetGroups(SetDefinitions {
+    let command = Command::SetGroups(SetGroups {
         expected: 0,
         upserts: vec![("lenient".into(), definition)],
         removed: Vec::new(),
         at_unix_ms: 0,
         note: String::new(),
     });
-    assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
+    assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     let mut state = cluster(1);
     resume(&mut state, 1, 10);
     state.apply(&finalize(9, "gcache")).unwrap();
@@ -112,14 +112,14 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
                 // An older entry has no field for a list.
                 definition.source = GroupSource::table("t", "k", "\0k\0a b");
             }
-            let command = LogCommand::SetGroups(SetDefinitions {
+            let command = Command::SetGroups(SetGroups {
                 expected: 0,
                 upserts: vec![("a".into(), definition)],
                 removed: Vec::new(),
                 at_unix_ms: 0,
                 note: String::new(),
             });
-            assert_eq!(LogCommand::decode(&command.encode()).unwrap(), command);
+            assert_eq!(Command::decode(&command.encode()).unwrap(), command);
             command
         });
         let mut state = cluster(1);
@@ -127,14 +127,14 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
         state.apply(&finalize(10, "gcache")).unwrap();
         let (needs, in_use) = (11, 10);
         let refusal = Refusal::NotFinalized { needs, in_use };
-        assert_eq!(state.apply_entry(&newer), Err(refusal));
+        assert_eq!(state.apply(&newer), Err(refusal));
         state.apply(&finalize(11, "gcache")).unwrap();
         let group = "a".into();
         assert_eq!(
-            state.apply_entry(&older),
+            state.apply(&older),
             Err(Refusal::BadGroup { group, field })
         );
-        state.apply_entry(&newer).unwrap();
+        state.apply(&newer).unwrap();
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
     }
 }
@@ -149,7 +149,7 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
         key_type: None,
     };
     let set = |expected, bits| {
-        LogCommand::SetGroups(SetDefinitions {
+        Command::SetGroups(SetGroups {
             expected,
             upserts: vec![(
                 "a".into(),
@@ -166,15 +166,15 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
     let mut state = cluster(1);
     resume(&mut state, 1, 11);
     state.apply(&finalize(10, "gcache")).unwrap();
-    state.apply_entry(&set(0, 0)).unwrap();
+    state.apply(&set(0, 0)).unwrap();
     assert!(state.check_version(&set(1, 0b10)).is_err());
     state.apply(&finalize(11, "gcache")).unwrap();
     let (group, field) = ("a".into(), "uuid_columns");
     assert_eq!(
-        state.apply_entry(&set(1, 0b100)),
+        state.apply(&set(1, 0b100)),
         Err(Refusal::BadGroup { group, field })
     );
-    state.apply_entry(&set(1, 0b10)).unwrap();
+    state.apply(&set(1, 0b10)).unwrap();
     let state = State::decode(&state.encode()).unwrap();
     let group = state.cache_groups().next().unwrap();
     assert_eq!(
@@ -184,8 +184,8 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
     assert_eq!(group.definition.max_value_bytes, definition.max_value_bytes);
 }
 
-fn set_group(expected: u64, definition: GroupDefinition) -> LogCommand {
-    LogCommand::SetGroups(set_groups(expected, &[("a", definition)], &[]))
+fn set_group(expected: u64, definition: GroupDefinition) -> Command {
+    Command::SetGroups(set_groups(expected, &[("a", definition)], &[]))
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn near_cache_waits_for_version_13_and_keeps_the_generation() {
     state.apply(&finalize(13, "gcache")).unwrap();
     for (revision, is_enabled) in [(1, true), (2, false)] {
         let command = set(revision, is_enabled);
-        apply_change(&mut state, &LogCommand::decode(&command.encode()).unwrap());
+        apply_change(&mut state, &Command::decode(&command.encode()).unwrap());
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
         let group = state.cache_groups().next().unwrap();
         assert_eq!(group.definition.near_cache, is_enabled);
@@ -239,7 +239,7 @@ fn memory_share_waits_for_version_16_and_keeps_the_generation() {
     }
     apply_change(
         &mut state,
-        &LogCommand::decode(&set(1, 0.25).encode()).unwrap(),
+        &Command::decode(&set(1, 0.25).encode()).unwrap(),
     );
     assert_eq!(State::decode(&state.encode()).unwrap(), state);
     let group = state.cache_groups().next().unwrap();
