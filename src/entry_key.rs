@@ -1,7 +1,6 @@
 //! The kinds of cache entries, and the key prefixes that distinguish them. Pure.
 //!
-//! `statements::keys` has the whole formats. The simulator includes this file by its path, because the public API is
-//! frozen.
+//! `statements::keys` has the whole formats.
 
 /// The start of a version's key.
 pub(crate) const VERSION_MARKER: &str = "v/";
@@ -29,7 +28,7 @@ pub enum EntryKind {
 impl EntryKind {
     /// Classifies a key of a group, without validating it.
     #[inline]
-    pub(crate) fn of(has_statements: bool, key: &[u8]) -> Self {
+    pub fn of(has_statements: bool, key: &[u8]) -> Self {
         if !has_statements {
             Self::Row
         } else if key.starts_with(VERSION_MARKER.as_bytes()) {
@@ -49,7 +48,7 @@ pub(crate) fn shared_slot(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// The part that all version keys of an admitted dependency share. No key of a row has it, because text has no NUL.
-pub(crate) fn dependency_prefix(key: &[u8]) -> Option<&[u8]> {
+pub fn dependency_prefix(key: &[u8]) -> Option<&[u8]> {
     key.get(..DEPENDENCY_PREFIX_BYTES)
         .filter(|it| it.ends_with(b"/\0") && it.starts_with(VERSION_MARKER.as_bytes()))
 }

@@ -103,11 +103,11 @@ pub mod changes;
 
 pub mod near_cache;
 
-mod statements;
+pub mod statements;
 
 pub mod config;
 
-mod entry_key;
+pub mod entry_key;
 
 mod escape;
 

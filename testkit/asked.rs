@@ -32,8 +32,14 @@ impl Processes {
         let mut caller = Caller::from(Ipv4Addr::UNSPECIFIED);
         if let Some(bundle) = self.bundle {
             let bundle = self.folder().join(bundle);
-            let layers = Layers { sets: vec![format!("tls.bundle={}", bundle.display())], ..Layers::default() };
-            let tls = load_layers(&layers).expect("the setting is valid").config.tls;
+            let layers = Layers {
+                sets: vec![format!("tls.bundle={}", bundle.display())],
+                ..Layers::default()
+            };
+            let tls = load_layers(&layers)
+                .expect("the setting is valid")
+                .config
+                .tls;
             let identity = Identity::new(caller.cluster.as_str(), Role::Operator, "test");
             let security = Security::from_config(&tls, identity, caller.address);
             caller.security = security.expect("the operator's bundle is valid");

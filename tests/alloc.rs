@@ -12,7 +12,7 @@
 mod resp;
 
 use cap::Cap;
-use gcache::cache::{Cache, Fill, LookupResult, Freshness, Limits, Loaded, Request, Role, Stamps};
+use gcache::cache::{Cache, Fill, Freshness, Limits, Loaded, LookupResult, Request, Role, Stamps};
 use gcache::hash::{KeyHash, SHARDS};
 use gcache::ids::{Generation, GroupId, Millis, Tenure};
 

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use gcache::cache::{Cache, LookupResult, Loaded, SweepCursor};
+use gcache::cache::{Cache, Loaded, LookupResult, SweepCursor};
 use gcache::machine::heap::{self, Heap};
 
 #[global_allocator]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gcache::clock::Clock;
-use gcache::config::{RuntimeConfig, Layers, SourceFile, load_layers, parse_groups};
+use gcache::config::{Layers, RuntimeConfig, SourceFile, load_layers, parse_groups};
 use gcache::ids::NodeId;
 use gcache::metrics::Registry;
 use gcache::net::Cores;
@@ -88,7 +88,8 @@ pub(crate) fn node_with(
         registry: Registry::new(),
         clock,
         shutdown: shutdown.clone(),
- initial_members: None, shares_cores: false,
+        initial_members: None,
+        shares_cores: false,
     };
     let _ready = node::spawn(config, context);
 }

@@ -1,6 +1,6 @@
 //! Replays a trace against the cache engine, through the calls that the read path makes.
 
-use gcache::cache::{Cache, LookupResult, Loaded};
+use gcache::cache::{Cache, Loaded, LookupResult};
 use gcache::ids::Millis;
 
 use crate::replay::{Outcome, Request, Trace, Verb};

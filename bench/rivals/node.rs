@@ -10,12 +10,12 @@ use axum::routing::get;
 use bytes::Bytes;
 use gcache::cache::LoadError;
 use gcache::clock::Clock;
-use gcache::config::{RuntimeConfig, Layers, SourceFile, load_layers, parse_groups};
+use gcache::config::{Layers, RuntimeConfig, SourceFile, load_layers, parse_groups};
 use gcache::ids::NodeId;
 use gcache::metrics::Registry;
 use gcache::net::{BACKLOG, Cores, listen};
 use gcache::node;
-use gcache::origin::{BoxFuture, RowCallback, Backend};
+use gcache::origin::{Backend, BoxFuture, RowCallback};
 use gcache::rpc::pipeline::{Metrics, Pipeline, Target};
 use gcache::rpc::proto::Call;
 use gcache::shutdown::Shutdown;
@@ -96,7 +96,8 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
             registry: registry.clone(),
             clock: Clock::start(),
             shutdown,
- initial_members: None, shares_cores: false,
+            initial_members: None,
+            shares_cores: false,
         },
     );
     let metrics = listen(above(address), "metrics", BACKLOG)?;

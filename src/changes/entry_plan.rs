@@ -1,38 +1,45 @@
 //! Decides whether an entry of a followed group may be served. Pure.
 //!
-//! Every read path of a node calls [`plan_entry`]. So does the simulator, which includes this file by its path because
-//! the public API is frozen.
+//! Every read path of a node calls [`plan_entry`], and so does the simulator.
 
-use super::{After, Coverage, EntryKind, KeyScope, Millis, Read, ReadPlan};
+use super::{After, Coverage, KeyScope, Read, ReadPlan};
+use crate::entry_key::EntryKind;
+use crate::ids::Millis;
 
 /// A read's freshness requirement beyond its group's settings.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Requirement {
+pub enum Requirement {
+    /// No token.
     None,
+    /// The value of `Gcache-After`.
     After(After),
     /// No requirement, for a result whose version is behind.
     Behind,
     /// The read has already waited for the barrier of `request`, successfully or not.
     Waited {
+        /// When the read arrived.
         arrived_at: Millis,
+        /// The barrier request that the read has waited for.
         request: u64,
     },
 }
 
 /// A read of one entry, as the node's current view shows it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EntryRead {
-    pub(crate) kind: EntryKind,
+pub struct EntryRead {
+    /// What the key stands for.
+    pub kind: EntryKind,
     /// Whether the reader invalidates the key. It stops once the key's statement or dependency is withdrawn.
-    pub(crate) is_admitted: bool,
+    pub is_admitted: bool,
     /// Whether this node acts as the key's owner, and has therefore applied all acknowledged invalidations.
-    pub(crate) is_owner: bool,
-    pub(crate) requirement: Requirement,
+    pub is_owner: bool,
+    /// How current the entry must be.
+    pub requirement: Requirement,
 }
 
 /// Returns how to serve the read at a time `now` after its arrival, or `None` if it must be refused.
 #[inline(always)]
-pub(crate) fn plan_entry(
+pub fn plan_entry(
     coverage: &Coverage,
     scope: &KeyScope,
     read: EntryRead,

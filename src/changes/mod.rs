@@ -1,13 +1,12 @@
 //! Invalidation from PostgreSQL's WAL: the protocol, as decisions without effects. Pure.
 //!
 //! `node/changes` performs the I/O, and the simulator in `tests/sim/changes` runs the same code.
-//! `docs/internals/change-stream.md` explains why the protocol is correct. This module is public only for the
-//! simulator, and is not a stable API.
+//! `docs/internals/change-stream.md` explains why the protocol is correct.
 
 mod barrier;
 mod coverage;
 pub(crate) mod distrust;
-pub(crate) mod entry_plan;
+pub mod entry_plan;
 mod event;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -18,7 +17,7 @@ pub mod reader;
 pub(crate) mod row_log;
 pub(crate) mod rules;
 mod snapshot;
-pub(crate) mod tags;
+pub mod tags;
 pub mod takeover;
 
 pub use self::barrier::{Barrier, GroupStart, PartitionSet};
@@ -28,6 +27,3 @@ pub use self::event::{Event, Work};
 pub use self::position::{After, Lsn, Position, PositionError};
 pub use self::read_plan::{Read, ReadPlan};
 pub use self::snapshot::Snapshot;
-use crate::entry_key::{EntryKind, dependency_prefix};
-use crate::ids::{GroupId, Millis};
-

@@ -1,14 +1,15 @@
 //! The log from which `GCACHE.SYNC` tells a hook which of its stored results have changed. Pure.
 //!
 //! A *tag* is a short hash of a version key. Reporting too many tags, or one twice, only costs misses, so every limit
-//! replaces tags by coarser ones. docs/internals/change-stream.md has the argument. The simulator includes this file by
-//! its path, because the public API is frozen.
+//! replaces tags by coarser ones. docs/internals/change-stream.md has the argument.
 
 use std::collections::HashMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Event, GroupId, Lsn, Position, Work, dependency_prefix};
+use super::{Event, Lsn, Position, Work};
+use crate::entry_key::dependency_prefix;
+use crate::ids::GroupId;
 
 /// The bits of a tag that a client sees. The others identify its dependency.
 const SLOT_BITS: u32 = 20;
@@ -21,10 +22,10 @@ const MAX_TAGS: usize = 1 << (u32::BITS - SLOT_BITS);
 const MAX_LOGGED_TAGS: usize = 16 * MAX_TAGS;
 
 /// A tag, and the end of its commit or of a later one.
-pub(crate) type Change = (Lsn, u32);
+pub type Change = (Lsn, u32);
 
 /// The CRC-32 of a dependency's key without values. A client continues it with the values.
-pub(crate) fn seed(prefix: &[u8]) -> u32 {
+pub fn seed(prefix: &[u8]) -> u32 {
     crc32fast::hash(prefix)
 }
 
@@ -34,12 +35,12 @@ pub(crate) fn bulk_tag(seed: u32) -> u32 {
 }
 
 /// `None` unless the key is a version of an admitted dependency.
-pub(crate) fn tag_of(key: &[u8]) -> Option<u32> {
+pub fn tag_of(key: &[u8]) -> Option<u32> {
     Some(seed(dependency_prefix(key)?) & !SLOT_MASK | crc32fast::hash(key) & SLOT_MASK)
 }
 
 /// A tag as clients see it.
-pub(crate) fn slot(tag: u32) -> u32 {
+pub fn slot(tag: u32) -> u32 {
     tag & SLOT_MASK
 }
 
@@ -78,9 +79,11 @@ fn after(changes: &[Change], since: Lsn) -> &[Change] {
 
 /// The tags of every commit that one term's reader has decoded.
 #[derive(Debug, Default)]
-pub(crate) struct TagLog {
-    pub(crate) term: u64,
-    pub(crate) timeline: u32,
+pub struct TagLog {
+    /// The reader's term.
+    pub term: u64,
+    /// The timeline of its positions.
+    pub timeline: u32,
     /// Differs between logs, also of different clusters.
     nonce: u64,
     open: HashMap<(u32, GroupId), Vec<u32>>,
@@ -90,7 +93,7 @@ pub(crate) struct TagLog {
 
 impl TagLog {
     /// The log of a reader that has decoded nothing yet. `nonce` must be random.
-    pub(crate) fn new(term: u64, timeline: u32, nonce: u64) -> Self {
+    pub fn new(term: u64, timeline: u32, nonce: u64) -> Self {
         Self {
             term,
             timeline,
@@ -100,7 +103,7 @@ impl TagLog {
     }
 
     /// Must get each event before the reader's state machine does.
-    pub(crate) fn record(&mut self, event: &Event) {
+    pub fn record(&mut self, event: &Event) {
         match *event {
             Event::Change {
                 xid,
@@ -135,13 +138,13 @@ impl TagLog {
     }
 
     /// Identifies the period in which the log has every change of a group's results.
-    pub(crate) fn era(&self, group: GroupId, start: u64, generation: u32) -> u64 {
+    pub fn era(&self, group: GroupId, start: u64, generation: u32) -> u64 {
         let parts = [self.nonce, group.0.into(), start, generation.into()];
         xxh3_64(parts.map(u64::to_be_bytes).as_flattened())
     }
 
     /// The changes after `since`, including those beyond any barrier. At most twice [`MAX_TAGS`].
-    pub(crate) fn changes_after(&self, group: GroupId, since: Lsn) -> Vec<Change> {
+    pub fn changes_after(&self, group: GroupId, since: Lsn) -> Vec<Change> {
         let logged = self.committed.get(&group).map_or(&[][..], Vec::as_slice);
         let mut changes = after(logged, since).to_vec();
         if changes.len() > 2 * MAX_TAGS {
@@ -153,20 +156,23 @@ impl TagLog {
 
 /// What a client's store reflects. It is opaque to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cursor {
-    pub(crate) era: u64,
+pub struct Cursor {
+    /// The era of the log; see [`TagLog::era`].
+    pub era: u64,
     /// The [digest](digest_of) of the admitted statements.
-    pub(crate) admitted: u64,
-    pub(crate) lsn: Lsn,
+    pub admitted: u64,
+    /// The WAL position that the client has reached.
+    pub lsn: Lsn,
 }
 
 impl Cursor {
-    pub(crate) fn encode(self) -> String {
+    /// The text form, which [`Self::parse`] reads.
+    pub fn encode(self) -> String {
         format!("{:016x}{:016x}{:016x}", self.era, self.admitted, self.lsn.0)
     }
 
     /// The inverse of [`encode`](Self::encode).
-    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let ([era, admitted, lsn], []) = text.as_chunks::<16>() else {
             return None;
         };
@@ -180,29 +186,32 @@ impl Cursor {
 }
 
 /// Identifies a set of statement IDs, which are random.
-pub(crate) fn digest_of(ids: impl Iterator<Item = u64>) -> u64 {
+pub fn digest_of(ids: impl Iterator<Item = u64>) -> u64 {
     ids.fold(0, u64::wrapping_add)
 }
 
 /// The reader's response to the merged syncs of one frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SyncPoint {
-    pub(crate) era: u64,
+pub struct SyncPoint {
+    /// The era of the log; see [`TagLog::era`].
+    pub era: u64,
     /// That of a barrier without pending partitions. A cursor beyond it would skip a tag while a load could still
     /// return the old value.
-    pub(crate) position: Position,
+    pub position: Position,
     /// That of the reader's view. A frontend with an older one may still serve results from before a reset or a
     /// withdrawal, which no later sync would report.
-    pub(crate) epoch: u64,
-    pub(crate) admitted: u64,
+    pub epoch: u64,
+    /// The digest of the admitted statements.
+    pub admitted: u64,
     /// The IDs behind `admitted`, unless every client has that digest.
-    pub(crate) statements: Vec<u64>,
+    pub statements: Vec<u64>,
     /// Those after the oldest cursor.
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
 }
 
 impl SyncPoint {
-    pub(crate) fn cursor(&self) -> Cursor {
+    /// The cursor from which the next request continues.
+    pub fn cursor(&self) -> Cursor {
         Cursor {
             era: self.era,
             admitted: self.admitted,
@@ -211,7 +220,7 @@ impl SyncPoint {
     }
 
     /// The tags that a client must apply. `None` means that it must drop all its results.
-    pub(crate) fn tags_for(&self, cursor: Option<Cursor>) -> Option<Vec<u32>> {
+    pub fn tags_for(&self, cursor: Option<Cursor>) -> Option<Vec<u32>> {
         let since = cursor.filter(|it| it.era == self.era)?.lsn;
         let mut tags = after(&self.changes, since).iter().map(|it| it.1).collect();
         summarize(&mut tags);
@@ -219,7 +228,7 @@ impl SyncPoint {
     }
 
     /// The admitted statements, unless the client has them.
-    pub(crate) fn statements_for(&self, cursor: Option<Cursor>) -> Option<&[u64]> {
+    pub fn statements_for(&self, cursor: Option<Cursor>) -> Option<&[u64]> {
         let is_known = cursor.is_some_and(|it| it.admitted == self.admitted);
         (!is_known).then_some(&self.statements)
     }

@@ -173,9 +173,7 @@ const CONTENT_TYPE: Text<String> = Text {
 /// # Errors
 ///
 /// Returns all errors in the file. A file that defines no group is an error.
-pub fn parse_groups(
-    file: SourceFile<'_>,
-) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
+pub fn parse_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupDefinition)>, ConfigError> {
     let mut errors = ErrorList::default();
     let mut groups = Vec::new();
     if let Some(document) = Document::parse(file, MAX_GROUPS_BYTES, &mut errors) {

@@ -19,8 +19,8 @@ mod token_file;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use groups::statement_text;
 pub use groups::parse_groups;
+pub(crate) use groups::statement_text;
 pub use loader::layers::{Flag, Layers, NAME_VARIABLE, SEEDS_VARIABLE};
 pub use loader::location::Location;
 pub use loader::location::SourceFile;
@@ -53,7 +53,11 @@ pub(crate) use sections::addresses::{
 pub(crate) use sections::checks::warnings;
 pub(crate) use sections::resp::PortChoice;
 pub(crate) use sections::seeds::{host_port, parse_seeds};
-pub use sections::{ChangesConfig, ClusterConfig, FrontendConfig, HotConfig, NodeConfig, OriginConfig, PipelineConfig, ProcessConfig, RaftConfig, RuntimeConfig, TlsConfig, TraceConfig, TransferConfig};
+pub use sections::{
+    ChangesConfig, ClusterConfig, FrontendConfig, HotConfig, NodeConfig, OriginConfig,
+    PipelineConfig, ProcessConfig, RaftConfig, RuntimeConfig, TlsConfig, TraceConfig,
+    TransferConfig,
+};
 pub(crate) use syntax::units::read_duration;
 pub(crate) use syntax::value::without_line_ending;
 pub(crate) use token_file::{TokenList, TokenWarning};
@@ -66,8 +70,6 @@ use std::sync::LazyLock;
 use loader::report::ErrorList;
 use loader::settings::Settings;
 use sections::SCHEMA;
-
-
 
 pub use loader::report::Diagnostic;
 

@@ -46,7 +46,6 @@ use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::{frontend, machine, node};
 
-
 /// The maximum number of nodes in one process.
 pub const MAX_NODES: u16 = 32;
 

@@ -58,8 +58,6 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
-
-
 /// The runtime dependencies of a frontend.
 pub struct FrontendContext {
     /// The HTTP listener, bound by the caller.

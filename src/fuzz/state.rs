@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Partition};
 use crate::property::Property;
 use crate::topology::commands::{
-    Audited, Finalize, FollowCommand, GroupRef, Command, MoveRun, PrepareMoves,
-    ReaderHeader, Resume, SetGroups, SetTiming, SetVoting,
+    Audited, Command, Finalize, FollowCommand, GroupRef, MoveRun, PrepareMoves, ReaderHeader,
+    Resume, SetGroups, SetTiming, SetVoting,
 };
 use crate::topology::fixtures::{joiner, status, table_spec};
 use crate::topology::model::changes::{Assignee, Started};

@@ -70,7 +70,6 @@ use crate::security::ClientCredentials;
 use crate::shutdown::Shutdown;
 use crate::task::join_all;
 
-
 pub use report::RunParameters;
 
 /// The maximum number of worker threads. More would only compete for CPU.

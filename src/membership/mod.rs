@@ -68,6 +68,5 @@ pub(crate) mod orphan;
 #[cfg(test)]
 mod fixtures;
 
-
 /// An operator-facing explanation of why a node is not participating in a cluster.
 pub type Reason = String;

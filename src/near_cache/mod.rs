@@ -24,7 +24,7 @@ mod table;
 mod tests;
 mod tracker;
 
-pub(crate) use self::covered::{Announcements, Covered};
+pub use self::covered::{Announcements, Covered};
 pub use self::entry::Entry;
 pub use self::holder::{Fill, Holder, Loan};
 pub(crate) use self::recall::Recall;

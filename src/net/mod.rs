@@ -32,8 +32,8 @@ pub use caller::{
 };
 pub use connect::{chain, dial, open};
 pub(crate) use connect::{open_within, root_cause};
-pub use cores::{Core, Cores};
 pub(crate) use cores::THREAD_PREFIX;
+pub use cores::{Core, Cores};
 pub use cores::{Handoff, PipelineGuard};
 pub(crate) use expiry::Expiry;
 pub use grpc::PerConnection;

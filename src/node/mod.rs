@@ -51,7 +51,6 @@ use crate::shutdown::Shutdown;
 use crate::task::{self, boxed};
 use crate::topology::view::View;
 
-
 /// The resources that a node needs in addition to its configuration. The caller binds the listener.
 pub struct NodeContext {
     /// The source of the member ID and the view.

@@ -52,7 +52,6 @@ use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
-
 /// A boxed future, so that an origin can be chosen when the process starts.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 

@@ -6,4 +6,3 @@
 pub mod permits;
 pub mod queues;
 pub(crate) mod slots;
-

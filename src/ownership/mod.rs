@@ -25,5 +25,3 @@ pub(crate) mod timelines;
 
 pub use self::authority::Authority;
 pub use self::authority::LeaseState;
-
-

@@ -17,7 +17,6 @@ use crate::ids::Millis;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{PartitionRole, Role as ViewRole, Route};
 
-
 /// Timeout for a delete to wait for ownership to settle and for other members to apply it. An ownership change settles
 /// within 1 s, or 3 s after the loss of the leader.
 pub const ARRIVAL_PATIENCE: Duration = Duration::from_secs(4);

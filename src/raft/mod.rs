@@ -33,4 +33,3 @@ pub(crate) mod fuzz;
 mod logging;
 mod quorum;
 mod snapshot;
-

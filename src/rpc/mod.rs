@@ -40,4 +40,3 @@ pub mod server;
 pub mod status;
 pub mod transfer;
 pub mod wire;
-

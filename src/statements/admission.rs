@@ -1,23 +1,21 @@
 //! The replicated IDs under which a group's statements are cached. Pure.
-//!
-//! The simulator includes this file by its path, because the public API is frozen.
 
 use std::collections::BTreeMap;
 
 /// Permits caching one statement, because the reader invalidates its dependencies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Admission {
+pub struct Admission {
     /// Part of its result keys.
-    pub(crate) id: u64,
+    pub id: u64,
     /// The hash of its derivation and of the catalog rows that it depends on.
-    pub(crate) fingerprint: u64,
+    pub fingerprint: u64,
     /// For each binding, the ID in its version keys. Statements can share one.
-    pub(crate) dependencies: Vec<u64>,
+    pub dependencies: Vec<u64>,
 }
 
 /// The admitted statements of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Admissions {
+pub struct Admissions {
     statements: BTreeMap<String, Admission>,
     /// The IDs of the statements and their dependencies, sorted.
     ids: Vec<u64>,
@@ -38,34 +36,35 @@ impl FromIterator<(String, Admission)> for Admissions {
 }
 
 impl Admissions {
-    pub(crate) fn get(&self, name: &str) -> Option<&Admission> {
+    /// The admission of a statement.
+    pub fn get(&self, name: &str) -> Option<&Admission> {
         self.statements.get(name)
     }
 
     /// The IDs of the statements.
-    pub(crate) fn statement_ids(&self) -> impl Iterator<Item = u64> {
+    pub fn statement_ids(&self) -> impl Iterator<Item = u64> {
         self.statements.values().map(|it| it.id)
     }
 
     /// Whether a node may serve keys with this ID.
-    pub(crate) fn contains(&self, id: u64) -> bool {
+    pub fn contains(&self, id: u64) -> bool {
         self.ids.binary_search(&id).is_ok()
     }
 
     /// Whether nothing has been withdrawn since `earlier`.
-    pub(crate) fn includes(&self, earlier: &Self) -> bool {
+    pub fn includes(&self, earlier: &Self) -> bool {
         earlier.ids.iter().all(|id| self.contains(*id))
     }
 
     /// Whether any admission is new or has changed since `earlier`.
-    pub(crate) fn extends(&self, earlier: &Self) -> bool {
+    pub fn extends(&self, earlier: &Self) -> bool {
         self.statements
             .iter()
             .any(|(name, it)| earlier.get(name) != Some(it))
     }
 
     /// Withdraws the statements whose names do not satisfy `keep`.
-    pub(crate) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+    pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         let statements = std::mem::take(&mut self.statements).into_iter();
         *self = statements.filter(|(name, _)| keep(name)).collect();
     }

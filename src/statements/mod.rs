@@ -8,7 +8,7 @@
 //! dependencies, and then the result under their digest (`keys`, `versions`). docs/internals/change-stream.md has the
 //! argument.
 
-pub(crate) mod admission;
+pub mod admission;
 pub(crate) mod arguments;
 pub(crate) mod comparison;
 mod derivation;
@@ -17,7 +17,7 @@ pub(crate) mod derive;
 pub(crate) mod fuzz;
 pub(crate) mod key_plan;
 pub(crate) mod keys;
-pub(crate) mod learning;
+pub mod learning;
 mod list;
 mod long_requests;
 mod matching;
@@ -25,7 +25,7 @@ mod outer_joins;
 pub(crate) mod recipe;
 pub(crate) mod request;
 pub(crate) mod revalidation;
-pub(crate) mod roster;
+pub mod roster;
 pub(crate) mod row_filter;
 pub(crate) mod rows;
 pub(crate) mod secrets;
@@ -33,9 +33,7 @@ pub(crate) mod shape;
 pub(crate) mod sharing;
 pub(crate) mod syntax;
 pub(crate) mod usage;
-pub(crate) mod versions;
-
-use crate::ids::Generation;
+pub mod versions;
 
 pub(crate) use self::derivation::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, SESSION_SETTINGS,

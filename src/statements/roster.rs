@@ -1,8 +1,7 @@
 //! The reader's decisions to admit and withdraw single statements. Pure.
 //!
 //! A dependency must be extracted from before its admission until its withdrawal is committed.
-//! docs/internals/change-stream.md has the argument. The simulator includes this file by its path, because the public
-//! API is frozen.
+//! docs/internals/change-stream.md has the argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +15,10 @@ const MAX_IDS_PER_DEPENDENCY: usize = 4;
 const MAX_EXTRA_IDS_PER_TABLE: usize = 4;
 
 /// The columns that a statement reads of a table, or `None` for all.
-pub(crate) type ColumnSet = Option<BTreeSet<String>>;
+pub type ColumnSet = Option<BTreeSet<String>>;
 
 /// What the reader has found in the catalog for one statement.
-pub(crate) trait Analysis: Clone {
+pub trait Analysis: Clone {
     /// See [`Admission::fingerprint`].
     fn fingerprint(&self) -> u64;
     /// For each binding, a hash of its dependency and of the state of its table.
@@ -123,7 +122,7 @@ fn shared_id(assigned: &[Assigned<'_>], wanted: &Binding) -> Option<(u64, bool)>
 }
 
 /// The statements of one group whose dependencies the reader extracts.
-pub(crate) struct Roster<A> {
+pub struct Roster<A> {
     entries: BTreeMap<String, Entry<A>>,
     /// Removed statements that nodes may still serve, each with the revision that withdraws it.
     removed: Vec<(u64, Entry<A>)>,
@@ -135,7 +134,7 @@ pub(crate) struct Roster<A> {
 
 impl<A: Analysis> Roster<A> {
     /// An empty roster. Its first revision withdraws whatever it does not restore.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             entries: BTreeMap::new(),
             removed: Vec::new(),
@@ -148,7 +147,7 @@ impl<A: Analysis> Roster<A> {
     /// Adds or replaces a statement, without any results. `new_id` must never repeat itself.
     ///
     /// It is admitted at once if admitted statements have all its dependencies.
-    pub(crate) fn add(&mut self, name: &str, analysis: A, mut new_id: impl FnMut() -> u64) {
+    pub fn add(&mut self, name: &str, analysis: A, mut new_id: impl FnMut() -> u64) {
         self.remove(name);
         let (id, wanted, mut assigned) = (new_id(), bindings(&analysis), self.assigned());
         let (mut dependencies, mut is_covered) = (Vec::new(), true);
@@ -202,13 +201,7 @@ impl<A: Analysis> Roster<A> {
 
     /// Adds a statement under its published IDs, unless its schema has changed or they exceed a limit. With `is_covered`,
     /// the stream has all its unfinished changes. Otherwise the group must begin a new generation.
-    pub(crate) fn restore(
-        &mut self,
-        name: &str,
-        analysis: A,
-        admission: &Admission,
-        is_covered: bool,
-    ) {
+    pub fn restore(&mut self, name: &str, analysis: A, admission: &Admission, is_covered: bool) {
         let (own, mut assigned) = (bindings(&analysis), self.assigned());
         let pairs = own.iter().zip(&admission.dependencies);
         assigned.extend(pairs.map(|(binding, &id)| Assigned {
@@ -241,7 +234,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// The tables of the statements that wait for writers, or `None` if no statement does.
-    pub(crate) fn awaited_relations(&self) -> Option<Vec<u32>> {
+    pub fn awaited_relations(&self) -> Option<Vec<u32>> {
         let entries = self.entries.values();
         let mut waiting = entries
             .filter(|it| matches!(it.phase, Phase::Waiting(_)))
@@ -253,7 +246,7 @@ impl<A: Analysis> Roster<A> {
 
     /// Admits the statements whose first writers have ended. The listing must have begun after the extractor got the
     /// rules of all waiting statements.
-    pub(crate) fn writers_listed(&mut self, writers: &TableWriters) {
+    pub fn writers_listed(&mut self, writers: &TableWriters) {
         let mut delayed = Vec::new();
         for (name, entry) in &mut self.entries {
             let Phase::Waiting(awaited) = &mut entry.phase else {
@@ -283,7 +276,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// Replaces a statement's analysis with one that has the same dependencies.
-    pub(crate) fn update(&mut self, name: &str, analysis: A) {
+    pub fn update(&mut self, name: &str, analysis: A) {
         if let Some(entry) = self.entries.get_mut(name) {
             entry.admission.fingerprint = analysis.fingerprint();
             (entry.bindings, entry.analysis) = (bindings(&analysis), analysis);
@@ -292,7 +285,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// Withdraws a statement until a new analysis shows whether a schema change has affected its results.
-    pub(crate) fn suspend(&mut self, name: &str) {
+    pub fn suspend(&mut self, name: &str) {
         let Some(entry) = self.entries.get_mut(name) else {
             return;
         };
@@ -308,7 +301,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// The analysis from before a statement was suspended, if it is.
-    pub(crate) fn suspended(&self, name: &str) -> Option<&A> {
+    pub fn suspended(&self, name: &str) -> Option<&A> {
         match &self.entries.get(name)?.phase {
             Phase::Suspended(earlier) => Some(earlier),
             Phase::Waiting(_) | Phase::Admitted => None,
@@ -316,7 +309,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// Admits a suspended statement again, with its results.
-    pub(crate) fn resume(&mut self, name: &str) {
+    pub fn resume(&mut self, name: &str) {
         if let Some(entry) = self.entries.get_mut(name)
             && matches!(entry.phase, Phase::Suspended(_))
         {
@@ -326,7 +319,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// Withdraws a statement and its results.
-    pub(crate) fn remove(&mut self, name: &str) {
+    pub fn remove(&mut self, name: &str) {
         if let Some(entry) = self.entries.remove(name) {
             self.revision += 1;
             self.last_withdrawal = self.revision;
@@ -335,7 +328,7 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// Removes the statements that have this dependency, and returns their names.
-    pub(crate) fn reset(&mut self, dependency: u64) -> Vec<String> {
+    pub fn reset(&mut self, dependency: u64) -> Vec<String> {
         let entries = self.entries.iter();
         let users = entries.filter(|(_, it)| it.admission.dependencies.contains(&dependency));
         let names: Vec<String> = users.map(|(name, _)| name.clone()).collect();
@@ -345,17 +338,18 @@ impl<A: Analysis> Roster<A> {
         names
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&A> {
+    /// The analysis of a statement.
+    pub fn get(&self, name: &str) -> Option<&A> {
         Some(&self.entries.get(name)?.analysis)
     }
 
     /// The statements whose schema must be checked.
-    pub(crate) fn analyses(&self) -> impl Iterator<Item = (&String, &A)> {
+    pub fn analyses(&self) -> impl Iterator<Item = (&String, &A)> {
         self.entries.iter().map(|(name, it)| (name, &it.analysis))
     }
 
     /// The statements whose changes must be extracted, each with the IDs of its dependencies.
-    pub(crate) fn extracted(&self) -> impl Iterator<Item = (&A, &[u64])> {
+    pub fn extracted(&self) -> impl Iterator<Item = (&A, &[u64])> {
         let entries = self
             .entries
             .values()
@@ -364,37 +358,39 @@ impl<A: Analysis> Roster<A> {
     }
 
     /// The admissions of the current revision.
-    pub(crate) fn admissions(&self) -> Admissions {
+    pub fn admissions(&self) -> Admissions {
         let admission = |name: &String| Some((name.clone(), self.admitted(name)?.1.clone()));
         self.entries.keys().filter_map(admission).collect()
     }
 
     /// The analysis and the IDs of a statement that may be cached.
-    pub(crate) fn admitted(&self, name: &str) -> Option<(&A, &Admission)> {
+    pub fn admitted(&self, name: &str) -> Option<(&A, &Admission)> {
         let entry = self.entries.get(name)?;
         matches!(entry.phase, Phase::Admitted).then_some((&entry.analysis, &entry.admission))
     }
 
     /// Starts a revision for a change that is committed together with the admissions.
-    pub(crate) fn mark_changed(&mut self) {
+    pub fn mark_changed(&mut self) {
         self.revision += 1;
     }
 
-    pub(crate) fn revision(&self) -> u64 {
+    /// The current revision.
+    pub fn revision(&self) -> u64 {
         self.revision
     }
 
     /// The revision that must be committed before a reset or a schema check is finished.
-    pub(crate) fn last_withdrawal(&self) -> u64 {
+    pub fn last_withdrawal(&self) -> u64 {
         self.last_withdrawal
     }
 
-    pub(crate) fn is_committed(&self, revision: u64) -> bool {
+    /// Whether `revision` has been committed.
+    pub fn is_committed(&self, revision: u64) -> bool {
         revision <= self.committed
     }
 
     /// Records that all further barriers require an epoch that includes `revision`.
-    pub(crate) fn committed(&mut self, revision: u64) {
+    pub fn committed(&mut self, revision: u64) {
         self.committed = revision;
         self.removed
             .retain(|(withdrawal, _)| *withdrawal > revision);

@@ -61,5 +61,3 @@ pub use state::State;
 pub use state::codec::DecodeError;
 pub use view::PartitionRole;
 pub use view::{MemberIndex, PartitionRule, Role, Route, Stamps, View, ViewError};
-
-

@@ -37,7 +37,10 @@ pub(super) async fn announced_sizes_reserve_no_memory() {
         registry: Registry::new(),
         clock: Clock::start(),
         shutdown: Shutdown::new(),
-resp: Some(resp),dev_manifest: None, local_node: None, startup: None,
+        resp: Some(resp),
+        dev_manifest: None,
+        local_node: None,
+        startup: None,
     };
     let _frontend = frontend::spawn(&loopback::config(&[]), context);
     let limit = ALLOCATOR.set_limit(ALLOCATOR.allocated() + MAX_GROWTH);

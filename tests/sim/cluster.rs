@@ -3,9 +3,13 @@
 use std::time::Duration;
 
 use gcache::ids::{Incarnation, NodeId, Partition};
-use gcache::topology::commands::{SharedSettings, Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetGroups, SetStatus};
-use gcache::topology::model::group::{GroupDefinition, OnIsolated, OnOversize, OnPrimaryDown, GroupSource, GroupValue};
 use gcache::topology::KeyType;
+use gcache::topology::commands::{
+    Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetGroups, SetStatus, SharedSettings,
+};
+use gcache::topology::model::group::{
+    GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
+};
 use gcache::topology::model::member::{MemberStatus, Zone};
 use gcache::topology::model::quorum::Quorum;
 use gcache::topology::state::{BootstrapParams, State};
@@ -187,7 +191,14 @@ fn spec(dice: &mut Dice) -> GroupDefinition {
         copies: 1,
         max_age: Duration::ZERO,
         admission: Default::default(),
- on_oversize: OnOversize::Serve, on_primary_down: OnPrimaryDown::Fail, memory_share: 1.0, follow: None, near_cache: false, tokens: Vec::new(), uuid_columns: 0, has_extended_syntax: false,
+        on_oversize: OnOversize::Serve,
+        on_primary_down: OnPrimaryDown::Fail,
+        memory_share: 1.0,
+        follow: None,
+        near_cache: false,
+        tokens: Vec::new(),
+        uuid_columns: 0,
+        has_extended_syntax: false,
     }
 }
 

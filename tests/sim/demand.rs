@@ -1,6 +1,8 @@
 //! Checks the sizing and hot key estimates against replays of the same workload.
 
-use gcache::cache::{Cache, Fill, LookupResult, Freshness, Limits, Loaded, Request, Role, SIZES, Stamps};
+use gcache::cache::{
+    Cache, Fill, Freshness, Limits, Loaded, LookupResult, Request, Role, SIZES, Stamps,
+};
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Millis, Tenure};
 use rand::rngs::SmallRng;

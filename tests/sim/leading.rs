@@ -4,8 +4,8 @@ use gcache::ids::{Epoch, Generation, GroupId, NodeId};
 use gcache::raft::event::{Event as RaftEvent, Outcome, RequestId};
 use gcache::topology::commands::Change;
 use gcache::topology::leader::autopilot::Step;
-use gcache::topology::leader::interface::{RenewalResponse, Outcome as LeaderOutcome, Removal};
-use gcache::topology::leader::{EventContext, Effect, Event};
+use gcache::topology::leader::interface::{Outcome as LeaderOutcome, Removal, RenewalResponse};
+use gcache::topology::leader::{Effect, Event, EventContext};
 
 use crate::faults::Fault;
 use crate::lapses::Lapse;

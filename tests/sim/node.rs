@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gcache::ids::{ClusterId, NodeId};
-use gcache::membership::termination::DegradedMode;
 use gcache::membership::obstacle::{Kind, Obstacle};
 use gcache::membership::open_log::{OpenOutcome, OpenStep, open};
+use gcache::membership::termination::DegradedMode;
 use gcache::raft::driver::injected_bug::InjectedBug;
 use gcache::raft::driver::{Driver, ELECTION_TICKS, Settings};
 use gcache::raft::event::{Effect, Event, Role};

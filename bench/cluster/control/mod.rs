@@ -15,7 +15,9 @@ use gcache::net::{Caller, DEFAULT_CLUSTER};
 use gcache::rpc::control_proto::EnterRequest;
 use gcache::rpc::control_proto::control_client::ControlClient;
 use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::topology::commands::{SharedSettings, COMMAND_VERSION, Command, Joiner, Resume, SetStatus};
+use gcache::topology::commands::{
+    COMMAND_VERSION, Command, Joiner, Resume, SetStatus, SharedSettings,
+};
 use gcache::topology::model::member::{MemberStatus, Zone};
 use gcache::topology::state::{BootstrapParams, State};
 use tokio::time::{Instant, sleep};

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use futures_util::FutureExt;
-use gcache::cache::{Cache, LookupResult, Loaded, Request, Waiter};
+use gcache::cache::{Cache, Loaded, LookupResult, Request, Waiter};
 use gcache::hash::KeyHash;
 use gcache::ids::{Epoch, GroupId, NodeId};
 use gcache::topology::{Member, MemberStatus, View, Zone, place};

@@ -26,7 +26,10 @@ pub(crate) fn off(operations: usize, meter: &Meter) {
 
 /// With a collector, but no sampled request.
 pub(crate) fn not_sampled(operations: usize, meter: &Meter) {
-    let config = config(&["trace.endpoint=http://127.0.0.1:9", "trace.sample_ratio=0.0"]);
+    let config = config(&[
+        "trace.endpoint=http://127.0.0.1:9",
+        "trace.sample_ratio=0.0",
+    ]);
     let runtime = tokio::runtime::Runtime::new().expect("a machine that runs this has threads");
     let _inside = runtime.enter();
     let tracer = Tracer::spawn(&config, "counts", &Registry::new());

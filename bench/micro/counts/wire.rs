@@ -162,15 +162,22 @@ fn resp_frontend(source: Source, depth: &str, operations: usize, meter: &Meter) 
         let mut peer = Peer::start(&["resp", source.word(), depth, &operations.to_string()]);
         let context = frontend_context(source, listener().0, &mut peer);
         let (listener, port) = listener();
-        let context = frontend::FrontendContext { resp: Some(listener), ..context };
-let _ready = frontend::spawn(&config(&[]), context);
+        let context = frontend::FrontendContext {
+            resp: Some(listener),
+            ..context
+        };
+        let _ready = frontend::spawn(&config(&[]), context);
         peer.write_line(&port.to_string());
         peer.measure(meter).await;
     });
 }
 
 /// A frontend whose node runs in `peer`.
-fn frontend_context(source: Source, listener: TcpListener, peer: &mut Peer) -> frontend::FrontendContext {
+fn frontend_context(
+    source: Source,
+    listener: TcpListener,
+    peer: &mut Peer,
+) -> frontend::FrontendContext {
     let node = peer.read_line().parse().expect("the port of its node");
     frontend::FrontendContext {
         listener,
@@ -182,7 +189,10 @@ fn frontend_context(source: Source, listener: TcpListener, peer: &mut Peer) -> f
         // No timer fires to renew the near cache's lease.
         clock: Clock::stopped(),
         shutdown: Shutdown::new(),
-resp: None,dev_manifest: None, local_node: None, startup: None,
+        resp: None,
+        dev_manifest: None,
+        local_node: None,
+        startup: None,
     }
 }
 

@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 use crate::clock::unix_ms;
 use crate::ids::Epoch;
-use crate::topology::commands::{AdoptIdentity, IdentityCommand, Command};
+use crate::topology::commands::{AdoptIdentity, Command, IdentityCommand};
 use crate::topology::model::identity::{DatabaseIdentity, Finding, IDENTITY_VERSION};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;

@@ -28,13 +28,11 @@ pub use self::report::markdown::markdown;
 pub use self::report::page::page;
 pub use self::report::{chart, save};
 pub use self::run::Environment;
+pub use self::run::calm;
 pub use self::run::live::LiveMetrics;
 pub use self::run::load_target::LoadTarget;
 pub(crate) use self::run::{WorkerSample, WorkerSampler, run_spec};
-pub use self::run::calm;
 pub use self::scenario::action;
 pub use self::scenario::measure::Measure;
 
-
 pub use self::analysis::record::HypothesisOutcome;
-

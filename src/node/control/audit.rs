@@ -30,11 +30,7 @@ pub(super) fn audited(state: &State, command: &Command, actor: &str) -> Command 
 }
 
 /// Builds an audit record, optionally wrapping a command.
-pub(super) fn audit_record(
-    actor: &str,
-    description: &str,
-    command: Option<&Command>,
-) -> Command {
+pub(super) fn audit_record(actor: &str, description: &str, command: Option<&Command>) -> Command {
     Command::Audited(Audited {
         who: shortened(actor, MAX_WHO_BYTES).into(),
         what: shortened(description, MAX_WHAT_BYTES).into(),
@@ -57,9 +53,7 @@ fn describe(state: &State, command: &Command) -> String {
             )
         }
         Command::Audited(audited) => audited.what.to_string(),
-        Command::Identity(IdentityCommand::Adopt(adoption)) => {
-            adoption.describe(state.identity())
-        }
+        Command::Identity(IdentityCommand::Adopt(adoption)) => adoption.describe(state.identity()),
         Command::ResetGroup(GroupRef::Name(name)) => format!("group {name} reset"),
         Command::ResetGroup(GroupRef::Id(id)) => {
             let name = state.cache_groups().find(|group| group.id == *id);

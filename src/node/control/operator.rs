@@ -15,12 +15,12 @@ pub(super) fn is_for_operators(command: &Command) -> bool {
         command,
         Command::SetGroups(_)
             | Command::Identity(IdentityCommand::Adopt(_))
-            |                 Command::ResetGroup(_)
-                    | Command::SetPaused(_)
-                    | Command::Finalize(_)
-                    | Command::SetTiming(_)
-                    | Command::SetConnections(_)
-                    | Command::Database(DatabaseCommand::AcceptRestore)
+            | Command::ResetGroup(_)
+            | Command::SetPaused(_)
+            | Command::Finalize(_)
+            | Command::SetTiming(_)
+            | Command::SetConnections(_)
+            | Command::Database(DatabaseCommand::AcceptRestore)
     )
 }
 

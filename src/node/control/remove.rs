@@ -29,10 +29,7 @@ pub(super) async fn remove(active_member: &ActiveMember, id: NodeId, actor: &str
             &format!("member {} to be removed", member.name),
             None,
         );
-        let _outcome = active_member
-            .raft
-            .propose(&request, REQUEST_TIMEOUT)
-            .await;
+        let _outcome = active_member.raft.propose(&request, REQUEST_TIMEOUT).await;
     }
     match active_member.leader.remove(id).await {
         Removal::Removed {

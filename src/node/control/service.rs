@@ -205,7 +205,9 @@ impl Service {
             node.votes_last = request.votes_last;
         }
         let Some(member_id) = member_of(&command) else {
-            return Err(Status::invalid_argument("the command must be a join, resume or leave"));
+            return Err(Status::invalid_argument(
+                "the command must be a join, resume or leave",
+            ));
         };
         if let Some(joiner) = command.joiner_mut() {
             check_name(Some(&*joiner.name), connection)?;

@@ -12,7 +12,7 @@ use crate::clock::unix_ms;
 use crate::membership::seed_status::KnownLeader;
 use crate::origin::Timelines;
 use crate::ownership::identity::adoption;
-use crate::topology::commands::{AdoptIdentity, Audited, IdentityCommand, Command};
+use crate::topology::commands::{AdoptIdentity, Audited, Command, IdentityCommand};
 use crate::topology::model::audit_log::{MAX_WHAT_BYTES, shortened};
 use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::state::State;

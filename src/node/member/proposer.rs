@@ -46,7 +46,13 @@ impl Proposer {
             return Ok(());
         };
         let refusal = match command {
-            Command::Identity(_) | Command::UpdateFingerprint(_) | Command::StartStatements(_) | Command::ReviseStatements(_) | Command::LearnStatements(_) => submit_report(&self.0, &active_member, command).await.err(),
+            Command::Identity(_)
+            | Command::UpdateFingerprint(_)
+            | Command::StartStatements(_)
+            | Command::ReviseStatements(_)
+            | Command::LearnStatements(_) => {
+                submit_report(&self.0, &active_member, command).await.err()
+            }
             _ => propose(&self.0, &active_member, command).await,
         };
         refusal.map_or(Ok(()), |refusal| Err(refusal.why))

@@ -44,7 +44,6 @@ pub use self::settings::{
     CHECKPOINT_EVERY, ELECTION_TICKS, HEARTBEAT_TICKS, MAX_INFLIGHT_MESSAGES, Settings,
 };
 
-
 /// An error that stops the driver permanently. The node must send no further Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {

@@ -71,7 +71,6 @@ use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::shutdown::Shutdown;
 
-
 /// Parameters for starting a transport.
 pub struct Parts {
     /// The Raft port, bound by the caller.

@@ -1,7 +1,6 @@
 //! The reader's decisions on which offered statements to analyze, and which learned ones to remove. Pure.
 //!
-//! None of this is replicated, so a new reader treats every statement as just read. Times are in milliseconds. The
-//! simulator includes this file by its path, because the public API is frozen.
+//! None of this is replicated, so a new reader treats every statement as just read. Times are in milliseconds.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,10 +36,11 @@ const FULL: &str = "the group is full, and all its statements have been read rec
 
 /// The generalizations of one shape, the most general first. Each has a name and SQL, and there is at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate(pub(crate) Vec<(String, String)>);
+pub struct Candidate(pub(crate) Vec<(String, String)>);
 
 impl Candidate {
-    pub(crate) fn name(&self) -> &str {
+    /// The statement's name.
+    pub fn name(&self) -> &str {
         &self.0[0].0
     }
 
@@ -51,7 +51,7 @@ impl Candidate {
 
 /// Why a statement is not learned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Violation {
+pub struct Violation {
     pub(crate) reason: String,
     /// The tables that `learn` lacks, if that is the reason.
     pub(crate) missing_tables: Vec<String>,
@@ -76,10 +76,13 @@ struct Refused {
 
 /// An amount of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Size {
-    pub(crate) statements: usize,
-    pub(crate) sql_bytes: usize,
-    pub(crate) derivation_bytes: usize,
+pub struct Size {
+    /// The number of statements.
+    pub statements: usize,
+    /// The size of their SQL.
+    pub sql_bytes: usize,
+    /// The size of their analyses.
+    pub derivation_bytes: usize,
 }
 
 impl Size {
@@ -107,10 +110,11 @@ struct Learned {
 
 /// A change of the learned statements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Update {
+pub struct Update {
     /// Names and SQL.
-    pub(crate) added: Vec<(String, String)>,
-    pub(crate) removed: Vec<String>,
+    pub added: Vec<(String, String)>,
+    /// The names of the statements to remove.
+    pub removed: Vec<String>,
 }
 
 /// A token bucket without debt: the next token is never more than one interval away.
@@ -136,7 +140,7 @@ impl<const INTERVAL_MS: u64, const BURST: u64> Bucket<INTERVAL_MS, BURST> {
 
 /// The offers and reads that frontends have reported for one group.
 #[derive(Default)]
-pub(crate) struct Learner {
+pub struct Learner {
     definition: u64,
     queue: VecDeque<Candidate>,
     refused: BTreeMap<String, Refused>,
@@ -149,14 +153,14 @@ pub(crate) struct Learner {
 
 impl Learner {
     /// Forgets the refusals of an earlier definition.
-    pub(crate) fn define(&mut self, definition: u64) {
+    pub fn define(&mut self, definition: u64) {
         if std::mem::replace(&mut self.definition, definition) != definition {
             self.refused.clear();
         }
     }
 
     /// Applies the committed statements. Must precede each batch.
-    pub(crate) fn track(&mut self, committed: impl Iterator<Item = (String, Size)>, now: u64) {
+    pub fn track(&mut self, committed: impl Iterator<Item = (String, Size)>, now: u64) {
         let known = std::mem::take(&mut self.learned);
         for (name, size) in committed {
             let idle_from = known.get(&name).map_or(now + IDLE_MS, |it| it.idle_from);
@@ -165,14 +169,15 @@ impl Learner {
         }
     }
 
-    pub(crate) fn record_read(&mut self, name: &str, now: u64) {
+    /// Records a read of a learned statement.
+    pub fn record_read(&mut self, name: &str, now: u64) {
         if let Some(learned) = self.learned.get_mut(name) {
             learned.idle_from = now + IDLE_MS;
         }
     }
 
     /// Queues a candidate, unless it was refused recently or the queue is full. Frontends repeat their offers.
-    pub(crate) fn offer(&mut self, candidate: Candidate, now: u64) {
+    pub fn offer(&mut self, candidate: Candidate, now: u64) {
         if let Some(refused) = self.refused.get_mut(candidate.name()) {
             refused.offered_at = now;
             if now < refused.retry_at {
@@ -205,12 +210,12 @@ impl Learner {
     }
 
     /// The candidates that wait for their analysis, the oldest first.
-    pub(crate) fn queued(&self) -> impl Iterator<Item = &Candidate> {
+    pub fn queued(&self) -> impl Iterator<Item = &Candidate> {
         self.queue.iter()
     }
 
     /// The candidates to analyze now. Refuses those for which the group has no place.
-    pub(crate) fn take_batch(&mut self, free: Size, now: u64) -> Vec<Candidate> {
+    pub fn take_batch(&mut self, free: Size, now: u64) -> Vec<Candidate> {
         if self.next_batch_at().is_none_or(|at| now < at) {
             return Vec::new();
         }
@@ -229,7 +234,7 @@ impl Learner {
     }
 
     /// Records the analysis of a batch.
-    pub(crate) fn analyzed(&mut self, began_at: u64, now: u64) {
+    pub fn analyzed(&mut self, began_at: u64, now: u64) {
         self.paused_until = now + now.saturating_sub(began_at).min(BATCH_INTERVAL_MS);
     }
 
@@ -267,7 +272,7 @@ impl Learner {
     }
 
     /// Removes the expired statements, and adds the accepted ones that fit into `free` or in place of idle ones.
-    pub(crate) fn plan(
+    pub fn plan(
         &mut self,
         accepted: Vec<((String, String), Size)>,
         mut free: Size,

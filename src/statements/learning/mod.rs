@@ -7,7 +7,7 @@
 pub(crate) mod allowlist;
 mod constants;
 pub(crate) mod functions;
-pub(crate) mod learner;
+pub mod learner;
 pub(crate) mod literals;
 pub(crate) mod sightings;
 

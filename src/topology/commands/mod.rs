@@ -17,21 +17,20 @@ use std::sync::Arc;
 pub use self::database::{DatabaseCommand, Observation};
 pub use self::follow::{FollowCommand, ReaderHeader};
 pub use self::follow::{LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint};
+use self::group_version::required_version;
 pub use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub use self::shared_settings::SharedSettings;
-use self::group_version::required_version;
+use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::statements::comparison::COMPARISON_VERSION;
 use crate::statements::learning::{LEARNING_VERSION, LONG_SQL_VERSION, MAX_SHORT_SQL_BYTES};
 use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION, TEXT_LISTS_VERSION};
 use crate::topology::model::audit_log::AUDIT_VERSION;
 use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::identity::IDENTITY_VERSION;
-use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
+use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::model::member::{MemberStatus, Zone};
-
 
 /// The highest command version that this executable can apply. Each version adds:
 ///

@@ -39,7 +39,6 @@ pub use self::voters::may_give_vote;
 use crate::ids::{Millis, NodeId};
 use crate::topology::lease::Renewal;
 
-
 /// The duration of a Raft tick, the unit of time since last contact.
 pub const TICK_MS: u64 = 100;
 

@@ -12,7 +12,6 @@ pub use crate::keys::MAX_KEY_COLUMNS;
 use crate::statements::learning::Learning;
 use crate::statements::{Derivation, Statements};
 
-
 /// A group in the topology: its definition and its assigned identity.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CacheGroup {

@@ -14,4 +14,3 @@ pub mod partitions;
 pub mod quorum;
 pub mod rules;
 pub mod timing;
-

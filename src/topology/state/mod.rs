@@ -30,7 +30,6 @@ use crate::topology::model::timing::Timing;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
 
-
 /// The maximum number of tombstones retained. The IDs of members removed earlier stay reserved.
 pub const KEPT_TOMBSTONES: usize = 64;
 

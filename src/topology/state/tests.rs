@@ -269,9 +269,7 @@ fn other_command(state: &State, template: &Template) -> Option<Command> {
                 &[][..]
             };
             let expected = state.revision() + u64::from(is_stale);
-            return Some(Command::SetGroups(set_groups(
-                expected, upserts, removed,
-            )));
+            return Some(Command::SetGroups(set_groups(expected, upserts, removed)));
         }
         Template::Reset { name } => Command::ResetGroup(GroupRef::Name(format!("g{name}").into())),
         _ => return None,

@@ -8,7 +8,6 @@ use crate::topology::model::member::Member;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
 
-
 /// The only epoch.
 const EPOCH: Epoch = Epoch(1);
 

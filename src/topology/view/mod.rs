@@ -24,9 +24,9 @@ use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, pa
 use crate::topology::placement::rendezvous;
 
 pub use check::{PartitionRule, ViewError};
+pub use stamps::PartitionRole;
 pub use stamps::Stamps;
 pub(crate) use stamps::stamps;
-pub use stamps::PartitionRole;
 
 pub use check::ViewViolation;
 

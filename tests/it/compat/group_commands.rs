@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use gcache::config::{SourceFile, parse_groups};
 use gcache::ids::ClusterId;
 use gcache::topology::commands::SetGroups;
-use gcache::topology::{Command, Refusal, State};
 use gcache::topology::model::group::{GroupDefinition, GroupSource};
+use gcache::topology::{Command, Refusal, State};
 use xxhash_rust::xxh3::xxh3_64;
 
 const GROUPS: &str = "

@@ -8,7 +8,7 @@ use gcache::rpc::control;
 use gcache::rpc::control_proto::EnterRequest;
 use gcache::rpc::control_proto::enter_reply::Outcome;
 use gcache::rpc::pipeline::Target;
-use gcache::topology::commands::{SharedSettings, COMMAND_VERSION, Command, Joiner, Resume};
+use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
 use gcache::topology::model::member::Zone;
 
 use crate::harness::control::NOWHERE;

@@ -11,7 +11,7 @@ use gcache::net::DEFAULT_CLUSTER;
 use gcache::rpc::control;
 use gcache::rpc::control_proto::enter_reply::Outcome;
 use gcache::rpc::control_proto::{EnterRequest, Member, StatusReply};
-use gcache::topology::commands::{SharedSettings, COMMAND_VERSION, Command, Joiner, Resume};
+use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
 use gcache::topology::model::member::Zone;
 
 use crate::harness::grown::with_rows;

@@ -48,7 +48,10 @@ impl Layout {
     }
 
     fn hash(&self, group: &str, key: &str) -> KeyHash {
-        let group = self.view.cache_group_by_name(group).expect("a group of the test");
+        let group = self
+            .view
+            .cache_group_by_name(group)
+            .expect("a group of the test");
         KeyHash::of(group.id, key.as_bytes())
     }
 }

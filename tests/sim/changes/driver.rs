@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use gcache::changes::reader::{ProbeResult, Reader, ReaderSettings, ReaderView};
+use gcache::changes::tags::TagLog;
 use gcache::changes::takeover::{self, Observed, SlotCopy};
 use gcache::changes::{Event, GroupStart, Lsn, Work};
 use gcache::ids::{Epoch, GroupId, Millis};
@@ -19,7 +20,6 @@ use super::bugs::Bug;
 use super::database::{Record, Source, Table, Update};
 use super::nodes::SpareSlot;
 use super::statements::version_key;
-use super::store::tags::TagLog;
 use super::world::{ACCOUNTS, GROUPS, World, node_id};
 use crate::queue::{MILLISECOND, Micros};
 

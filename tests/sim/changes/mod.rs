@@ -14,15 +14,6 @@ mod admissions;
 mod bugs;
 mod database;
 mod driver;
-#[path = "../../../src/entry_key.rs"]
-#[expect(dead_code, reason = "the simulator does not encode keys")]
-mod entry_key;
-#[path = "../../../src/changes/entry_plan.rs"]
-#[expect(
-    dead_code,
-    reason = "the simulator does not read a wait's arrival time"
-)]
-mod entry_plan;
 mod faults;
 mod near_cache;
 mod nodes;
@@ -32,11 +23,7 @@ mod statements;
 mod store;
 mod world;
 
-use gcache::changes::{After, Coverage, KeyScope, Read, ReadPlan};
-use gcache::ids::Millis;
-
 use self::bugs::Bug;
-use self::entry_key::EntryKind;
 use self::world::{Counts, World};
 use crate::queue::MILLISECOND;
 

@@ -4,10 +4,6 @@
 //! announced positions. A move or a restart ends the former owner's lease at once, because the ownership simulation shows
 //! that its successor waits for that.
 
-#[path = "../../../src/near_cache/covered.rs"]
-#[expect(dead_code, reason = "the simulator sends each announcement at once")]
-mod covered;
-
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -15,11 +11,11 @@ use std::rc::Rc;
 use gcache::changes::{After, PartitionSet, Position};
 use gcache::hash::{KeyHash, PARTITIONS};
 use gcache::ids::{Epoch, GroupId, Millis, Partition};
-use gcache::near_cache::{self, LookupResult, Holder, Loan, Renewal, Store, Tracker, Validity};
+use gcache::near_cache::{self, Holder, Loan, LookupResult, Renewal, Store, Tracker, Validity};
+use gcache::near_cache::{Announcements, Covered};
 use gcache::ownership::LeaseState;
 use gcache::ownership::loans::LOAN_MAX_MS;
 
-use self::covered::{Announcements, Covered};
 use super::bugs::Bug;
 use super::database::ROWS;
 use super::oracle::Expectation;

@@ -4,7 +4,7 @@ use std::mem;
 
 use bytes::Bytes;
 use gcache::changes::takeover::SlotCopy;
-use gcache::changes::{Applied, Barrier, Coverage, GroupStart, KeyScope, Lsn, BarrierOutcome};
+use gcache::changes::{Applied, Barrier, BarrierOutcome, Coverage, GroupStart, KeyScope, Lsn};
 use gcache::ids::{Epoch, GroupId, Millis, Partition};
 use gcache::topology::model::changes::{Assignee, Started};
 

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use bytes::Bytes;
+use gcache::changes::entry_plan::{EntryRead, Requirement, plan_entry};
 use gcache::changes::{After, ReadPlan};
+use gcache::entry_key::EntryKind;
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Partition};
+use gcache::statements::versions::{RESULT_HEADER_BYTES, Version};
 
 use super::bugs::Bug;
 use super::database::ROWS;
-use super::entry_key::EntryKind;
-use super::entry_plan::{EntryRead, Requirement, plan_entry};
 use super::oracle::{Expectation, Value};
 use super::statements::Step;
-use super::statements::versions::{RESULT_HEADER_BYTES, Version};
 use super::world::{BALANCES, LOAD_ENDS, NODES, World};
 use crate::queue::{MILLISECOND, Micros};
 

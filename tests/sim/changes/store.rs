@@ -2,20 +2,16 @@
 //!
 //! The tag log, the cursors and the replies are the production code. The hooks' store is a model of theirs.
 
-#[path = "../../../src/changes/tags.rs"]
-#[expect(dead_code, reason = "the simulator does not encode cursors")]
-pub(super) mod tags;
-
 use std::collections::BTreeMap;
 use std::mem;
 
+use gcache::changes::tags::{Cursor, SyncPoint, digest_of, slot, tag_of};
 use gcache::changes::{After, Barrier, Event, Lsn, Position, Work};
+use gcache::entry_key::dependency_prefix;
 use gcache::ids::{GroupId, Partition};
 
-use self::tags::{Cursor, SyncPoint, digest_of, slot, tag_of};
 use super::bugs::Bug;
 use super::database::{ROWS, Source};
-use super::entry_key::dependency_prefix;
 use super::oracle::{Expectation, Value};
 use super::reads::Key;
 use super::statements::version_key;

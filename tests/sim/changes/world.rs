@@ -158,9 +158,14 @@ fn define_groups(state: &State, accounts: Source) -> Command {
     ];
     let upserts = groups.map(|(name, source, follow)| {
         let mut spec = template.upserts[0].1.clone();
-        spec.source = GroupSource::Table { table: format!("t{}", source as usize), key_columns: vec!["k".to_owned()], value: GroupValue::Column("v".to_owned()), key_type: None };
+        spec.source = GroupSource::Table {
+            table: format!("t{}", source as usize),
+            key_columns: vec!["k".to_owned()],
+            value: GroupValue::Column("v".to_owned()),
+            key_type: None,
+        };
         spec.follow = Some(follow.clone());
-(name.into(), spec)
+        (name.into(), spec)
     });
     Command::SetGroups(SetGroups {
         expected: state.revision(),

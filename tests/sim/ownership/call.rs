@@ -2,8 +2,8 @@
 
 use gcache::cache::{Receipt, Role};
 use gcache::ids::Epoch;
-use gcache::ownership::read_action::may_answer;
 use gcache::ownership::loan_cache::LoanRequest;
+use gcache::ownership::read_action::may_answer;
 use gcache::topology::view::Route;
 
 use super::loans::Recalled;

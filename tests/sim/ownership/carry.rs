@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use gcache::cache::{FeedEndReason, Entry, AckStatus, Item, Receipt, Role, ExportProgress, StampValidity};
+use gcache::cache::{
+    AckStatus, Entry, ExportProgress, FeedEndReason, Item, Receipt, Role, StampValidity,
+};
 use gcache::hash::KeyHash;
 use gcache::ids::Tenure;
 use gcache::ownership::streams;

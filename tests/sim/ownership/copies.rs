@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gcache::cache::Role::Owner;
-use gcache::cache::{FeedEndReason, Entry, Item, PartitionSet, Receipt, ExportProgress, StampValidity};
+use gcache::cache::{
+    Entry, ExportProgress, FeedEndReason, Item, PartitionSet, Receipt, StampValidity,
+};
 use gcache::hash::KeyHash;
 use gcache::ids::{Partition, Tenure};
 use gcache::ownership::streams::{self, CopyStamps};

@@ -10,7 +10,9 @@ use gcache::cache::{Entry, Role};
 use gcache::hash::KeyHash;
 use gcache::ids::Millis;
 use gcache::near_cache::Revocation;
-use gcache::ownership::loan_cache::{LoanCache, Key, GrantedLoan, LoanLookup, LoanRequest, Recalls, LoanBudget};
+use gcache::ownership::loan_cache::{
+    GrantedLoan, Key, LoanBudget, LoanCache, LoanLookup, LoanRequest, Recalls,
+};
 use gcache::ownership::loans::{LOAN_MAX_MS, Loan, Loans, over_at, term_ms};
 use gcache::topology::view::Route;
 

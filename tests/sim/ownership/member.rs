@@ -10,7 +10,7 @@ use gcache::ownership::{Authority, LeaseState};
 use gcache::topology::lease::Lease;
 use gcache::topology::model::group::CacheGroup;
 use gcache::topology::moves::MoveReport;
-use gcache::topology::view::{Route, PartitionRole, View};
+use gcache::topology::view::{PartitionRole, Route, View};
 
 use super::copies::FOR_EVER;
 use super::loans::Lending;
@@ -113,7 +113,9 @@ impl Member {
     }
 
     pub(super) fn group(&self) -> &CacheGroup {
-        self.view.cache_group_by_name(GROUP).expect("the group exists")
+        self.view
+            .cache_group_by_name(GROUP)
+            .expect("the group exists")
     }
 
     pub(super) fn stamps(&self, partition: Partition, slip: Option<Slip>) -> Stamps {

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use gcache::ids::{Epoch, Incarnation, NodeId};
 use gcache::topology::commands::{Command, GroupRef, MoveRun, PrepareMoves, Resume};
 use gcache::topology::leader::autopilot::Step;
-use gcache::topology::leader::interface::{RenewalResponse, Outcome, LeadershipCheck};
 use gcache::topology::leader::injected_bug::InjectedBug;
-use gcache::topology::leader::{EventContext, Caller, Effect, Event, Leader, Settings, RaftStatus, TICK_MS};
+use gcache::topology::leader::interface::{LeadershipCheck, Outcome, RenewalResponse};
+use gcache::topology::leader::{
+    Caller, Effect, Event, EventContext, Leader, RaftStatus, Settings, TICK_MS,
+};
 use gcache::topology::lease::{Grant, Renewal};
 use gcache::topology::model::member::MemberStatus;
 use gcache::topology::model::quorum::Progress;

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use gcache::cache::{Entry, Fill, LookupResult, Freshness, LoadOutcome, Loaded, Role};
+use gcache::cache::{Entry, Fill, Freshness, LoadOutcome, Loaded, LookupResult, Role};
 use gcache::ownership::Authority;
 use gcache::ownership::read_action::{ReadAction, answer};
 use gcache::topology::view::Route;

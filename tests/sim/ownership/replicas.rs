@@ -3,7 +3,7 @@
 use gcache::cache::Role;
 use gcache::ids::NodeId;
 use gcache::ownership::Authority;
-use gcache::ownership::replica_fences::{LoadKey, ServerRequirement, Position};
+use gcache::ownership::replica_fences::{LoadKey, Position, ServerRequirement};
 
 use super::slips::Slip;
 use super::world::{Happening, KEYS, World};
@@ -215,7 +215,9 @@ impl World {
             };
         }
         let is_met = |replayed: Position| match (need, slip) {
-            (ServerRequirement::Replayed(needed), Some(Slip::AnyTimeline)) => replayed.lsn >= needed.lsn,
+            (ServerRequirement::Replayed(needed), Some(Slip::AnyTimeline)) => {
+                replayed.lsn >= needed.lsn
+            }
             _ => need.is_met(replayed),
         };
         let is_enough = match shown.replayed {

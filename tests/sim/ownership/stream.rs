@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use gcache::cache::{Batch, FeedEndReason, Feed, PartitionSet, StreamId, ExportProgress};
+use gcache::cache::{Batch, ExportProgress, Feed, FeedEndReason, PartitionSet, StreamId};
 use gcache::ids::{Incarnation, NodeId, Partition, Tenure};
 use gcache::ownership::streams;
 use gcache::topology::view::{Stamps, View};

@@ -281,7 +281,9 @@ impl World {
 
     pub(super) fn group(&self) -> GroupId {
         let (_, view) = &self.log[0];
-        view.cache_group_by_name(GROUP).expect("it is never removed").id
+        view.cache_group_by_name(GROUP)
+            .expect("it is never removed")
+            .id
     }
 
     pub(super) fn hash(&self, key: usize) -> KeyHash {

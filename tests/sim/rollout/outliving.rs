@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gcache::ids::NodeId;
-use gcache::membership::termination::{self, EndAction, DegradedMode, is_relieved};
+use gcache::membership::termination::{self, DegradedMode, EndAction, is_relieved};
 use gcache::topology::state::State as Topology;
 
 use super::Deed;
@@ -36,7 +36,9 @@ impl World {
                 self.did(Deed::Relieved);
                 self.replace_task();
             }
-            termination::DegradedStep::Probes if self.nodes[&node].disk.failure() == Trouble::None => {
+            termination::DegradedStep::Probes
+                if self.nodes[&node].disk.failure() == Trouble::None =>
+            {
                 self.did(Deed::Reopened);
                 if let Some(node) = self.nodes.get_mut(&node) {
                     node.is_gone = false;

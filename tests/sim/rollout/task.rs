@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use gcache::ids::{Incarnation, Millis, NodeId};
 use gcache::membership::admitting::{Admission, admit};
-use gcache::membership::termination;
 use gcache::membership::founding::Candidate;
 use gcache::membership::join::{JoinStep, begin};
-use gcache::membership::leave::{self, GracefulLeave, LeaveStep, LeaveInputs, Stage, ShutdownStep, ShutdownTimer};
+use gcache::membership::leave::{
+    self, GracefulLeave, LeaveInputs, LeaveStep, ShutdownStep, ShutdownTimer, Stage,
+};
 use gcache::membership::readiness::{Membership, checks, is_up};
 use gcache::membership::seed_status::{KnownLeader, SeedStatus};
+use gcache::membership::termination;
 use gcache::raft::event::{Outcome, RequestId};
-use gcache::topology::commands::{SharedSettings, Change, Command, Joiner};
+use gcache::topology::commands::{Change, Command, Joiner, SharedSettings};
 use gcache::topology::leader::heir;
 use gcache::topology::state::State as Topology;
 
@@ -368,7 +370,9 @@ impl World {
                 leads,
             };
             match leaver.leaving.next(clock, &seen) {
-                LeaveStep::CommitHere | LeaveStep::AskOthers => said = Some(leaver.leaving.command()),
+                LeaveStep::CommitHere | LeaveStep::AskOthers => {
+                    said = Some(leaver.leaving.command())
+                }
                 LeaveStep::Wait => {}
                 LeaveStep::HandOver => self.hand_over(id, &state)?,
                 LeaveStep::HasLeft => {

@@ -1,7 +1,7 @@
 //! Disk faults: hangs, corruption, restores from an old copy, and directory locking.
 
 use gcache::ids::NodeId;
-use gcache::membership::termination::{LOOK_EVERY_MS, DegradedStep, DegradedMode, is_relieved};
+use gcache::membership::termination::{DegradedMode, DegradedStep, LOOK_EVERY_MS, is_relieved};
 use gcache::raft::thread::STALL_MAX;
 
 use super::Step;

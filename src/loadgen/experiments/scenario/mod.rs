@@ -11,4 +11,3 @@ pub(crate) mod spec;
 
 pub use self::parts::HypothesisKind;
 pub use self::parts::{Keys, Price, Stage, Wave, Workload};
-

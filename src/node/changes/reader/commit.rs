@@ -18,7 +18,7 @@ use crate::statements::Derivation;
 use crate::statements::learning::learner::Update;
 use crate::task::boxed;
 use crate::topology::commands::{
-    FollowCommand, LearnStatements, Command, ReaderHeader, ReviseStatements, StartStatements,
+    Command, FollowCommand, LearnStatements, ReaderHeader, ReviseStatements, StartStatements,
     UpdateFingerprint,
 };
 use crate::topology::model::changes::Started;

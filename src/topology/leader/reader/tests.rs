@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::ids::Incarnation;
-use crate::topology::commands::{AdoptIdentity, IdentityCommand, Command, ReportIdentity};
+use crate::topology::commands::{AdoptIdentity, Command, IdentityCommand, ReportIdentity};
 use crate::topology::commands::{COMMAND_VERSION, Joiner, Resume};
 use crate::topology::connections::{self, Connections};
 use crate::topology::fixtures::{cluster, following, joiner, set_groups, status};

@@ -64,9 +64,7 @@ impl State {
             _ => None,
         };
         match inner.unwrap_or(command) {
-            Command::Finalize(finalize)
-                if finalize.version <= UNFINALIZED_VERSION =>
-            {
+            Command::Finalize(finalize) if finalize.version <= UNFINALIZED_VERSION => {
                 Err(Refusal::NeedsNoFinalizing(finalize.version))
             }
             Command::Finalize(_) => Ok(()),

@@ -6,7 +6,7 @@ use super::error::{DecodeError, bad_field};
 use super::pb;
 use super::pb::follow_command::Command as Wire;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, as_millis};
-use crate::topology::commands::{FollowCommand, Command, ReaderHeader, UpdateFingerprint};
+use crate::topology::commands::{Command, FollowCommand, ReaderHeader, UpdateFingerprint};
 use crate::topology::model::changes::{
     Assignee, ChangesState, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
 };

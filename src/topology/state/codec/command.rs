@@ -9,7 +9,11 @@ use super::pb::command_envelope::Command as Wire;
 use super::pb::reset_group::Group as WireGroup;
 use super::{changes, databases, decode_all, identity, pb};
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
-use crate::topology::commands::{AbortRun, ActivateRun, Assign, Audited, Command, CopiesRun, DatabaseCommand, FailOver, Finalize, GroupRef, MoveRun, NewShare, PrepareMoves, Resume, Run, SetGroups, SetStatus, SetTiming, SetVoting, ShareConnections};
+use crate::topology::commands::{
+    AbortRun, ActivateRun, Assign, Audited, Command, CopiesRun, DatabaseCommand, FailOver,
+    Finalize, GroupRef, MoveRun, NewShare, PrepareMoves, Resume, Run, SetGroups, SetStatus,
+    SetTiming, SetVoting, ShareConnections,
+};
 
 fn audited_to_wire(audited: &Audited) -> pb::Audited {
     let command = audited.command.as_deref();

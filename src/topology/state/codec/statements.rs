@@ -12,7 +12,7 @@ use crate::statements::learning::learner::Update;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
 };
-use crate::topology::commands::{LearnStatements, Command, ReviseStatements, StartStatements};
+use crate::topology::commands::{Command, LearnStatements, ReviseStatements, StartStatements};
 
 pub(super) fn texts_to_wire<'a>(
     texts: impl Iterator<Item = (&'a String, &'a String)>,

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::learner::{Candidate, Learner, Size, Update};
+use gcache::statements::learning::learner::{Candidate, Learner, Size, Update};
+
 use super::name;
 use crate::changes::bugs::Bug;
 use crate::changes::database::Source;

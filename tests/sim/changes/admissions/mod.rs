@@ -2,20 +2,14 @@
 //!
 //! The roster is the production code, and `task` drives it. `ReviseStatements` is private, so this file models it.
 
-#[path = "../../../../src/statements/admission.rs"]
-mod admission;
-#[path = "../../../../src/statements/learning/learner.rs"]
-#[expect(dead_code, reason = "the simulator has no timers and no report")]
-mod learner;
 pub(super) mod learning;
-#[path = "../../../../src/statements/roster.rs"]
-mod roster;
 mod task;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use self::admission::{Admission, Admissions};
+use gcache::statements::admission::{Admission, Admissions};
+
 pub(super) use self::task::Admitter;
 use super::bugs::Bug;
 use super::database::Source;

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use gcache::changes::Work;
 use gcache::ids::{Epoch, GroupId};
+use gcache::statements::admission::{Admission, Admissions};
+use gcache::statements::roster::{Analysis, ColumnSet, Roster};
 use gcache::topology::model::follow::ResetReason;
 
-use super::admission::{Admission, Admissions};
 use super::name;
-use super::roster::{Analysis, ColumnSet, Roster};
 use crate::changes::bugs::Bug;
 use crate::changes::database::{Source, Table, Update};
 use crate::changes::driver::Session;

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use gcache::changes::ReadPlan;
+use gcache::changes::entry_plan::Requirement;
+use gcache::entry_key::EntryKind;
 use gcache::ids::Generation;
+use gcache::statements::versions::{Version, result_header};
 
 use super::derivation;
 use super::frontend::{Mark, Response, Step, Target};
-use super::versions::{Version, result_header};
 use crate::changes::bugs::Bug;
-use crate::changes::entry_key::EntryKind;
-use crate::changes::entry_plan::Requirement;
 use crate::changes::oracle::MAX_STALENESS;
 use crate::changes::reads::{Client, Key, Payload};
 use crate::changes::world::{SHARDS, World};

@@ -2,8 +2,8 @@
 
 use gcache::changes::After;
 use gcache::ids::Epoch;
+use gcache::statements::versions::Versions;
 
-use super::versions::Versions;
 use super::{VERSION_ROWS, derivation, version_key};
 use crate::changes::bugs::Bug;
 use crate::changes::database::Source;

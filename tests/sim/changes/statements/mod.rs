@@ -5,9 +5,6 @@
 
 mod entries;
 mod frontend;
-#[path = "../../../../src/statements/versions.rs"]
-#[expect(dead_code, reason = "the simulator does not encode versions")]
-pub(super) mod versions;
 
 use std::collections::BTreeSet;
 

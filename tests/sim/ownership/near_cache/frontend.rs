@@ -1,7 +1,7 @@
 //! The frontend's end of the lease streams: local hits, fills, renewals and confirmations.
 
 use gcache::ids::{Epoch, Millis};
-use gcache::near_cache::{LookupResult, Holder, Key, Loan, Renewal, Update};
+use gcache::near_cache::{Holder, Key, Loan, LookupResult, Renewal, Update};
 use gcache::ownership::loans::LOAN_MAX_MS;
 
 use super::{CORES, Endpoints, Event, FillRequest, Message, Response, Stream};

@@ -46,11 +46,24 @@ fn step(action: &str, failed: u64, settled_seconds: Option<f64>) -> Step {
 }
 
 fn bounded(measure: Measure, at_least: Option<f64>, at_most: Option<f64>) -> HypothesisSpec {
-    HypothesisSpec { claim: "it holds".into(), of: HypothesisKind::Stricter, measure: Metric::Basic(measure), after: Vec::new(), at_most, below: None, at_least, stretch: None, scope: String::new() }
+    HypothesisSpec {
+        claim: "it holds".into(),
+        of: HypothesisKind::Stricter,
+        measure: Metric::Basic(measure),
+        after: Vec::new(),
+        at_most,
+        below: None,
+        at_least,
+        stretch: None,
+        scope: String::new(),
+    }
 }
 
 fn judge(hypothesis: HypothesisSpec, record: &Record) -> Verdict {
-    let spec = Spec { hypotheses: vec![hypothesis], ..Spec::default() };
+    let spec = Spec {
+        hypotheses: vec![hypothesis],
+        ..Spec::default()
+    };
     let mut results = Results::from(record.clone());
     evaluate_hypotheses(&spec, &mut results);
     results.record.verdicts.remove(0)

@@ -130,10 +130,7 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
         assert_eq!(state.apply(&newer), Err(refusal));
         state.apply(&finalize(11, "gcache")).unwrap();
         let group = "a".into();
-        assert_eq!(
-            state.apply(&older),
-            Err(Refusal::BadGroup { group, field })
-        );
+        assert_eq!(state.apply(&older), Err(Refusal::BadGroup { group, field }));
         state.apply(&newer).unwrap();
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
     }
