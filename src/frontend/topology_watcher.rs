@@ -37,9 +37,6 @@ use crate::task::{boxed, join_all};
 use crate::topology::state::State;
 use crate::topology::view::View;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::frontend::follow";
-
 /// How long a node may take to open a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -196,7 +193,7 @@ impl TopologyWatcher {
             if std::mem::take(&mut self.has_seen_other) {
                 let view = Arc::clone(&self.views.borrow());
                 if boxed(self.seeds.is_orphaned(&mut orphan, &view, clock)).await {
-                    tracing::warn!(target: LOG_TARGET, "the cluster has been replaced, selecting one again");
+                    tracing::warn!("the cluster has been replaced, selecting one again");
                     self.cluster.send_replace(None);
                     (is_current, select_at) = (false, Instant::now());
                 }
@@ -215,9 +212,9 @@ impl TopologyWatcher {
                 Ok((target, first, topologies)) => {
                     backoff = WarningBackoff::default();
                     if let Err(error) = self.stream(&target, first, topologies).await {
-                        tracing::debug!(target: LOG_TARGET, %error, "topology stream failed");
+                        tracing::debug!(%error, "topology stream failed");
                     }
-                    tracing::info!(target: LOG_TARGET, %target, "topology stream ended");
+                    tracing::info!(%target, "topology stream ended");
                     self.previous = Some(target);
                 }
                 Err(errors) => self.warn(&mut backoff, &targets, &reasons(&errors)),
@@ -258,7 +255,6 @@ impl TopologyWatcher {
         if backoff.is_due(Instant::now()) {
             let candidates: Vec<_> = targets.iter().map(ToString::to_string).collect();
             tracing::warn!(
-                target: LOG_TARGET,
                 asked = listed(&candidates),
                 reason,
                 has_topology = self.cluster().is_some(),
@@ -317,7 +313,7 @@ impl TopologyWatcher {
             let first = match first(&target, request, LEADER_TIMEOUT).await {
                 Ok(first) => first,
                 Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, %error, "failed to fetch the topology");
+                    tracing::debug!(%error, "failed to fetch the topology");
                     continue;
                 }
             };
@@ -390,7 +386,7 @@ impl TopologyWatcher {
         let state = match State::decode(&topology.state) {
             Ok(state) => state,
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %target, %error, "failed to decode the topology");
+                tracing::error!(%target, %error, "failed to decode the topology");
                 return false;
             }
         };
@@ -401,20 +397,20 @@ impl TopologyWatcher {
                 return true;
             }
             if other != cluster && !state.supersedes().contains(&cluster) {
-                tracing::error!(target: LOG_TARGET, %target, %cluster, %other, "ignoring a node that belongs to another cluster");
+                tracing::error!(%target, %cluster, %other, "ignoring a node that belongs to another cluster");
                 self.has_seen_other = true;
                 return false;
             }
         }
         match state.view() {
             Ok(view) => {
-                tracing::info!(target: LOG_TARGET, cluster = %state.cluster(), epoch = %state.epoch(), "topology updated");
+                tracing::info!(cluster = %state.cluster(), epoch = %state.epoch(), "topology updated");
                 self.cluster.send_replace(Some(state.cluster()));
                 self.views.send_replace(Arc::new(view));
                 true
             }
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %target, %error, "failed to build a routing view from the topology");
+                tracing::error!(%target, %error, "failed to build a routing view from the topology");
                 false
             }
         }

@@ -22,9 +22,6 @@ use crate::metrics::Registry;
 use crate::shutdown::{Reloads, Shutdown};
 use crate::task::spawn_blocking;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::security::front";
-
 /// Interval between checks of the files for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -140,12 +137,12 @@ impl FrontendTls {
                         self.current
                             .send_modify(|current| current.reload_error = None);
                     } else {
-                        tracing::info!(target: LOG_TARGET, "HTTPS certificate reloaded");
+                        tracing::info!("HTTPS certificate reloaded");
                         self.current.send_replace(next);
                     }
                 }
                 Ok(Err(error)) => {
-                    tracing::error!(target: LOG_TARGET, %error, "failed to reload the HTTPS certificate, keeping the previous one");
+                    tracing::error!(%error, "failed to reload the HTTPS certificate, keeping the previous one");
                     self.current
                         .send_modify(|current| current.reload_error = Some(error.to_string()));
                 }

@@ -11,9 +11,6 @@ use crate::metrics::Registry;
 use crate::shutdown::{Reloads, Shutdown};
 use crate::task::spawn_blocking;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::security::keeper";
-
 /// Maximum interval between checks of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -77,7 +74,6 @@ async fn refresh_loop(shared: &Arc<TlsState>, mut reloads: Reloads) {
                 metrics.failed.increment(1);
             }
             tracing::error!(
-                target: LOG_TARGET,
                 error,
                 "failed to reload mTLS certificates, keeping the previous ones"
             );
@@ -101,7 +97,7 @@ pub(super) fn refresh(shared: &TlsState) -> Result<(), SecurityError> {
     };
     let (next, outcome) = match changed {
         Ok(Some(next)) => {
-            tracing::info!(target: LOG_TARGET, "mTLS certificates reloaded");
+            tracing::info!("mTLS certificates reloaded");
             (Some(next), Ok(()))
         }
         unchanged_or_failed => {

@@ -8,9 +8,6 @@ use tokio::time::{sleep, timeout};
 use crate::origin::Backend;
 use crate::shutdown::Shutdown;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::node::maintenance::care";
-
 /// Interval between runs, which limits the time to detect a DNS change.
 const INTERVAL: Duration = Duration::from_secs(3);
 
@@ -36,10 +33,10 @@ pub(in crate::node) async fn run(origin: Arc<dyn Backend>, shutdown: Shutdown) {
             match timeout(TIMEOUT, origin.maintain()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    tracing::debug!(target: LOG_TARGET, %error, "origin connection maintenance failed")
+                    tracing::debug!(%error, "origin connection maintenance failed")
                 }
                 Err(_) => {
-                    tracing::debug!(target: LOG_TARGET, "origin connection maintenance timed out")
+                    tracing::debug!("origin connection maintenance timed out")
                 }
             }
         }

@@ -20,9 +20,6 @@ use crate::task::spawn_blocking;
 use crate::topology::model::group::{Admission, CacheGroup};
 use crate::topology::view::View;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::node::maintenance::follow";
-
 /// Time slice after which memory reclamation yields to lookups.
 const TIME_SLICE: Duration = Duration::from_millis(2);
 
@@ -108,7 +105,7 @@ pub(in crate::node) async fn watch_views(
             let cache = cache.clone();
             let cleared = spawn_blocking(move || cache.clear()).await;
             let entries = cleared.map_or(0, |cleared| cleared.entries);
-            tracing::debug!(target: LOG_TARGET, cluster = view.cluster(), entries, "cache cleared");
+            tracing::debug!(cluster = view.cluster(), entries, "cache cleared");
         }
         list_groups(&cache, &view);
         cache.close_partitions(|partition| streams::is_lost(&before, &view, me, partition));

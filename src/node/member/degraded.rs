@@ -21,9 +21,6 @@ use crate::rpc::control::shown;
 use crate::task::join_all;
 use crate::topology::state::State;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::node::member::outlive";
-
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(LOOK_EVERY_MS);
 
@@ -84,13 +81,12 @@ pub(super) async fn run_degraded(
     match outcome {
         DegradedOutcome::Stop => {
             tracing::error!(
-                target: LOG_TARGET,
                 "stopping after a raft log failure: other members have taken over this node's partitions"
             );
             shared.shutdown.begin();
         }
         DegradedOutcome::Reopen => {
-            tracing::warn!(target: LOG_TARGET, "no member took over and the disk is healthy: reopening the raft log")
+            tracing::warn!("no member took over and the disk is healthy: reopening the raft log")
         }
     }
     outcome
@@ -111,7 +107,7 @@ async fn is_disk_healthy(path: PathBuf) -> bool {
     let probe = move || {
         let written = probe(&path.join(PROBE_FILE));
         if let Err(error) = &written {
-            tracing::debug!(target: LOG_TARGET, %error, "disk probe failed");
+            tracing::debug!(%error, "disk probe failed");
         }
         // The caller may have cancelled.
         let _cancelled = sender.send(written.is_ok());

@@ -45,9 +45,6 @@ use crate::task::boxed;
 use crate::topology::commands::Joiner;
 use crate::topology::leader::Settings;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::node::member::life";
-
 /// How long the Raft thread may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,7 +79,7 @@ impl Lifecycle {
             let Err(reason) = result else {
                 break;
             };
-            tracing::error!(target: LOG_TARGET, error = %reason, "control plane ended");
+            tracing::error!(error = %reason, "control plane ended");
             *self.shared.ended.lock() = Some(reason);
             let outcome = match after(self.shared.active_member()) {
                 EndAction::ServesOn(active_member) => {
@@ -156,7 +153,7 @@ impl Lifecycle {
         let tasks = self.shutdown.child();
         let (member, leader, transport) = self.start_raft(driver, listener, &network)?;
         let (ident, raft) = (&member.ident, &member.raft);
-        tracing::info!(target: LOG_TARGET, node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
+        tracing::info!(node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
         shared.me.set(ident.node);
         shared.renewer.begin(ident.node, ident.incarnation);
         *shared.active_member.write() = Some(Arc::clone(&member));

@@ -30,9 +30,6 @@ use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, Joiner};
 use crate::topology::state::{BootstrapParams, State};
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::node::member::admission";
-
 /// A data directory with more other nodes is shared, and suggests no renaming.
 const MAX_FORMER_NAMES: usize = 3;
 
@@ -239,7 +236,7 @@ impl LogOpener<'_> {
         };
         // Best effort: nodes that have this node as a seed do not need the record.
         if let Err(error) = self.root.name_founder(&address.to_string()) {
-            tracing::warn!(target: LOG_TARGET, %error, "failed to record the address of the only voter");
+            tracing::warn!(%error, "failed to record the address of the only voter");
         }
     }
 }
@@ -260,9 +257,9 @@ fn bootstrap_cluster(root: &Root, disk: &mut RocksDisk, joiner: Joiner) -> Resul
     let stored_cluster = publish(root, cluster)?;
     let keep_log = founding::keeps(cluster, stored_cluster);
     if keep_log {
-        tracing::info!(target: LOG_TARGET, %cluster, "cluster bootstrapped")
+        tracing::info!(%cluster, "cluster bootstrapped")
     } else {
-        tracing::info!(target: LOG_TARGET, cluster = %stored_cluster, "cluster already bootstrapped by another node")
+        tracing::info!(cluster = %stored_cluster, "cluster already bootstrapped by another node")
     }
     Ok(keep_log)
 }

@@ -17,9 +17,6 @@ use crate::ids::{ClusterId, NodeId};
 use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::raft::transport::shared";
-
 /// State shared by the transport's handle and its server.
 pub(super) struct TransportState {
     pub(super) cluster: ClusterId,
@@ -42,7 +39,7 @@ impl TransportState {
         let mut book = self.book.lock();
         let (peer, address) = (listing.node, listing.address.to_string());
         if peer != self.node && book.learn(listing) {
-            tracing::info!(target: LOG_TARGET, %peer, address, "raft peer announced its address");
+            tracing::info!(%peer, address, "raft peer announced its address");
             self.reconcile_peers(&book);
         }
     }

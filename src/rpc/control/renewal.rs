@@ -7,9 +7,6 @@ use tokio::time::{sleep, timeout};
 use crate::net::{Connection, Expiry, chain, jittered};
 use crate::rpc::connect::{Activity, Target, connect};
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::rpc::renewal";
-
 /// Maximum delay between attempts to replace a connection.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,6 +26,6 @@ pub(crate) async fn open(target: &Target, limit: Duration) -> Result<(Connection
 
 /// Logs a failed attempt to replace a connection, and waits until the next one is due. The old connection stays in use.
 pub(crate) async fn back_off(target: &Target, reason: &str) {
-    tracing::debug!(target: LOG_TARGET, peer = %target, reason, "failed to replace a connection");
+    tracing::debug!(peer = %target, reason, "failed to replace a connection");
     sleep(jittered(RETRY_INTERVAL)).await;
 }

@@ -19,9 +19,6 @@ use crate::task::join_all;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::view::View;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::rpc::seed_monitor";
-
 /// The error for a seed that responds, but has no cluster.
 pub(crate) const NOT_JOINED: &str = "this node has not joined a cluster yet";
 
@@ -156,9 +153,9 @@ impl SeedMonitor {
             let split = known.split(own_cluster);
             if split != logged {
                 if let Some(split) = &split {
-                    tracing::error!(target: LOG_TARGET, reason = %split, "split cluster detected");
+                    tracing::error!(reason = %split, "split cluster detected");
                 } else {
-                    tracing::info!(target: LOG_TARGET, "the seeds no longer belong to different clusters");
+                    tracing::info!("the seeds no longer belong to different clusters");
                 }
                 logged = split;
             }

@@ -13,9 +13,6 @@ use tokio::time::{sleep, timeout};
 use crate::net::{PING, open};
 use crate::rpc::connect::Target;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::rpc::lane";
-
 /// Reconnect delay after the node closes the connection, which older releases do immediately.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
@@ -53,7 +50,7 @@ impl PingChannel {
                 Ok(never) => match never {},
                 Err(error) => error,
             };
-            tracing::debug!(target: LOG_TARGET, peer = %target, %error, "liveness ping connection failed");
+            tracing::debug!(peer = %target, %error, "liveness ping connection failed");
             // Reconnect immediately after a timeout.
             if error.kind() != ErrorKind::TimedOut {
                 sleep(RECONNECT_DELAY).await;

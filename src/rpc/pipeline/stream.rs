@@ -41,9 +41,6 @@ use crate::rpc::server::connection_limit::{is_refusal, mark_replacement};
 use crate::rpc::wire::CallItem;
 use crate::shutdown::Shutdown;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::rpc::stream";
-
 /// Metrics of the pipelines to one peer. The `peer` label is the member's name.
 #[derive(Clone)]
 pub struct Metrics {
@@ -152,7 +149,7 @@ pub(in crate::rpc) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) 
             return;
         }
         fail(&shared, &ended.reason, &shared.metrics.closed);
-        tracing::debug!(target: LOG_TARGET, peer = %shared.target, reason = %ended.reason, "pipeline ended");
+        tracing::debug!(peer = %shared.target, reason = %ended.reason, "pipeline ended");
         // Reset the backoff after a long-lived stream.
         if ended.uptime > shared.settings.reconnect_max {
             backoff = shared.settings.reconnect_min;
@@ -170,7 +167,7 @@ pub(in crate::rpc) async fn run(shared: Arc<PipelineState>, shutdown: Shutdown) 
 fn set_refusal(shared: &PipelineState, reason: Option<&str>) {
     *shared.refusal.lock() = reason.map(Arc::from);
     if shared.gauges.set_refused(reason.is_some()) {
-        tracing::warn!(target: LOG_TARGET, peer = %shared.target, reason, "node refused a pipeline");
+        tracing::warn!(peer = %shared.target, reason, "node refused a pipeline");
     }
 }
 
@@ -181,7 +178,7 @@ fn open(shared: &PipelineState) {
     shared.is_silent.store(false, Ordering::Relaxed);
     // Log once for all pipelines to the node.
     if shared.gauges.set_reachable(true) {
-        tracing::info!(target: LOG_TARGET, peer = %shared.target, "node reachable");
+        tracing::info!(peer = %shared.target, "node reachable");
     }
 }
 
@@ -199,7 +196,7 @@ fn close(shared: &PipelineState, failed: &Counter) -> bool {
 
 fn fail(shared: &PipelineState, reason: &str, failed: &Counter) {
     if close(shared, failed) {
-        tracing::warn!(target: LOG_TARGET, peer = %shared.target, reason, "node unreachable");
+        tracing::warn!(peer = %shared.target, reason, "node unreachable");
     }
 }
 
@@ -269,7 +266,7 @@ async fn run_streams(shared: &PipelineState, shutdown: &Shutdown) -> StreamEnd {
             }
             next = when_woken(maintenance) => next,
         };
-        tracing::debug!(target: LOG_TARGET, peer = %shared.target, "pipeline replaced");
+        tracing::debug!(peer = %shared.target, "pipeline replaced");
         outbox.close();
         replaced.push(timeout(DRAIN_TIMEOUT, receive_loop));
     }
@@ -288,7 +285,7 @@ async fn run_lease(shared: &PipelineState, session: Session<'_>, failed: &Notify
     // Delay the replacement: usually the pipeline stream is also ending, and its last responses arrive during the
     // delay.
     tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
-    tracing::debug!(target: LOG_TARGET, peer = %shared.target, %status, "near-cache lease stream failed");
+    tracing::debug!(peer = %shared.target, %status, "near-cache lease stream failed");
     failed.notify_one();
     std::future::pending().await
 }
@@ -309,7 +306,7 @@ async fn next(
         match activate_stream(shared, true).await {
             Ok(stream) => return stream,
             Err(reason) => {
-                tracing::debug!(target: LOG_TARGET, peer = %shared.target, reason, "failed to replace pipeline")
+                tracing::debug!(peer = %shared.target, reason, "failed to replace pipeline")
             }
         }
         tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;

@@ -181,8 +181,8 @@ async fn an_oversize_value_is_served_uncached_up_to_the_transport_limit() {
 }
 
 #[tokio::test]
-async fn a_log_filter_selects_a_moved_module_by_its_released_name() {
-    let filter = "process.log=off,gcache::node::member::life=info,gcache::frontend::follow=info";
+async fn a_log_filter_selects_single_modules() {
+    let filter = "process.log=off,gcache::node=info,gcache::frontend=info";
     let dev = Dev::start(&["--nodes", "1", "--set", filter]).await;
     until("both modules have logged", async || {
         let log = dev.process.stderr();

@@ -25,9 +25,6 @@ use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
 
-/// The log target, kept stable for existing log filters.
-const LOG_TARGET: &str = "gcache::node::request::service::conversation";
-
 /// Time for a frontend to close its side of the stream after the shutdown notice and the last response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -93,7 +90,7 @@ impl PipelineSession {
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if let Err(status) = self.expected_cluster.check(&view) {
-                return tracing::info!(target: LOG_TARGET, reason = status.message(), "pipeline ended");
+                return tracing::info!(reason = status.message(), "pipeline ended");
             }
             if views.changed().await.is_err() {
                 // The view channel is closed.
@@ -126,7 +123,7 @@ impl PipelineSession {
                     self.serve_message(&view, &message, calls);
                 }
                 Err(malformed) => {
-                    tracing::warn!(target: LOG_TARGET, %malformed, "pipeline ended");
+                    tracing::warn!(%malformed, "pipeline ended");
                     return false;
                 }
             }

@@ -29,9 +29,6 @@ use crate::origin::postgres::replica::Replica;
 use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres::query::load";
-
 /// Which servers a load may use, and how long it waits for the primary.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) struct Routing<'a> {
@@ -370,7 +367,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         let checked = timeout_at(self.deadline, check).await;
         let checked = checked.unwrap_or_else(|_| Err(deadline_error()));
         let absent = checked.unwrap_or_else(|error| {
-            tracing::debug!(target: LOG_TARGET, %error, "failed to check whether keys can be cast");
+            tracing::debug!(%error, "failed to check whether keys can be cast");
             Vec::new()
         });
         for (index, failed_key) in cast_failures.into_iter().enumerate() {
@@ -386,7 +383,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
 
     /// Records a replica's failure, so that later loads avoid it.
     fn replica_failed(&self, replica: &Replica, failure: &Failure) {
-        tracing::debug!(target: LOG_TARGET, error = %failure.error, "read replica query failed, retrying on the primary");
+        tracing::debug!(error = %failure.error, "read replica query failed, retrying on the primary");
         match failure.scope {
             Scope::Server if failure.is_lost => replica.failed(),
             Scope::Server if failure.error.kind == LoadErrorKind::Timeout => {

@@ -51,9 +51,6 @@ use crate::ids::GroupId;
 use crate::metrics::{Histogram, Registry};
 use crate::topology::model::group::CacheGroup;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres";
-
 /// The minimum interval between slow statement warnings for one group.
 const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -184,7 +181,7 @@ impl OriginState {
         if check.warning != latest.warning
             && let Some(reason) = &check.warning
         {
-            tracing::warn!(target: LOG_TARGET, why = %reason, "configured connection limit exceeds what the database server allows");
+            tracing::warn!(why = %reason, "configured connection limit exceeds what the database server allows");
         }
         *latest = check;
         Ok(())
@@ -218,7 +215,7 @@ impl OriginState {
         if logged_at.is_none_or(|at: Instant| at.elapsed() >= SLOW_LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
             let name = &group.name;
-            tracing::warn!(target: LOG_TARGET, group = %name, keys, rows, longest = max_row_bytes, took = ?elapsed, "slow statement");
+            tracing::warn!(group = %name, keys, rows, longest = max_row_bytes, took = ?elapsed, "slow statement");
         }
     }
 

@@ -19,9 +19,6 @@ use crate::origin::request::{FallbackRequest, Row};
 use crate::task;
 use crate::topology::model::group::CacheGroup;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres::replica::outage_load";
-
 /// The maximum interval between probes of the primary while a load waits for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -108,7 +105,7 @@ impl OriginState {
                 Ok(()) => return Ok(()),
                 Err(failure) => error = failure,
             }
-            tracing::debug!(target: LOG_TARGET, %error, "unfenced read from a replica failed");
+            tracing::debug!(%error, "unfenced read from a replica failed");
         }
         Err(error)
     }

@@ -16,9 +16,6 @@ use crate::origin::postgres::pool::server::Server;
 use crate::task::boxed;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres::query::plan_cache";
-
 /// The reserved group ID that gives schema change detection its own lane, so that it is not pipelined behind loads.
 pub(in crate::origin::postgres) const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
 
@@ -223,7 +220,7 @@ fn store_plan(
         .as_ref()
         .is_some_and(|previous| previous.plan.lacks_index && previous.source == cached.source);
     if plan.lacks_index && !has_warned {
-        tracing::warn!(target: LOG_TARGET, group = %group.name, "no index starts with the key column, every load scans the whole table");
+        tracing::warn!(group = %group.name, "no index starts with the key column, every load scans the whole table");
     }
     let mut warnings = state.warnings.lock();
     for warning in plan
@@ -231,7 +228,7 @@ fn store_plan(
         .iter()
         .filter(|warning| !warnings.contains(warning))
     {
-        tracing::warn!(target: LOG_TARGET, group = %group.name, %warning, "group check found a problem");
+        tracing::warn!(group = %group.name, %warning, "group check found a problem");
     }
     warnings.clone_from(&plan.warnings);
     *cached_plan = Some(cached);

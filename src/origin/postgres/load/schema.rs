@@ -15,9 +15,6 @@ use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::sql_names::{TableName, is_quotable};
 use crate::topology::model::group::GroupSource;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres::query::schema";
-
 /// For each group number in `$1`, finds the relations that have one of its names in `$2`, in the search path or in a
 /// schema with one of these names, and the relations behind views. Returns the number, the fingerprint, and the names
 /// that matched. The fingerprint of a query, a view or a policy also covers all user-defined functions.
@@ -89,7 +86,7 @@ impl Schema {
                 ) =>
             {
                 // A role that may not read these catalogs can still load rows.
-                tracing::debug!(target: LOG_TARGET, %error, "cannot watch the group's tables for schema changes");
+                tracing::debug!(%error, "cannot watch the group's tables for schema changes");
                 Fingerprint::default()
             }
             Err(error) => return Err(error),

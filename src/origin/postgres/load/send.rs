@@ -20,9 +20,6 @@ use crate::origin::postgres::replica::Replica;
 use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::CacheGroup;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres::query::send";
-
 /// The value bytes delivered between yields to the runtime, because delivery copies them.
 const YIELD_AFTER_BYTES: usize = 256 << 10;
 
@@ -103,7 +100,7 @@ impl OriginState {
                 Err(failure)
                     if failure.error.kind == LoadErrorKind::Unavailable && failure.is_sent =>
                 {
-                    tracing::debug!(target: LOG_TARGET, error = %failure.error, "retrying statement");
+                    tracing::debug!(error = %failure.error, "retrying statement");
                     self.send(request, lane).await
                 }
                 summary => summary,

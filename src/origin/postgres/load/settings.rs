@@ -19,9 +19,6 @@ use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::origin::postgres::pool::server::Server;
 use crate::statements::comparison::{Comparison, custom_names};
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::origin::postgres::query::settings";
-
 /// An SQL expression for the digest of the setting in the column `name`.
 pub(in crate::origin::postgres) const DIGEST: &str = "('x' OPERATOR(pg_catalog.||) pg_catalog.encode(pg_catalog.sha256(pg_catalog.convert_to(\
     COALESCE(pg_catalog.current_setting(name, true), ''), 'UTF8')), 'hex'))::bit(64)::bigint";
@@ -113,7 +110,6 @@ impl SettingsCheck {
             && replaced_at.is_none_or(|at| at.elapsed() >= REPLACEMENT_INTERVAL)
         {
             tracing::warn!(
-                target: LOG_TARGET,
                 group,
                 %error,
                 "replacing database connections; if this recurs, give all nodes the same role and options in \

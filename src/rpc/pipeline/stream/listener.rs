@@ -18,9 +18,6 @@ use crate::rpc::pipeline::parts::Reassembler;
 use crate::rpc::pipeline::ping_channel::PingChannel;
 use crate::rpc::proto::PipelineRequest;
 
-/// The log target. It differs from the module path so that existing log filters keep working.
-const LOG_TARGET: &str = "gcache::rpc::stream::listener";
-
 /// Delivers responses and sends pings until the stream ends or times out.
 pub(super) struct Listener<'a> {
     shared: &'a PipelineState,
@@ -127,7 +124,7 @@ impl<'a> Listener<'a> {
             self.shared.pending.drain();
             self.shared.lessee.reset();
             self.shared.gauges.set_reachable(false);
-            tracing::info!(target: LOG_TARGET, peer = %self.shared.target, "node is stopping");
+            tracing::info!(peer = %self.shared.target, "node is stopping");
         }
         if !self.is_draining {
             open(self.shared);
