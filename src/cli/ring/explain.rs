@@ -20,7 +20,6 @@ use crate::cli::print::{plain, print_json, table, write};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, NodeId};
 use crate::rpc::explain;
-use crate::rpc::pipeline::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest,
 };
@@ -273,7 +272,7 @@ fn phase(phase: EntryPhase) -> &'static str {
 /// Describes whether the entry's tenure and generation allow it to be served.
 fn validity(cached: &CachedEntry) -> &'static str {
     match cached.standing() {
-        _ if cached.standing == STANDING_RETAINED => "retained",
+        EntryStanding::Retained => "retained",
         EntryStanding::Valid => "valid",
         EntryStanding::Void => "void",
         EntryStanding::Unused => "unused",

@@ -3,9 +3,8 @@
 use bytes::BufMut;
 
 use crate::frontend::route::Routed;
-use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::{behind, replica_read};
-use crate::rpc::proto::{Answer, Role, Status, Via};
+use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
 
 /// The `Cache-Status` parameters that mark a value as possibly outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,16 +51,16 @@ pub(in crate::frontend) fn has_cache_status(status: Status) -> bool {
 /// Returns the `detail` parameter of `Cache-Status`. If several apply, the one that best indicates how outdated the
 /// value may be takes precedence.
 pub(super) fn detail(response: &Answer, role: Role) -> Option<&'static str> {
-    match (response.mark(), role, response.via()) {
-        (Mark::Replica, ..) => Some(replica_read::NAME),
-        (Mark::Behind, ..) => Some(behind::NAME),
-        (Mark::NearCache, ..) => Some("hot"),
-        (Mark::Isolated, ..) => Some("isolated"),
+    match (response.detail(), role, response.via()) {
+        (Detail::Replica, ..) => Some(replica_read::NAME),
+        (Detail::Behind, ..) => Some(behind::NAME),
+        (Detail::Hot, ..) => Some("hot"),
+        (Detail::Isolated, ..) => Some("isolated"),
         (_, Role::LastResort, _) => Some("last-resort"),
-        (Mark::Standby, ..) | (_, Role::Standby, _) => Some("standby"),
-        (Mark::Peek, ..) => Some("peek"),
-        (Mark::None, Role::Owner, Via::StaleIfError) => Some("stale-if-error"),
-        (Mark::None, Role::Owner, _) => None,
+        (Detail::Standby, ..) | (_, Role::Standby, _) => Some("standby"),
+        (Detail::Peek, ..) => Some("peek"),
+        (Detail::None, Role::Owner, Via::StaleIfError) => Some("stale-if-error"),
+        (Detail::None, Role::Owner, _) => None,
     }
 }
 
@@ -71,7 +70,7 @@ fn ttl_seconds(response: &Answer) -> i64 {
     match response.via() {
         Via::Stale | Via::StaleIfError => seconds.min(-1),
         // A row that was loaded for this request is not stale, even if it has no lifetime.
-        Via::Miss | Via::Expired if response.mark() != Mark::Peek => seconds.max(0),
+        Via::Miss | Via::Expired if response.detail() != Detail::Peek => seconds.max(0),
         Via::Hit | Via::Miss | Via::Expired => seconds,
     }
 }
@@ -133,7 +132,7 @@ mod tests {
             "gcache; fwd=miss; ttl=59; stored; collapsed; detail=standby"
         );
         assert_eq!(
-            status(Via::Hit, |a| a.detail = Mark::NearCache as i32, owner),
+            status(Via::Hit, |a| a.set_detail(Detail::Hot), owner),
             "gcache; hit; ttl=59; detail=hot"
         );
         assert_eq!(

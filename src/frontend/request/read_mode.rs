@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 use crate::changes::{After, Position};
 use crate::ids::NodeId;
-use crate::rpc::pipeline::kinds::{Mark, Operation};
 use crate::rpc::pipeline::{after, replica_read};
-use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
+use crate::rpc::proto::{Answer, Call, Detail, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::topology::model::group::CacheGroup;
 
@@ -92,7 +91,7 @@ impl ReadMode {
     #[inline]
     pub(in crate::frontend) fn allow_wait(self, call: &mut Call, group: &CacheGroup) {
         if self == Self::Unmarked && group.definition.is_followed() {
-            call.op = Operation::GetUnmarked as i32;
+            call.set_op(Op::GetUnmarked);
         }
     }
 
@@ -100,7 +99,7 @@ impl ReadMode {
     #[inline]
     pub(in crate::frontend) fn mark_last_resort(self, call: &mut Call, role: Role) {
         if role == Role::LastResort && matches!(self, Self::Normal | Self::Unmarked) {
-            call.op = Operation::GetLastResort as i32;
+            call.set_op(Op::GetLastResort);
         }
     }
 
@@ -110,7 +109,7 @@ impl ReadMode {
         match self {
             Self::After { after, .. } => after::attach(after, call, &key),
             Self::Behind => {
-                call.op = Operation::GetBehind as i32;
+                call.set_op(Op::GetBehind);
                 key
             }
             _ => key,
@@ -162,9 +161,9 @@ impl ReadMode {
             | Self::After { .. } => None,
             Self::Reload => {
                 // The `behind` mark can mask the `standby` and `isolated` marks.
-                let is_degraded = match response.mark() {
-                    Mark::Standby | Mark::Isolated | Mark::Behind => true,
-                    Mark::None | Mark::Peek | Mark::NearCache | Mark::Replica => false,
+                let is_degraded = match response.detail() {
+                    Detail::Standby | Detail::Isolated | Detail::Behind => true,
+                    Detail::None | Detail::Peek | Detail::Hot | Detail::Replica => false,
                 };
                 (is_degraded || role != Role::Owner).then_some(Self::BYPASS)
             }
@@ -183,7 +182,7 @@ impl ReadMode {
 mod tests {
     use super::*;
 
-    fn new_response(detail: Mark, collapsed: bool) -> Answer {
+    fn new_response(detail: Detail, collapsed: bool) -> Answer {
         Answer {
             detail: detail as i32,
             collapsed,
@@ -194,12 +193,12 @@ mod tests {
     #[test]
     fn a_reload_accepts_only_an_active_owner() {
         for (role, detail, is_accepted) in [
-            (Role::Owner, Mark::None, true),
-            (Role::Owner, Mark::Peek, true),
-            (Role::Owner, Mark::Standby, false),
-            (Role::Owner, Mark::Isolated, false),
-            (Role::Standby, Mark::None, false),
-            (Role::LastResort, Mark::None, false),
+            (Role::Owner, Detail::None, true),
+            (Role::Owner, Detail::Peek, true),
+            (Role::Owner, Detail::Standby, false),
+            (Role::Owner, Detail::Isolated, false),
+            (Role::Standby, Detail::None, false),
+            (Role::LastResort, Detail::None, false),
         ] {
             let response = new_response(detail, true);
             let next = ReadMode::Reload.repeat(NodeId(1), role, &response);
@@ -233,7 +232,7 @@ mod tests {
     #[test]
     fn a_bypass_accepts_a_shared_load_only_after_waiting_for_one_at_the_same_node() {
         let repeat = |mode: ReadMode, node, collapsed| {
-            let response = new_response(Mark::None, collapsed);
+            let response = new_response(Detail::None, collapsed);
             mode.repeat(NodeId(node), Role::LastResort, &response)
         };
         assert_eq!(repeat(ReadMode::BYPASS, 1, false), None);

@@ -14,9 +14,8 @@ use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::Millis;
-use crate::rpc::pipeline::kinds::Mark;
 use crate::rpc::pipeline::local::{StatementEntry, into_reply};
-use crate::rpc::proto::{Answer, Role, Status, Via};
+use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::statements::TextRead;
 use crate::statements::keys::{Format, ResultKey, Stamp, cached_hash};
@@ -186,7 +185,7 @@ impl StatementRead<'_> {
         if self.wait_until.is_none() {
             router.record_load_time(group, &routed.reply.answer, started_at);
         }
-        if routed.reply.answer.mark() == Mark::NearCache {
+        if routed.reply.answer.detail() == Detail::Hot {
             router.count_local_hits(1);
             router.metrics.statements.count_near_hit(group);
         }
@@ -214,7 +213,7 @@ impl StatementRead<'_> {
             return Ok(is_refused.then(|| local(Status::BadKey, String::new())));
         };
         let replies = self.versions(&keys).await?;
-        let (mut versions, mut mark) = (Versions::default(), Mark::None);
+        let (mut versions, mut mark) = (Versions::default(), Detail::None);
         for routed in replies {
             let response = &routed.reply.answer;
             match (response.status(), Version::decode(&routed.reply.value)) {
@@ -230,13 +229,13 @@ impl StatementRead<'_> {
                 (Status::Ok | Status::Absent | Status::NotCached, _) => return Ok(None),
                 _ => return Ok(Some(routed)),
             }
-            mark = worse(mark, response.mark());
+            mark = worse(mark, response.detail());
             if routed.role != Role::Owner {
-                mark = worse(mark, Mark::Standby);
+                mark = worse(mark, Detail::Standby);
             }
         }
         let mode = match (self.mode, mark) {
-            (ReadMode::Normal | ReadMode::Unmarked, Mark::Behind) => ReadMode::Behind,
+            (ReadMode::Normal | ReadMode::Unmarked, Detail::Behind) => ReadMode::Behind,
             _ => self.mode,
         };
         let stamp = Stamp {
@@ -251,7 +250,7 @@ impl StatementRead<'_> {
             }
         };
         let response = &mut result.reply.answer;
-        mark = worse(response.mark(), mark);
+        mark = worse(response.detail(), mark);
         match response.status() {
             // A node also refuses the key if its session has other settings. An invalid argument fails again uncached.
             Status::NotCached | Status::BadKey if self.format == Format::Objects => {
@@ -259,13 +258,13 @@ impl StatementRead<'_> {
             }
             // `CACHED` refreshes nothing, and its reply may have no place for the mark.
             Status::Ok
-                if mark == Mark::Behind
+                if mark == Detail::Behind
                     && mode == ReadMode::CachedOnly
                     && self.format == Format::Table =>
             {
                 return Ok(None);
             }
-            Status::Ok if mark != Mark::Behind && !versions.vouch_for(&result.reply.value) => {
+            Status::Ok if mark != Detail::Behind && !versions.vouch_for(&result.reply.value) => {
                 return Ok(None);
             }
             Status::Ok => response.detail = mark as i32,
@@ -382,13 +381,13 @@ impl StatementRead<'_> {
 }
 
 /// The mark that allows the older value, or else the first.
-fn worse(first: Mark, second: Mark) -> Mark {
+fn worse(first: Detail, second: Detail) -> Detail {
     let rank = |mark| match mark {
-        Mark::None | Mark::Peek | Mark::NearCache => 0,
-        Mark::Standby => 1,
-        Mark::Isolated => 2,
-        Mark::Behind => 3,
-        Mark::Replica => 4,
+        Detail::None | Detail::Peek | Detail::Hot => 0,
+        Detail::Standby => 1,
+        Detail::Isolated => 2,
+        Detail::Behind => 3,
+        Detail::Replica => 4,
     };
     if rank(second) > rank(first) {
         second

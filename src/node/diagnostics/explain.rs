@@ -13,7 +13,6 @@ use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
 use crate::node::local_id::LocalId;
 use crate::node::request::near_cache::NearCacheState;
-use crate::rpc::pipeline::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,
 };
@@ -73,7 +72,7 @@ impl Explainer {
             let retained = Retention::for_group(&view, id).stamps_for(&entry, &stamps, now);
             let mut cached = describe(&entry, &retained.unwrap_or(stamps), placement.role, now);
             if retained.is_some() && cached.standing() == EntryStanding::Valid {
-                cached.standing = STANDING_RETAINED;
+                cached.set_standing(EntryStanding::Retained);
             }
             Some(cached)
         });

@@ -47,8 +47,7 @@ use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::overload::queues::Class;
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::{Call, Detail, Status};
+use crate::rpc::proto::{Call, Detail, Op, Status};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
 use crate::trace::Span;
@@ -230,20 +229,19 @@ impl ReadPath {
 
     #[inline(always)]
     fn validate(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Dispatch {
-        match call.operation() {
-            Operation::Get
-            | Operation::GetUnmarked
-            | Operation::GetLastResort
-            | Operation::Cached => self.read(&call, &key, Requirement::None, view, span),
-            Operation::GetAfter | Operation::CachedAfter => self.read_after(call, key, view, span),
-            Operation::GetBehind => {
+        match call.op() {
+            Op::Get | Op::GetUnmarked | Op::GetLastResort | Op::Cached => {
+                self.read(&call, &key, Requirement::None, view, span)
+            }
+            Op::GetAfter | Op::CachedAfter => self.read_after(call, key, view, span),
+            Op::GetBehind => {
                 let call = Call {
-                    op: Operation::GetUnmarked as i32,
+                    op: Op::GetUnmarked as i32,
                     ..call
                 };
                 self.read(&call, &key, Requirement::Behind, view, span)
             }
-            Operation::Delete | Operation::Expire => self.invalidate(call, key),
+            Op::Delete | Op::Expire => self.invalidate(call, key),
         }
     }
 

@@ -99,7 +99,13 @@ async fn only_an_acting_owners_fresh_value_is_served() {
         (call(Op::Delete, Role::Owner), "Tom"),
         (call(Op::Expire, Role::Owner), "Tom"),
         // A read with `Gcache-After`.
-        (Call { op: 4, ..plain }, "Tom"),
+        (
+            Call {
+                op: Op::GetAfter.into(),
+                ..plain
+            },
+            "Tom",
+        ),
     ] {
         assert!(!is_served(&node, call, key), "{call:?} {key}");
     }

@@ -7,8 +7,7 @@ use crate::ids::{Epoch, GroupId, Millis, NodeId};
 use crate::net::Gate;
 use crate::node::control_state::ControlState;
 use crate::node::maintenance::view_watcher::watch_views;
-use crate::rpc::pipeline::kinds::Mark;
-use crate::rpc::proto::{Call, Op, Role, Status, Via};
+use crate::rpc::proto::{Call, Detail, Op, Role, Status, Via};
 use crate::rpc::wire::ResponseItem;
 use crate::shutdown::Shutdown;
 
@@ -23,12 +22,12 @@ fn group_call(group: GroupId, op: Op) -> Call {
     }
 }
 
-fn summary(item: &ResponseItem) -> (Status, Via, Mark, bool) {
+fn summary(item: &ResponseItem) -> (Status, Via, Detail, bool) {
     let response = &item.answer;
     (
         status(item),
         response.via(),
-        response.mark(),
+        response.detail(),
         response.stored,
     )
 }
@@ -49,15 +48,21 @@ async fn an_isolated_owner_serves_cached_entries_and_caches_its_loads_briefly() 
     node.get("Tom").await;
     isolate(&node);
     let hit = node.get("Tom").await;
-    assert_eq!(summary(&hit), (Status::Ok, Via::Hit, Mark::Isolated, false));
+    assert_eq!(
+        summary(&hit),
+        (Status::Ok, Via::Hit, Detail::Isolated, false)
+    );
     for _ in 0..2 {
         let miss = node.get("Ada").await;
         assert_eq!(
             summary(&miss),
-            (Status::Ok, Via::Miss, Mark::Isolated, true)
+            (Status::Ok, Via::Miss, Detail::Isolated, true)
         );
         let hit = node.get("Ada").await;
-        assert_eq!(summary(&hit), (Status::Ok, Via::Hit, Mark::Isolated, false));
+        assert_eq!(
+            summary(&hit),
+            (Status::Ok, Via::Hit, Detail::Isolated, false)
+        );
         tokio::time::advance(std::time::Duration::from_secs(2)).await;
     }
     // After its ttl the value is not served, not even as stale.
@@ -67,7 +72,7 @@ async fn an_isolated_owner_serves_cached_entries_and_caches_its_loads_briefly() 
     let reloaded = node.get("Tom").await;
     assert_eq!(
         summary(&reloaded),
-        (Status::Ok, Via::Miss, Mark::None, true)
+        (Status::Ok, Via::Miss, Detail::None, true)
     );
 }
 
@@ -107,7 +112,7 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
     let first = node.get("Tom").await;
     assert_eq!(
         summary(&first),
-        (Status::Ok, Via::Miss, Mark::Standby, true)
+        (Status::Ok, Via::Miss, Detail::Standby, true)
     );
     assert_eq!(node.get("Tom").await.answer.via(), Via::Hit);
     // A standby caches the value for only two seconds.
@@ -116,7 +121,7 @@ async fn a_new_owner_is_a_standby_until_its_tenure_is_settled() {
     // Once the node is the active owner, it does not serve values that it cached as a standby.
     node.node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
     let owned = node.get("Tom").await;
-    assert_eq!(summary(&owned), (Status::Ok, Via::Miss, Mark::None, true));
+    assert_eq!(summary(&owned), (Status::Ok, Via::Miss, Detail::None, true));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,7 @@ use tokio::time::{Instant, advance};
 use super::*;
 use crate::ids::Generation;
 use crate::rpc::pipeline::behind;
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::Via;
+use crate::rpc::proto::{Op, Via};
 use crate::topology::model::changes::{ChangesState, GroupProgress};
 
 const FOLLOWED: &str = "[groups.g]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '1h'\n\
@@ -55,7 +54,7 @@ async fn node_with_old_entries(loads: usize) -> TestNode {
 }
 
 /// Returns how the read was served, and how many milliseconds it took.
-async fn read(node: &TestNode, key: &str, operation: Operation) -> (Via, u128) {
+async fn read(node: &TestNode, key: &str, operation: Op) -> (Via, u128) {
     let started_at = Instant::now();
     let call = Call {
         op: operation as i32,
@@ -69,35 +68,20 @@ async fn read(node: &TestNode, key: &str, operation: Operation) -> (Via, u128) {
 #[tokio::test(start_paused = true)]
 async fn only_an_unmarked_read_of_an_old_entry_waits_for_its_reload() {
     let node = node_with_old_entries(2).await;
-    assert_eq!(
-        read(&node, "a", Operation::GetUnmarked).await,
-        (Via::Expired, 0)
-    );
-    assert_eq!(
-        read(&node, "a", Operation::GetUnmarked).await,
-        (Via::Hit, 0)
-    );
+    assert_eq!(read(&node, "a", Op::GetUnmarked).await, (Via::Expired, 0));
+    assert_eq!(read(&node, "a", Op::GetUnmarked).await, (Via::Hit, 0));
     assert_eq!(node.origin.calls.lock().len(), 3);
-    assert_eq!(read(&node, "b", Operation::Get).await, (Via::Hit, 0));
+    assert_eq!(read(&node, "b", Op::Get).await, (Via::Hit, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_reload_delays_only_the_first_reads() {
     let node = node_with_old_entries(0).await;
-    assert_eq!(
-        read(&node, "a", Operation::GetUnmarked).await,
-        (Via::Hit, 50)
-    );
+    assert_eq!(read(&node, "a", Op::GetUnmarked).await, (Via::Hit, 50));
     advance(Duration::from_millis(1)).await;
-    assert_eq!(
-        read(&node, "a", Operation::GetUnmarked).await,
-        (Via::Hit, 0)
-    );
+    assert_eq!(read(&node, "a", Op::GetUnmarked).await, (Via::Hit, 0));
     // This reload is queued behind the first, as any refresh would be.
-    assert_eq!(
-        read(&node, "b", Operation::GetUnmarked).await,
-        (Via::Hit, 50)
-    );
+    assert_eq!(read(&node, "b", Op::GetUnmarked).await, (Via::Hit, 50));
     assert_eq!(node.origin.calls.lock().len(), 3);
 }
 
@@ -105,22 +89,13 @@ async fn a_slow_reload_delays_only_the_first_reads() {
 async fn no_read_waits_while_loads_fail() {
     let node = node_with_old_entries(1).await;
     *node.origin.behavior.lock() = Behavior::Unavailable;
-    assert_eq!(
-        read(&node, "a", Operation::GetUnmarked).await,
-        (Via::Hit, 0)
-    );
-    assert_eq!(
-        read(&node, "b", Operation::GetUnmarked).await,
-        (Via::Hit, 0)
-    );
+    assert_eq!(read(&node, "a", Op::GetUnmarked).await, (Via::Hit, 0));
+    assert_eq!(read(&node, "b", Op::GetUnmarked).await, (Via::Hit, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_read_waits_for_an_entry_from_before_a_gap() {
     let node = node_with_old_entries(0).await;
     node.views.send_replace(followed_view(2));
-    assert_eq!(
-        read(&node, "a", Operation::GetUnmarked).await,
-        (Via::Hit, 0)
-    );
+    assert_eq!(read(&node, "a", Op::GetUnmarked).await, (Via::Hit, 0));
 }

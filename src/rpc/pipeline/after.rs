@@ -1,12 +1,10 @@
 //! The wire format of `Gcache-After` in a pipeline call: a dedicated operation and a key suffix.
 //!
-//! The released `Call` cannot have another field. Only followed groups accept the header, and they can exist only once
-//! every node supports this format.
+//! Only followed groups accept the header.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::etag;
-use super::kinds::Operation;
 use crate::changes::{After, Lsn, Position};
 use crate::rpc::proto::{Call, Op};
 
@@ -50,10 +48,10 @@ pub(crate) fn parse<'a>(
 /// Adds `after` to a read, and returns the bytes to send as its key.
 pub(crate) fn attach(after: After, call: &mut Call, key: &[u8]) -> Bytes {
     let flags = etag::take_flags(call);
-    let operation = if call.operation() == Operation::Cached {
-        Operation::CachedAfter
+    let operation = if call.op() == Op::Cached {
+        Op::CachedAfter
     } else {
-        Operation::GetAfter
+        Op::GetAfter
     };
     call.op = operation as i32 | flags;
     let position = match after {
@@ -70,10 +68,7 @@ pub(crate) fn attach(after: After, call: &mut Call, key: &[u8]) -> Bytes {
 /// Whether [`attach`] was applied to the call.
 #[inline]
 pub(crate) fn is_attached(call: &Call) -> bool {
-    matches!(
-        call.operation(),
-        Operation::GetAfter | Operation::CachedAfter
-    )
+    matches!(call.op(), Op::GetAfter | Op::CachedAfter)
 }
 
 /// The key of a call to which [`attach`] was applied. Empty if the suffix is incomplete.
@@ -83,7 +78,7 @@ pub(crate) fn bare_key(key: &[u8]) -> &[u8] {
 
 /// Reverses [`attach`]. If the suffix is incomplete, the key becomes empty and thus invalid.
 pub(crate) fn detach(call: &mut Call, key: &mut Bytes) -> After {
-    let is_cached_only = call.operation() == Operation::CachedAfter;
+    let is_cached_only = call.op() == Op::CachedAfter;
     call.set_op(if is_cached_only { Op::Cached } else { Op::Get });
     let Some(key_bytes) = key.len().checked_sub(SUFFIX_BYTES) else {
         key.clear();
@@ -123,7 +118,7 @@ mod tests {
         let key = attach(After::Now, &mut call, b"Tom");
         let validator = etag::Validator::detach(&mut call, &mut &key[..]);
         assert_eq!(validator, etag::Validator::Hash);
-        assert_eq!(call.operation(), Operation::CachedAfter);
+        assert_eq!(call.op(), Op::CachedAfter);
         assert_eq!(bare_key(&key), b"Tom");
     }
 

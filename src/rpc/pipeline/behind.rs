@@ -5,12 +5,8 @@
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::kinds::Mark;
 use super::replica_read::DETAIL_HEADER;
 use crate::rpc::proto::{Answer, Detail};
-
-/// The `standing` of a retained entry in an `Explain` response. The released enum cannot gain a variant for it.
-pub(crate) const STANDING_RETAINED: i32 = 3;
 
 /// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-behind-reads";
@@ -20,13 +16,13 @@ pub(crate) const NAME: &str = "behind";
 
 /// Marks a response, replacing any other detail.
 pub(crate) fn mark(answer: &mut Answer) {
-    answer.detail = Mark::Behind as i32;
+    answer.set_detail(Detail::Behind);
 }
 
 /// Whether a response has the [`mark`].
 #[inline]
 pub(crate) fn is_marked(answer: &Answer) -> bool {
-    answer.mark() == Mark::Behind
+    answer.detail() == Detail::Behind
 }
 
 /// Downgrades the `behind` mark, if present, to `isolated` for an older frontend.

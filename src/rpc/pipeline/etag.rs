@@ -1,6 +1,6 @@
 //! The wire format of content hashes and conditional reads on a pipeline.
 //!
-//! The released `Call` and `Answer` cannot have another field. A read therefore uses flags in its operation and a
+//! A read uses flags in its operation and a
 //! suffix of its key, and a successful response carries the hash in `message`. A node declares its support when it
 //! opens a pipeline. Calls to an older node are sent without flags and suffix, and the frontend hashes the value
 //! itself.

@@ -11,7 +11,6 @@ pub(crate) mod etag;
 pub(crate) mod flusher;
 mod in_flight;
 pub(crate) mod inbox;
-pub(crate) mod kinds;
 pub(super) mod liveness;
 pub(crate) mod local;
 pub(crate) mod outbox;

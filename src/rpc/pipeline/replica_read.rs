@@ -5,8 +5,7 @@
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::kinds::Mark;
-use crate::rpc::proto::{Answer, Via};
+use crate::rpc::proto::{Answer, Detail, Via};
 
 /// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-replica-reads";
@@ -22,7 +21,7 @@ pub(crate) const REFUSED: &str = "the database primary is unreachable, and this 
 
 /// Marks a response. A gRPC client that does not recognize the detail still sees a stale value.
 pub(crate) fn mark(answer: &mut Answer) {
-    answer.detail = Mark::Replica as i32;
+    answer.set_detail(Detail::Replica);
     answer.set_via(Via::StaleIfError);
     answer.ttl_ms = -1;
 }
@@ -30,7 +29,7 @@ pub(crate) fn mark(answer: &mut Answer) {
 /// Whether a response has the [`mark`].
 #[inline]
 pub(crate) fn is_marked(answer: &Answer) -> bool {
-    answer.mark() == Mark::Replica
+    answer.detail() == Detail::Replica
 }
 
 /// Repeats the mark of `answer`, if it has one, in the metadata of a unary response.

@@ -17,8 +17,7 @@ use crate::node::request::near_cache::trackers::Revocations;
 use crate::node::request::read::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::{Call, Status};
+use crate::rpc::proto::{Call, Op, Status};
 use crate::rpc::status;
 use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
@@ -193,8 +192,8 @@ impl ReadContext {
         validated: &ValidatedCall<'_>,
     ) -> InvalidationResult {
         let (group, hash) = (validated.group.id, validated.hash);
-        match call.operation() {
-            Operation::Expire => self.cache.expire(group, key, hash, self.clock.now()),
+        match call.op() {
+            Op::Expire => self.cache.expire(group, key, hash, self.clock.now()),
             _ => self.cache.delete(group, key, hash),
         }
     }
@@ -213,8 +212,8 @@ impl ReadContext {
 
 /// The metric outcome of a delete or expiry.
 fn call_outcome(call: &Call) -> CallOutcome {
-    match call.operation() {
-        Operation::Expire => CallOutcome::Expired,
+    match call.op() {
+        Op::Expire => CallOutcome::Expired,
         _ => CallOutcome::Deleted,
     }
 }

@@ -16,9 +16,7 @@ use crate::node::request::near_cache::trackers::LeaseStream;
 use crate::ownership::Authority;
 use crate::ownership::loans::term_ms;
 use crate::rpc::pipeline::after;
-use crate::rpc::pipeline::kinds::Mark;
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::{Call, Status, Via};
+use crate::rpc::proto::{Call, Detail, Op, Status, Via};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
@@ -37,9 +35,9 @@ impl ReadPath {
         let Some(stream) = stream.filter(|_| trackers.is_enabled_for(view, group)) else {
             return 0;
         };
-        let key = match call.operation() {
-            Operation::Get | Operation::GetUnmarked | Operation::Cached => key,
-            Operation::GetAfter | Operation::CachedAfter => {
+        let key = match call.op() {
+            Op::Get | Op::GetUnmarked | Op::Cached => key,
+            Op::GetAfter | Op::CachedAfter => {
                 self.announce_position(group, stream);
                 after::bare_key(key)
             }
@@ -129,7 +127,7 @@ impl ReadPath {
 pub(in crate::node) fn mark_lent(item: &mut ResponseItem, term_ms: u32) {
     let response = &mut item.answer;
     let is_value = matches!(response.status(), Status::Ok | Status::Absent);
-    let is_unmarked = response.mark() == Mark::None;
+    let is_unmarked = response.detail() == Detail::None;
     if is_value && is_unmarked && response.via() == Via::Hit {
         let remaining_ms = response.ttl_ms.clamp(0, term_ms.into());
         response.lent_ms = u32::try_from(remaining_ms).unwrap_or_default();

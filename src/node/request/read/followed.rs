@@ -16,8 +16,7 @@ use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
 use crate::ownership::read_action::{self, ReadAction};
 use crate::rpc::pipeline::after;
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::{Call, Detail};
+use crate::rpc::proto::{Call, Detail, Op};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 use crate::trace::Span;
@@ -131,7 +130,7 @@ impl ReadPath {
             | ReadAction::LookUp(_, read_action::Detail::Isolated) => Detail::Isolated,
             ReadAction::LookUp(..) => Detail::None,
         };
-        if lookup.call.operation() == Operation::Cached {
+        if lookup.call.op() == Op::Cached {
             return Dispatch::Now(self.not_cached(lookup));
         }
         self.count(lookup, FollowedOutcome::Primary);

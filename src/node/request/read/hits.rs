@@ -17,8 +17,7 @@ use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::responses;
 use crate::ownership::LeaseState;
 use crate::ownership::read_action::may_answer;
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::Call;
+use crate::rpc::proto::{Call, Op};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
@@ -131,7 +130,7 @@ impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
     #[inline(always)]
     fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<ResponseItem> {
         let (view, context) = (self.view, self.path.context());
-        let is_get = call.op == Operation::Get as i32 || call.op == Operation::GetUnmarked as i32;
+        let is_get = call.op == Op::Get as i32 || call.op == Op::GetUnmarked as i32;
         if !is_get || call.epoch > view.epoch().0 {
             return None;
         }

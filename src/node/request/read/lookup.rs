@@ -13,8 +13,7 @@ use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::responses::Provenance;
 use crate::overload::queues::Class;
 use crate::ownership::read_action::{self, ReadAction};
-use crate::rpc::pipeline::kinds::Operation;
-use crate::rpc::proto::{Call, Detail, Status, Via};
+use crate::rpc::proto::{Call, Detail, Op, Status, Via};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
@@ -80,9 +79,9 @@ impl ReadPath {
                 {
                     return Dispatch::Now(self.hit(lookup, entry, Detail::Isolated));
                 }
-                match (role, lookup.call.operation()) {
-                    (_, Operation::Cached) => (Role::Standby, Detail::Isolated),
-                    (Role::LastResort, operation) if operation != Operation::GetLastResort => {
+                match (role, lookup.call.op()) {
+                    (_, Op::Cached) => (Role::Standby, Detail::Isolated),
+                    (Role::LastResort, operation) if operation != Op::GetLastResort => {
                         (role, Detail::Isolated)
                     }
                     _ => {
@@ -93,7 +92,7 @@ impl ReadPath {
             }
         };
         lookup.request.role = role;
-        if lookup.call.operation() == Operation::Cached {
+        if lookup.call.op() == Op::Cached {
             return Dispatch::Now(self.cached(lookup, detail));
         }
         if !lookup.policy.allows_stale {
@@ -105,7 +104,7 @@ impl ReadPath {
         {
             result
                 if lookup.policy.behind_max_age_ms.is_some()
-                    && lookup.call.operation() == Operation::GetUnmarked =>
+                    && lookup.call.op() == Op::GetUnmarked =>
             {
                 self.respond_unmarked(lookup, result, detail)
             }
@@ -241,7 +240,7 @@ impl ReadPath {
         // A new version would make its results unreachable, even while the database cannot replace them.
         let is_version = lookup.kind == EntryKind::Version;
         let is_old = |max_staleness_ms| !is_version && entry.age_ms(request.now) > max_staleness_ms;
-        let may_load = call.operation() != Operation::Cached && detail != Detail::Isolated;
+        let may_load = call.op() != Op::Cached && detail != Detail::Isolated;
         if may_load
             && (is_retained || policy.behind_max_age_ms.is_some_and(is_old))
             && let Some(permit) = self

@@ -178,7 +178,7 @@ async fn every_client_sees_the_mark(f: &Followed) {
                     .get("gcache-detail")
                     .is_some_and(|detail| detail == "behind")
             });
-        (is_marked && found.get_ref().detail == 6)
+        (is_marked && found.get_ref().detail() == Detail::Behind)
             .then_some(())
             .ok_or(found)
     })

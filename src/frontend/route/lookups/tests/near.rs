@@ -7,7 +7,7 @@ use crate::near_cache::{Grant, Update};
 use crate::rpc::near_cache::wire::near_cache_server::NearCache as Service;
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{FILL, LeaseId, RELEASED};
-use crate::rpc::pipeline::kinds::Mark;
+use crate::rpc::proto::Detail;
 use crate::trace::Span;
 
 /// A duration longer than any test.
@@ -169,7 +169,7 @@ async fn an_entry_is_served_from_its_grant_until_its_recall() {
     let expected = [served(5, Role::Owner, &keys[0])];
     assert_eq!(results(&mut lookups, 0).await, expected);
     let response = leased.local(&keys[0]).unwrap().reply.answer;
-    assert_eq!(response.mark(), Mark::NearCache);
+    assert_eq!(response.detail(), Detail::Hot);
     let lifetime_ms = response.age_ms.checked_add_signed(response.ttl_ms);
     assert_eq!(lifetime_ms, Some(7_000 + u64::from(LONG_MS)));
 
@@ -293,7 +293,7 @@ async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
         );
         cluster.read(&mut lookups, (0..10).map(|tag| (tag, key.clone())), TIMEOUT);
         let local = lookups.poll(&mut Context::from_waker(Waker::noop()), |_, outcome| {
-            assert_eq!(outcome.unwrap().reply.answer.mark(), Mark::NearCache);
+            assert_eq!(outcome.unwrap().reply.answer.detail(), Detail::Hot);
         });
         if local > 0 {
             assert_eq!((local, cluster.router.gate.permits_in_use()), (10, 0));
