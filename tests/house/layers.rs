@@ -59,8 +59,6 @@ const LAYERS: [(&str, &[&str]); 8] = [
     ("role", &["node", "frontend", "proxy", "loadgen"]),
     // It wires roles together, so that no role needs another.
     ("dev", &["dev"]),
-    // The released API. Lower layers name it only as `is_released_path` allows.
-    ("compat", &["compat"]),
     ("cli", &["cli"]),
     ("main", &["main"]),
     // It lists the properties of all layers, and nothing imports it.
@@ -185,15 +183,6 @@ pub(crate) fn imports_go_downwards(files: &[File]) -> Vec<String> {
             let Some(other) = layer(&to) else {
                 continue;
             };
-            if to == "compat" && from != "compat" {
-                if !is_released_path(&file.code, offset) {
-                    violations.push(format!(
-                        "{}: {from} imports compat; use the private successor",
-                        file.place(offset)
-                    ));
-                }
-                continue;
-            }
             let neighbour = LAYERS[own].0 == "pure" && !precedes(&PURE_ORDER, from, &to)
                 || LAYERS[own].0 == "adapter"
                     && (FOUNDATIONS.iter().any(|(name, _)| *name == to)
@@ -251,11 +240,6 @@ pub(crate) fn postgres_imports_go_one_way(files: &[File]) -> Vec<String> {
 fn precedes(order: &[&str], first: &str, second: &str) -> bool {
     let mut later = order.iter().skip_while(|name| **name != first).skip(1);
     later.any(|name| *name == second)
-}
-
-/// Whether the path at `offset` re-exports an adapter, or names the storage that the adapters need in product types.
-fn is_released_path(code: &str, offset: usize) -> bool {
-    code[..offset].ends_with("pub use ") || code[offset..].starts_with("crate::compat::Mirror;")
 }
 
 /// A confined crate is named only in its own module.

@@ -13,8 +13,6 @@ fn an_import_upwards_or_sideways_is_caught() {
             true,
         ),
         ("src/hash.rs", "use super::origin::Origin;", true),
-        ("src/cli/key.rs", "use crate::compat::group::Group;", true),
-        ("src/hash.rs", "pub use crate::compat::group::Group;", false),
         (
             "src/cache/shard.rs",
             "use super::super::origin::Origin;",
