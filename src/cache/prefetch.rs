@@ -43,20 +43,6 @@ pub(super) fn prefetch<T>(address: *const T) {
 }
 
 impl Cache {
-    /// Prefetches the entries of keys that are about to be looked up. Affects only performance.
-    pub fn fetch_ahead(&self, keys: impl IntoIterator<Item = KeyHash>) {
-        let mut keys = keys.into_iter();
-        let mut probes = [Probe::new(KeyHash(0)); PREFETCH_KEYS];
-        loop {
-            let next = probes.iter_mut().zip(&mut keys);
-            let count = next.map(|(probe, key)| *probe = Probe::new(key)).count();
-            if count < MIN_PREFETCH_KEYS {
-                return;
-            }
-            self.prefetch(&mut probes[..count]);
-        }
-    }
-
     /// Prefetches the entries of up to [`PREFETCH_KEYS`] keys, and records their slots in the probes.
     pub(crate) fn prefetch(&self, probes: &mut [Probe]) {
         if probes.len() < MIN_PREFETCH_KEYS {

@@ -99,7 +99,7 @@ async fn set(changes: &[String], is_dry_run: bool, operator: &OperatorArgs) -> R
     let (state, timing) = match (is_unchanged, is_dry_run) {
         (true, _) => (state, timing),
         (false, true) => {
-            let may_use = state.may_use(&command);
+            let may_use = state.check_version(&command);
             may_use.map_err(|refusal| Failure::Failed(refusal.to_string()))?;
             (state, timing)
         }

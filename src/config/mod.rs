@@ -31,7 +31,7 @@ pub use sections::memory::CacheMemory;
 pub use sections::names::VoterEligibility;
 pub use sections::names::{
     Capacity, DEFAULT_ZONE, Host, LogFormat, OriginUrl, PostgresUrl, ProcessId, ProcessZone,
-    read_cluster_name, read_host,
+    read_cluster_name,
 };
 pub use sections::pooler::Pooler;
 pub use sections::replicas::Replica;

@@ -13,8 +13,7 @@ use crate::config::{
     parse_groups, read_seeds, show_duration,
 };
 use crate::loadgen::experiments::action::Action;
-use crate::loadgen::experiments::scenario::operation::Operation;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 use crate::loadgen::plan::{Arrivals, Distribution, Options, Plan};
 use crate::net::Caller;
 use crate::property::{Property, SECRET, assert_hides_secret, password, texts};
@@ -335,7 +334,6 @@ fn values(input: &[u8]) {
     assert_round_trip::<Distribution>(&text);
     assert_round_trip::<Arrivals>(&text);
     assert_round_trip::<Action>(&text);
-    assert_round_trip::<Operation>(&text);
 }
 
 fn assert_round_trip<T: FromStr + Display + Debug + PartialEq>(text: &str) {
@@ -372,10 +370,10 @@ fn plan(input: &[u8]) {
 
 /// An accepted scenario can be shortened.
 fn scenario(input: &[u8]) {
-    if let Ok(definition) = Spec::read(&String::from_utf8_lossy(input)) {
+    if let Ok(definition) = Scenario::read(&String::from_utf8_lossy(input)) {
         let _ = definition
             .quick()
-            .without(&[Operation::IsolateZone, Action::Roll.into()])
+            .without(&[Action::IsolateZone, Action::Roll])
             .first_group();
     }
 }

@@ -31,9 +31,8 @@ pub(crate) use self::recall::Recall;
 pub use self::store::LookupResult;
 pub use self::store::{Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
-use crate::changes::Position;
 use crate::hash::KeyHash;
-use crate::ids::{Epoch, GroupId, Millis};
+use crate::ids::{GroupId, Millis};
 
 /// A request to renew a stream's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

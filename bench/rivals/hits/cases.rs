@@ -185,8 +185,9 @@ pub(crate) fn wrk(threads: usize) -> Vec<Case> {
         ..base
     };
     let case = |id, title, load| Case::new(id, title, load).with(&[FixedWorkers, Nginx]);
-    let paired =
-        |id, title, count| case(id, title, connections(count)).pair(FixedWorkers, Nginx, Throughput);
+    let paired = |id, title, count| {
+        case(id, title, connections(count)).pair(FixedWorkers, Nginx, Throughput)
+    };
     vec![
         paired("wrk-16", "HTTP GET, 16 connections", 16),
         paired("wrk-64", "HTTP GET, 64 connections", 64),

@@ -108,7 +108,7 @@ pub(super) async fn drain(config: &RuntimeConfig, drainer: frontend::Drainer) {
 /// A frontend whose secrets are loaded and whose ports are bound.
 pub(super) struct PreparedFrontend {
     description: control_proto::Process,
-    entrance: frontend::Entrance,
+    entrance: frontend::ClientSecurity,
     listener: TcpListener,
     resp: Option<TcpListener>,
 }

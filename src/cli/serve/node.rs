@@ -213,7 +213,7 @@ impl PreparedNode {
         let context = node::NodeContext {
             shares_cores: false,
             initial_members: self.initial_members,
-            place: node::Place::Agreed(Box::new(self.control)),
+            place: node::TopologySource::Agreed(Box::new(self.control)),
             listener: self.listener,
             cores: process.cores.clone(),
             origin: self.origin,

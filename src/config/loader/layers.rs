@@ -1,6 +1,6 @@
 //! Merges the configuration layers in order of increasing precedence.
 //!
-//! Pure: the caller has read the file and the environment. Called by [`load`](crate::config::load).
+//! Pure: the caller has read the file and the environment. Called by [`load_layers`](crate::config::load_layers).
 
 use std::ffi::{OsStr, OsString};
 

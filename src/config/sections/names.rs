@@ -175,14 +175,6 @@ pub(in crate::config) const HOST: Text<Host> = Text {
     },
 };
 
-/// Parses a value of `process.host`. Host names are rejected.
-///
-/// # Errors
-/// Returns a description of the accepted syntax.
-pub fn read_host(text: &str) -> Result<Host, &'static str> {
-    (HOST.read)(text).ok_or(HOST.expects)
-}
-
 /// The rule for `process.zone`.
 pub(in crate::config) const PROCESS_ZONE: Text<ProcessZone> = Text {
     expects: "\"from-task-metadata\", \"\" for none, or a name of 1 to 63 characters (a-z, 0-9, \".\" and \"-\") \

@@ -17,22 +17,16 @@ pub(crate) mod report;
 mod run;
 pub mod scenario;
 
-pub use self::analysis::record::{Record, Verdict};
-pub use self::analysis::repeat::merge;
+pub use self::analysis::record::{HypothesisOutcome, Record, Verdict};
 pub(crate) use self::analysis::repeat::merge_results;
 pub(crate) use self::analysis::results::Results;
 pub(crate) use self::analysis::sample;
 pub use self::analysis::{ring, totals, windows};
-pub use self::report::compare::compare;
-pub use self::report::markdown::markdown;
-pub use self::report::page::page;
-pub use self::report::{chart, save};
+pub use self::report::chart;
 pub use self::run::Environment;
 pub use self::run::calm;
 pub use self::run::live::LiveMetrics;
 pub use self::run::load_target::LoadTarget;
-pub(crate) use self::run::{WorkerSample, WorkerSampler, run_spec};
+pub(crate) use self::run::{WorkerSample, WorkerSampler, run};
 pub use self::scenario::action;
 pub use self::scenario::measure::Measure;
-
-pub use self::analysis::record::HypothesisOutcome;

@@ -7,8 +7,8 @@ use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use crate::cli::args::OperatorArgs;
 use crate::cli::args::help::{CLUSTER, examples};
 use crate::cli::security::Credentials;
-use crate::loadgen::experiments::scenario::operation::Operation;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::action::Action;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 
 /// The driver for fault injection and scaling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -27,7 +27,7 @@ pub(in crate::cli) enum Driver {
 #[command(next_help_heading = "Experiments")]
 pub(in crate::cli) struct Experiment {
     /// Built-in experiment to run instead of a load test
-    #[arg(long, value_name = "NAME", value_parser = Spec::names())]
+    #[arg(long, value_name = "NAME", value_parser = Scenario::names())]
     pub(in crate::cli) experiment: Option<String>,
     /// Custom scenario file; see src/loadgen/experiments/scenarios for examples
     #[arg(long, value_name = "FILE", conflicts_with = "experiment")]
@@ -49,7 +49,7 @@ pub(in crate::cli) struct Experiment {
     pub(in crate::cli) repeat: u8,
     /// Actions to skip, such as kill-leader,spot
     #[arg(long, value_name = "ACTION,…", value_delimiter = ',')]
-    pub(in crate::cli) without: Vec<Operation>,
+    pub(in crate::cli) without: Vec<Action>,
     /// Note to include in the report
     #[arg(long, value_name = "TEXT")]
     pub(in crate::cli) note: Option<String>,

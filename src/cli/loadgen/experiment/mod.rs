@@ -32,7 +32,7 @@ use crate::config::{SourceFile, parse_groups, redact};
 use crate::file::read_text;
 use crate::ids::Epoch;
 use crate::loadgen::experiments::driver::{Driver, Kind};
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 use crate::loadgen::experiments::{self, Environment, LoadTarget, Record, Results};
 use crate::loadgen::plan::is_resp_url;
 use crate::net::raise_open_files;
@@ -158,7 +158,7 @@ impl Runs {
     /// Runs the experiment once, starting from the metadata in `record`. Returns false if no further run should start.
     async fn add(
         &mut self,
-        scenario: &Spec,
+        scenario: &Scenario,
         context: &Environment<'_, Observer>,
         record: Record,
         signals: &mut Signals,
@@ -219,15 +219,15 @@ async fn send(record: &Results, url: &str) -> Result<(), Failure> {
     }
 }
 
-fn scenario(args: &Experiment) -> Result<Spec, Failure> {
+fn scenario(args: &Experiment) -> Result<Scenario, Failure> {
     let scenario = match (&args.experiment, &args.scenario) {
-        (Some(name), _) => Spec::built_in(name).expect("clap accepts only built-in names"),
+        (Some(name), _) => Scenario::built_in(name).expect("clap accepts only built-in names"),
         (None, path) => {
             let path = path.as_deref().unwrap_or(Path::new(""));
             let failed = |reason| Failure::Usage(format!("{}: {reason}", path.display()));
             let text =
                 read_text(path, SCENARIO_MAX_BYTES).map_err(|error| failed(error.to_string()))?;
-            Spec::read(&text).map_err(failed)?
+            Scenario::read(&text).map_err(failed)?
         }
     };
     let scenario = scenario.without(&args.without);
@@ -240,7 +240,7 @@ fn scenario(args: &Experiment) -> Result<Spec, Failure> {
 
 /// Rejects RESP URLs for a scenario with request waves. Their loads take longer than `resp.deadline`, so the experiment
 /// would only measure that timeout.
-fn check_protocol(scenario: &Spec, urls: &[String]) -> Result<(), Failure> {
+fn check_protocol(scenario: &Scenario, urls: &[String]) -> Result<(), Failure> {
     if scenario.waves.is_empty() || !urls.iter().any(|url| is_resp_url(url)) {
         return Ok(());
     }
@@ -276,7 +276,7 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
 
 /// Returns a record with the run's metadata, and the number of members that are up.
 async fn collect_metadata(
-    scenario: &Spec,
+    scenario: &Scenario,
     observer: &Observer,
     note: Option<String>,
     is_debug_cluster: bool,
@@ -323,13 +323,13 @@ async fn collect_metadata(
 
 /// Runs the experiment. A first signal stops it gracefully, and a second aborts it.
 async fn until_signal(
-    scenario: &Spec,
+    scenario: &Scenario,
     context: &Environment<'_, Observer>,
     record: &mut Results,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     let shutdown = Shutdown::new();
-    let mut running = boxed_local(experiments::run_spec(
+    let mut running = boxed_local(experiments::run(
         scenario,
         context,
         Some(context.cluster),
@@ -352,7 +352,7 @@ async fn until_signal(
 /// generate their rows.
 async fn add_groups(
     cluster: &Cluster,
-    scenario: &Spec,
+    scenario: &Scenario,
     args: &Experiment,
     skipped: &mut Vec<String>,
 ) -> Result<Vec<Arc<str>>, Failure> {

@@ -9,12 +9,12 @@ mod whole_run;
 use self::findings::Findings;
 use super::record::{HypothesisOutcome, Record, Verdict};
 use super::results::{Case, Detail, Results, Stretch};
-use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Measure, Metric};
+use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
 use crate::loadgen::experiments::scenario::run_measure::RunMeasure;
-use crate::loadgen::experiments::scenario::spec::{HypothesisSpec, Spec};
+use crate::loadgen::experiments::scenario::spec::{Hypothesis, Scenario};
 
 /// Sets the verdicts and details of `results`.
-pub(crate) fn evaluate_hypotheses(spec: &Spec, results: &mut Results) {
+pub(crate) fn evaluate_hypotheses(spec: &Scenario, results: &mut Results) {
     let evaluate_one = |hypothesis| {
         evaluate(
             hypothesis,
@@ -25,7 +25,7 @@ pub(crate) fn evaluate_hypotheses(spec: &Spec, results: &mut Results) {
     (results.record.verdicts, results.details) = spec.hypotheses.iter().map(evaluate_one).unzip();
 }
 
-fn collect_findings(hypothesis: &HypothesisSpec, spec: &Spec, results: &Results) -> Findings {
+fn collect_findings(hypothesis: &Hypothesis, spec: &Scenario, results: &Results) -> Findings {
     let mut findings = phases::findings(hypothesis, spec, results);
     if let Metric::Run(measure) = hypothesis.measure {
         findings.add(whole_run::findings(measure, spec, results));
@@ -45,11 +45,11 @@ fn collect_findings(hypothesis: &HypothesisSpec, spec: &Spec, results: &Results)
     findings
 }
 
-fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) -> (Verdict, Detail) {
+fn evaluate(hypothesis: &Hypothesis, findings: Findings, record: &Record) -> (Verdict, Detail) {
     let lower_is_better = match hypothesis.measure {
         Metric::Basic(Measure::SparedQueriesPercent | Measure::LinearPercent)
         | Metric::Run(RunMeasure::HitFloorPercent) => false,
-        Metric::Extra(ExtraMeasure::ReplicaReads) => hypothesis.has_upper_bound(),
+        Metric::Basic(Measure::ReplicaReads) => hypothesis.has_upper_bound(),
         _ => true,
     };
     let sign = if lower_is_better { 1.0 } else { -1.0 };
@@ -109,7 +109,7 @@ fn evaluate(hypothesis: &HypothesisSpec, findings: Findings, record: &Record) ->
     (verdict, detail)
 }
 
-fn threshold(hypothesis: &HypothesisSpec) -> String {
+fn threshold(hypothesis: &Hypothesis) -> String {
     match (hypothesis.at_most, hypothesis.below, hypothesis.at_least) {
         (Some(bound), _, _) => format!("≤ {bound}"),
         (_, Some(bound), _) => format!("< {bound}"),
@@ -135,7 +135,7 @@ fn explain(
         }
         (None, _) => parts.push("no part of this run measures it".into()),
     }
-    if metric == Metric::Extra(ExtraMeasure::RecoverySeconds) {
+    if metric == Metric::Basic(Measure::RecoverySeconds) {
         let step = worst.and_then(|(_, name)| record.steps.iter().find(|step| step.what == *name));
         if let Some((min_seconds, max_seconds)) = step.and_then(|step| step.detection_floor_seconds)
         {

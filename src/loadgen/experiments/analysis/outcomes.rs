@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::record::Step;
 use super::steps::PhaseEvents;
 use super::windows::Second;
-use crate::loadgen::experiments::scenario::operation::ZoneFault;
+use crate::loadgen::experiments::scenario::action::ZoneFault;
 
 /// The fastest health check that an ALB allows: its interval, its timeout, and the failures that remove a target.
 const ALB_INTERVAL_SECONDS: f64 = 5.0;

@@ -1,6 +1,6 @@
 //! Merges several runs of an experiment. The worst run decides each hypothesis. Pure.
 
-use super::record::{HypothesisOutcome, Record, Verdict};
+use super::record::{HypothesisOutcome, Verdict};
 use super::results::{Detail, Results, RunSummary};
 
 /// Returns the last run with verdicts over all runs: the ruling and detail of the worst run, the median as the value,
@@ -9,12 +9,6 @@ use super::results::{Detail, Results, RunSummary};
 /// # Panics
 /// If there is no run.
 #[must_use]
-pub fn merge(runs: Vec<Record>) -> Record {
-    let runs: Vec<Results> = runs.into_iter().map(Results::from).collect();
-    merge_results(&runs).record
-}
-
-/// Like [`merge`], but also merges the details.
 pub(crate) fn merge_results(runs: &[Results]) -> Results {
     let mut merged = runs.last().expect("at least one run").clone();
     if runs.len() == 1 {
@@ -136,12 +130,12 @@ mod tests {
     use super::super::record::Step;
     use super::super::windows::Sums;
     use super::*;
-    use crate::loadgen::experiments::scenario::spec::Spec;
+    use crate::loadgen::experiments::scenario::spec::Scenario;
     use crate::loadgen::experiments::scenario::spec::tests::MINIMAL;
 
     /// A run in which `failed` of 1,000 requests failed. With `None`, the only phase was skipped.
     fn run(failed: Option<u64>) -> Results {
-        let spec = Spec::read(&format!("{MINIMAL}after=['cut-zone']\nstretch=0.1"))
+        let spec = Scenario::read(&format!("{MINIMAL}after=['cut-zone']\nstretch=0.1"))
             .expect("a valid scenario");
         let mut results = Results::default();
         match failed {

@@ -1,4 +1,4 @@
-//! The content of `report.json`: the public [`Record`], which cannot gain fields, and its extensions. Pure.
+//! The content of `report.json`: the [`Record`] of a run, and the analysis of it. Pure.
 
 use std::ops::Deref;
 

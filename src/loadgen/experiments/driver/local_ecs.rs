@@ -85,7 +85,13 @@ impl Driver {
             }
             Action::Roll => vec![words(&["roll", "nodes"])],
             // `Driver::act` handles these.
-            Action::Restore | Action::LoseZone | Action::CutZone | Action::MuteZone => Vec::new(),
+            Action::Restore
+            | Action::LoseZone
+            | Action::CutZone
+            | Action::MuteZone
+            | Action::IsolateZone
+            | Action::PrimaryZone(_)
+            | Action::AwaitFailover => Vec::new(),
         }
     }
 }

@@ -19,7 +19,6 @@ use tokio::time::timeout;
 use self::processes::Processes;
 use crate::loadgen::experiments::analysis::sample::{ClusterSample, Node};
 use crate::loadgen::experiments::scenario::action::Action;
-use crate::loadgen::experiments::scenario::operation::Operation;
 
 /// The timeout of one command, which allows for a database failover.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -106,20 +105,19 @@ impl Driver {
     /// Performs an action on targets chosen from `sample`.
     pub(crate) async fn act(
         &self,
-        operation: impl Into<Operation>,
+        action: Action,
         sample: &ClusterSample,
     ) -> Result<ActionEffect, ActionError> {
-        let operation = operation.into();
-        let hits_primary = matches!(operation, Operation::PrimaryZone(_));
-        match (operation.zone_fault(), operation, &self.kind) {
+        let hits_primary = matches!(action, Action::PrimaryZone(_));
+        match (action.zone_fault(), action, &self.kind) {
             (Some(fault), _, Kind::LocalEcs(_)) => {
                 self.fail_zone(fault, hits_primary, sample).await
             }
-            (_, Operation::AwaitFailover, Kind::LocalEcs(_)) => self.await_failover().await,
-            (_, Operation::Basic(action), _) => self.perform(action, sample).await,
-            _ => Err(ActionError::Unsupported(format!(
-                "{operation} {REQUIRES_LOCAL_ECS}"
-            ))),
+            (_, Action::AwaitFailover, Kind::LocalEcs(_)) => self.await_failover().await,
+            (_, Action::IsolateZone | Action::PrimaryZone(_) | Action::AwaitFailover, _) => Err(
+                ActionError::Unsupported(format!("{action} {REQUIRES_LOCAL_ECS}")),
+            ),
+            _ => self.perform(action, sample).await,
         }
     }
 
@@ -151,7 +149,7 @@ impl Driver {
                 "no target node for {action}"
             )));
         }
-        let is_zone_fault = Operation::from(action).zone_fault().is_some();
+        let is_zone_fault = action.zone_fault().is_some();
         if is_zone_fault && lost_members.len() == sample.up().count() {
             return Err(ActionError::Unsupported("all nodes are in one zone".into()));
         }
@@ -312,6 +310,8 @@ fn targets(action: Action, sample: &ClusterSample) -> (Vec<&Node>, bool) {
         Action::Roll | Action::Size(..) => (sample.up().collect(), true),
         Action::Spot => (followers.into_iter().rev().take(2).collect(), true),
         Action::Nodes(_) | Action::Frontends(_) | Action::Restore => (Vec::new(), true),
+        // `Driver::act` handles these.
+        Action::IsolateZone | Action::PrimaryZone(_) | Action::AwaitFailover => (Vec::new(), false),
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::local_ecs::{POLL_INTERVAL, words};
 use super::{ActionEffect, ActionError, Driver};
 use crate::loadgen::experiments::analysis::sample::{ClusterSample, Node};
-use crate::loadgen::experiments::scenario::operation::ZoneFault;
+use crate::loadgen::experiments::scenario::action::ZoneFault;
 
 /// The duration of a database failover: the lower end of the range that RDS documents for Multi-AZ instances.
 const FAILOVER_SECONDS: &str = "60";
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
     use crate::loadgen::experiments::analysis::sample::NodeMetrics;
     use crate::loadgen::experiments::analysis::sample::tests::sample;
-    use crate::loadgen::experiments::scenario::operation::Operation;
+    use crate::loadgen::experiments::scenario::action::Action;
 
     /// A cluster with one node in each zone. The node in zone c is the leader.
     fn cluster() -> ClusterSample {
@@ -207,10 +207,10 @@ mod tests {
             ),
             ("await-failover", ""),
         ] {
-            let operation: Operation = action.parse().unwrap();
+            let action: Action = action.parse().unwrap();
             let mut log = Vec::new();
             let work = async {
-                driver.act(operation, &cluster()).await.unwrap();
+                driver.act(action, &cluster()).await.unwrap();
                 driver.end().await.unwrap();
             };
             tokio::select! {

@@ -3,17 +3,8 @@
 use super::hypotheses::{measured, threshold};
 use super::markdown::table;
 use super::text::NONE;
-use crate::loadgen::experiments::analysis::record::{HypothesisOutcome, Record, Verdict};
+use crate::loadgen::experiments::analysis::record::{HypothesisOutcome, Verdict};
 use crate::loadgen::experiments::analysis::results::Results;
-
-/// Renders a Markdown table with a row per bound and a column per report. Each report comes with its name.
-#[must_use]
-pub fn compare(runs: &[(String, Record)]) -> String {
-    let runs = runs
-        .iter()
-        .map(|(name, record)| (name.clone(), Results::from(record.clone())));
-    compare_results(&runs.collect::<Vec<_>>())
-}
 
 /// One bound of one hypothesis, and each report's result.
 struct Row<'a> {
@@ -23,7 +14,7 @@ struct Row<'a> {
     cells: Vec<Option<String>>,
 }
 
-/// Like [`compare`], with units and stretch targets.
+/// Renders a Markdown table with a row per bound and a column per report. Each report comes with its name.
 pub(crate) fn compare_results(reports: &[(String, Results)]) -> String {
     let mut rows: Vec<Row<'_>> = Vec::new();
     for (column, (_, results)) in reports.iter().enumerate() {

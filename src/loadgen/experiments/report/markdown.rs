@@ -5,16 +5,10 @@ use std::fmt::Write;
 use super::section::Section;
 use super::text::printable;
 use super::{hypotheses, summary, tables};
-use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
 
 /// Renders a self-contained report: its chart is text, and it links to no other file.
 #[must_use]
-pub fn markdown(record: &Record) -> String {
-    render_markdown(&Results::from(record.clone()))
-}
-
-/// Like [`markdown`], with each verdict's unit and scope.
 pub(crate) fn render_markdown(results: &Results) -> String {
     let mut text = format!(
         "# {}: {}\n\n{}\n{}\n",

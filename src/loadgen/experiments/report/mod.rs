@@ -26,18 +26,12 @@ use anyhow::Context;
 pub(crate) use self::compare::compare_results;
 pub(crate) use self::markdown::render_markdown;
 pub(crate) use self::summary::headline;
-use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
 
 /// Writes `report.json`, `report.md`, `report.html` and the charts to an existing directory.
 ///
 /// # Errors
 /// A file cannot be written.
-pub fn save(record: &Record, dir: &Path) -> anyhow::Result<()> {
-    save_results(&Results::from(record.clone()), dir)
-}
-
-/// Like [`save`], with each verdict's unit and scope.
 pub(crate) fn save_results(results: &Results, dir: &Path) -> anyhow::Result<()> {
     let files = [
         ("report.json", Some(results.json())),

@@ -5,7 +5,6 @@ use std::fmt::Write;
 use super::chart::escape;
 use super::section::Section;
 use super::{curves, hypotheses, step_tables, summary, tables};
-use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
 
 const STYLE: &str = "
@@ -26,11 +25,6 @@ const SHORT_CELL: usize = 22;
 
 /// Renders the report as a self-contained HTML page.
 #[must_use]
-pub fn page(record: &Record) -> String {
-    render_page(&Results::from(record.clone()))
-}
-
-/// Like [`page`], with each verdict's unit and scope.
 pub(super) fn render_page(results: &Results) -> String {
     let name = escape(&results.experiment);
     let headline = escape(&summary::headline(results));

@@ -5,7 +5,7 @@ use super::text::{NONE, count, short_name};
 use super::worst::{self, Failures, StepRuns};
 use crate::loadgen::experiments::analysis::record::{Join, Step};
 use crate::loadgen::experiments::analysis::results::Results;
-use crate::loadgen::experiments::scenario::operation::Operation;
+use crate::loadgen::experiments::scenario::action::Action;
 
 /// The tables of an experiment with phases. Without phases, they have no rows.
 pub(super) fn sections(results: &Results) -> Vec<Section> {
@@ -110,7 +110,7 @@ fn failures_note(results: &Results) -> String {
     if results
         .steps
         .iter()
-        .any(|step| step.action == Operation::AwaitFailover.to_string())
+        .any(|step| step.action == Action::AwaitFailover.to_string())
     {
         note +=
             " In a step that awaits a database failover, recovery counts from the preceding fault.";

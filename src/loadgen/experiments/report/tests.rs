@@ -8,7 +8,7 @@ use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
 use crate::loadgen::experiments::analysis::record::{ClientResults, Direct, Stage, Step, Wave};
 use crate::loadgen::experiments::analysis::repeat::merge_results;
 use crate::loadgen::experiments::analysis::windows::Sums;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 
 const ZONE: &str = "
 name = 'zone'
@@ -34,7 +34,7 @@ const RELEASED: &str = r#"{
 "steps": [{"what": "partition", "action": "cut-zone", "failed_seconds": 13.0}]
 }"#;
 
-fn evaluated(spec: &Spec, record: Record) -> Results {
+fn evaluated(spec: &Scenario, record: Record) -> Results {
     let mut results = Results::from(Record {
         experiment: spec.name.clone(),
         question: spec.question.clone(),
@@ -45,7 +45,10 @@ fn evaluated(spec: &Spec, record: Record) -> Results {
 }
 
 fn built_in(name: &str, record: Record) -> Results {
-    evaluated(&Spec::built_in(name).expect("a built-in scenario"), record)
+    evaluated(
+        &Scenario::built_in(name).expect("a built-in scenario"),
+        record,
+    )
 }
 
 fn step(what: &str, failed: u64) -> Step {
@@ -75,7 +78,7 @@ fn zone_run(failed: u64, recovery_seconds: f64) -> Results {
         steps: vec![step],
         ..Record::default()
     };
-    evaluated(&Spec::read(ZONE).expect("a valid scenario"), record)
+    evaluated(&Scenario::read(ZONE).expect("a valid scenario"), record)
 }
 
 fn wave(what: &str, callers: usize) -> Wave {
@@ -230,7 +233,7 @@ fn a_cost_report_names_the_cheapest_size_of_each_workload() {
 
 #[test]
 fn an_event_that_never_occurred_is_not_shown_as_unmeasured() {
-    let spec = Spec::read(&ZONE.replace("failed-percent", "settled-seconds")).unwrap();
+    let spec = Scenario::read(&ZONE.replace("failed-percent", "settled-seconds")).unwrap();
     let results = evaluated(&spec, zone_run(0, 0.0).record);
     assert_in_order(
         &render_markdown(&results),

@@ -15,7 +15,7 @@ use crate::loadgen::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::loadgen::experiments::analysis::steps::timeline;
 use crate::loadgen::experiments::analysis::windows::Second;
 use crate::loadgen::experiments::driver::{ActionError, Driver};
-use crate::loadgen::experiments::scenario::spec::PhaseSpec;
+use crate::loadgen::experiments::scenario::spec::Phase;
 
 /// How long convergence is awaited after a command.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// [`ActionError::Unsupported`] without a control socket; [`ActionError::Failed`] if the command fails or no member responds.
 pub(super) async fn execute<C: Cluster>(
-    phase: &PhaseSpec,
+    phase: &Phase,
     driver: Option<&Driver>,
     monitor: &Monitor<'_, C>,
 ) -> Result<Change, ActionError> {

@@ -43,7 +43,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// A sample of the cluster, and the CPU seconds of each process's worker threads at the same moment.
 pub(crate) type WorkerSample = (ClusterSample, BTreeMap<String, f64>);
 
-/// Takes [`WorkerSample`]s, which the released [`Cluster`] cannot provide.
+/// Takes [`WorkerSample`]s.
 pub(crate) trait WorkerSampler: Sync {
     /// Fails if no node provides the topology.
     fn sample_workers(&self) -> BoxFuture<'_, Result<WorkerSample, String>>;

@@ -11,7 +11,6 @@ use crate::loadgen::experiments::analysis::record::{Record, Step};
 use crate::loadgen::experiments::analysis::windows::Sums;
 use crate::loadgen::experiments::driver::ActionEffect;
 use crate::loadgen::experiments::scenario::action::Action;
-use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::metrics::Registry;
 
 /// The length to which task names are truncated. They are long, but differ in their first characters.
@@ -99,12 +98,8 @@ impl LiveMetrics {
     }
 
     /// Marks a fault as active.
-    pub(super) fn set_fault_active(&self, action: impl Into<Operation>, effect: &ActionEffect) {
-        let action = action.into();
-        if matches!(
-            action,
-            Operation::Basic(Action::Restore) | Operation::AwaitFailover
-        ) {
+    pub(super) fn set_fault_active(&self, action: Action, effect: &ActionEffect) {
+        if matches!(action, Action::Restore | Action::AwaitFailover) {
             return;
         }
         let short = |name: &String| name.chars().take(MAX_NAME_CHARS).collect::<String>();

@@ -24,7 +24,7 @@ use crate::loadgen::experiments::analysis::results::Results;
 use crate::loadgen::experiments::analysis::ring;
 use crate::loadgen::experiments::analysis::sample::Cluster;
 use crate::loadgen::experiments::driver::Driver;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 use crate::shutdown::Shutdown;
 
 /// The environment in which an experiment runs.
@@ -45,8 +45,8 @@ pub struct Environment<'a, C> {
 ///
 /// # Errors
 /// No frontend responds, the cluster cannot be sampled, or an action could not be undone.
-pub(crate) async fn run_spec<C: Cluster>(
-    scenario: &Spec,
+pub(crate) async fn run<C: Cluster>(
+    scenario: &Scenario,
     env: &Environment<'_, C>,
     workers: Option<&dyn WorkerSampler>,
     results: &mut Results,

@@ -1,14 +1,14 @@
 //! Resolves the target, group and rate of consecutive phases.
 
 use super::load_target::LoadTarget;
-use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Metric};
-use crate::loadgen::experiments::scenario::spec::{LoadSpec, PhaseSpec, Spec};
+use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
+use crate::loadgen::experiments::scenario::spec::{Load, Phase, Scenario};
 
 /// Consecutive phases with the same load.
 pub(super) struct LoadSegment<'a> {
     pub(super) target: LoadTarget,
     pub(super) group: &'a str,
-    pub(super) load: LoadSpec,
+    pub(super) load: Load,
     /// Whether to wait for the requests that are outstanding when the last phase ends.
     pub(super) should_drain: bool,
 }
@@ -16,9 +16,9 @@ pub(super) struct LoadSegment<'a> {
 impl<'a> LoadSegment<'a> {
     /// Resolves the load of `phases`. The error is the reason for skipping them.
     pub(super) fn new(
-        scenario: &'a Spec,
-        load: &LoadSpec,
-        phases: &'a [PhaseSpec],
+        scenario: &'a Scenario,
+        load: &Load,
+        phases: &'a [Phase],
         target: &LoadTarget,
     ) -> Result<Self, &'static str> {
         let phase_load = phases[0].load.as_ref();
@@ -32,12 +32,12 @@ impl<'a> LoadSegment<'a> {
         } else {
             target.clone()
         };
-        let recovery = Metric::Extra(ExtraMeasure::RecoverySeconds);
+        let recovery = Metric::Basic(Measure::RecoverySeconds);
         Ok(Self {
             target,
             group: phase_load
                 .map_or_else(|| scenario.first_group(), |phase_load| &phase_load.group),
-            load: LoadSpec {
+            load: Load {
                 rate: phase_load.map_or(load.rate, |phase_load| phase_load.rate),
                 keys: phase_load.map_or(load.keys, |phase_load| phase_load.keys),
                 ..load.clone()

@@ -17,7 +17,7 @@ use crate::loadgen::experiments::analysis::steps::origin_loads;
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::driver::{ActionError, Driver};
 use crate::loadgen::experiments::scenario::action::Action;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 use crate::loadgen::experiments::scenario::{self, Workload};
 use crate::loadgen::run_part;
 use crate::shutdown::Shutdown;
@@ -33,7 +33,7 @@ const DIRECT_KEYS: u64 = 5_000;
 /// # Errors
 /// No frontend or node responds, or the driver fails.
 pub(super) async fn run<C: Cluster>(
-    scenario: &Spec,
+    scenario: &Scenario,
     env: &Environment<'_, C>,
     workers: Option<&dyn WorkerSampler>,
     shutdown: &Shutdown,
@@ -60,7 +60,7 @@ pub(super) async fn run<C: Cluster>(
 }
 
 struct Stages<'a, C> {
-    scenario: &'a Spec,
+    scenario: &'a Scenario,
     env: &'a Environment<'a, C>,
     workers: Option<&'a dyn WorkerSampler>,
     monitor: &'a Monitor<'a, C>,

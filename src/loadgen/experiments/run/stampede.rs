@@ -12,7 +12,7 @@ use crate::loadgen::experiments::analysis::sample::{
 };
 use crate::loadgen::experiments::driver::ActionError;
 use crate::loadgen::experiments::driver::console;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 use crate::loadgen::experiments::scenario::{self, Keys};
 
 /// The range of the first key index, which is random so that each run uses uncached keys.
@@ -41,7 +41,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// No frontend responds, or the cluster cannot be sampled.
 pub(super) async fn run<C: Cluster>(
-    scenario: &Spec,
+    scenario: &Scenario,
     env: &Environment<'_, C>,
     record: &mut Record,
 ) -> anyhow::Result<()> {

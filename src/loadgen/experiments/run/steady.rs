@@ -28,8 +28,8 @@ use crate::loadgen::experiments::analysis::windows::{Second, Sums};
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::driver::{ActionEffect, ActionError};
 use crate::loadgen::experiments::scenario::action::Action;
-use crate::loadgen::experiments::scenario::operation::{Operation, ZoneFault};
-use crate::loadgen::experiments::scenario::spec::{LoadSpec, PhaseSpec, Spec};
+use crate::loadgen::experiments::scenario::action::ZoneFault;
+use crate::loadgen::experiments::scenario::spec::{Load, Phase, Scenario};
 use crate::loadgen::progress::{Caption, Progress};
 use crate::loadgen::timeline::Lines;
 use crate::loadgen::{self, Timeline, execute};
@@ -51,7 +51,7 @@ const PUBLISHED_SECONDS: usize = 5;
 struct Run<'a, C> {
     env: &'a Environment<'a, C>,
     monitor: Monitor<'a, C>,
-    phases: &'a [PhaseSpec],
+    phases: &'a [Phase],
     /// The load's timeline.
     lines: Lines,
     base: Baseline,
@@ -69,7 +69,7 @@ struct Run<'a, C> {
 /// # Errors
 /// No frontend responds, the cluster does not stabilize, or the driver fails.
 pub(super) async fn run<C: Cluster>(
-    scenario: &Spec,
+    scenario: &Scenario,
     env: &Environment<'_, C>,
     shutdown: &Shutdown,
     results: &mut Results,
@@ -152,7 +152,7 @@ fn parse_timeline(text: &str, allow_not_found: bool) -> anyhow::Result<Vec<Secon
 }
 
 /// Reads every key once.
-async fn warm_up(target: &LoadTarget, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
+async fn warm_up(target: &LoadTarget, group: &str, load: &Load) -> anyhow::Result<()> {
     console::note(&format!("warming the cache with {} keys", load.keys));
     let mut pool = CallerPool::new(target, group).await?;
     pool.read_each(WARMUP_CONCURRENCY, load.keys).await;
@@ -160,7 +160,7 @@ async fn warm_up(target: &LoadTarget, group: &str, load: &LoadSpec) -> anyhow::R
 }
 
 impl<'a, C: Cluster> Run<'a, C> {
-    fn new(env: &'a Environment<'a, C>, phases: &'a [PhaseSpec], base: Baseline) -> Self {
+    fn new(env: &'a Environment<'a, C>, phases: &'a [Phase], base: Baseline) -> Self {
         Self {
             env,
             monitor: Monitor::new(env.cluster),
@@ -316,17 +316,17 @@ impl<'a, C: Cluster> Run<'a, C> {
         Ok(())
     }
 
-    async fn phase(&self, phase: &PhaseSpec) -> anyhow::Result<()> {
+    async fn phase(&self, phase: &Phase) -> anyhow::Result<()> {
         let before = self.monitor.last();
         let mut events = PhaseEvents {
             description: phase.what.clone(),
-            action: phase.action(),
+            action: phase.action_name(),
             is_cold: phase.is_cold,
             start_ms: unix_ms() as f64,
             members: before.up().count(),
             ..PhaseEvents::default()
         };
-        if phase.operation == Some(Operation::AwaitFailover) {
+        if phase.action == Some(Action::AwaitFailover) {
             let Some(fault) = self.last_primary_fault() else {
                 self.skip_phase(phase, "the fault in the primary's zone was skipped");
                 return Ok(());
@@ -334,11 +334,11 @@ impl<'a, C: Cluster> Run<'a, C> {
             events.fault_start_ms = Some(fault.start_ms);
             (events.zone, events.detection_floor) = (fault.zone, fault.detection_floor);
         }
-        if let Some(operation) = phase.operation {
-            let Some(effect) = self.act(phase, operation, &before).await? else {
+        if let Some(action) = phase.action {
+            let Some(effect) = self.act(phase, action, &before).await? else {
                 return Ok(());
             };
-            if !self.observe(operation, &effect, &before, &mut events).await {
+            if !self.observe(action, &effect, &before, &mut events).await {
                 self.skip_phase(phase, "the action was not observed");
                 return Ok(());
             }
@@ -356,7 +356,7 @@ impl<'a, C: Cluster> Run<'a, C> {
                 Err(ActionError::Failed(reason)) => anyhow::bail!("{}: {reason}", phase.what),
             }
         }
-        let seconds = match phase.operation {
+        let seconds = match phase.action {
             Some(_) => phase.seconds.max(MIN_MEASURE_SECONDS),
             None => phase.seconds,
         };
@@ -369,24 +369,24 @@ impl<'a, C: Cluster> Run<'a, C> {
     /// The last completed phase, if it was a fault in the primary database's zone.
     fn last_primary_fault(&self) -> Option<PhaseEvents> {
         let last = self.phase_events.lock().last().cloned()?;
-        matches!(last.action.parse(), Ok(Operation::PrimaryZone(_))).then_some(last)
+        matches!(last.action.parse(), Ok(Action::PrimaryZone(_))).then_some(last)
     }
 
-    /// Waits until the cluster is stable after `operation`, and records the timings. Returns `false` if it had no
+    /// Waits until the cluster is stable after `action`, and records the timings. Returns `false` if it had no
     /// effect.
     async fn observe(
         &self,
-        operation: Operation,
+        action: Action,
         effect: &ActionEffect,
         before: &ClusterSample,
         events: &mut PhaseEvents,
     ) -> bool {
-        let Some(action) = operation.equivalent() else {
+        let Some(equivalent) = action.equivalent() else {
             return true;
         };
         let Some(start_ms) = self
             .monitor
-            .action_start(action, effect, before, events.start_ms)
+            .action_start(equivalent, effect, before, events.start_ms)
             .await
         else {
             return false;
@@ -394,7 +394,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         events.start_ms = start_ms;
         let recovery = self
             .monitor
-            .settle(action, effect, before, events.start_ms)
+            .settle(equivalent, effect, before, events.start_ms)
             .await;
         (events.settled, events.recovered) = (recovery.settled, recovery.recovered);
         events.is_replaced = effect.is_replaced;
@@ -405,7 +405,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         if recovery.recovered.is_some() {
             self.env.live.clear_faults();
         }
-        let fault = operation.zone_fault();
+        let fault = action.zone_fault();
         events.zone.clone_from(&effect.zone);
         events.detection_floor = fault.map(detection_floor);
         if matches!(fault, Some(ZoneFault::Cut | ZoneFault::Mute)) {
@@ -417,14 +417,11 @@ impl<'a, C: Cluster> Run<'a, C> {
     /// Performs the phase's action. Returns `None` if it was skipped.
     async fn act(
         &self,
-        phase: &PhaseSpec,
-        action: Operation,
+        phase: &Phase,
+        action: Action,
         before: &ClusterSample,
     ) -> anyhow::Result<Option<ActionEffect>> {
-        let injects_fault = !matches!(
-            action,
-            Operation::Basic(Action::Restore) | Operation::AwaitFailover
-        );
+        let injects_fault = !matches!(action, Action::Restore | Action::AwaitFailover);
         let reason = match self.env.driver {
             None => "requires --driver".to_owned(),
             Some(_) if self.is_broken.load(Ordering::Relaxed) && injects_fault => {
@@ -443,7 +440,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         Ok(None)
     }
 
-    fn skip_phase(&self, phase: &PhaseSpec, reason: &str) {
+    fn skip_phase(&self, phase: &Phase, reason: &str) {
         let skipped = format!("{}: {reason}", phase.what);
         console::note(&format!("skipped: {skipped}"));
         self.skipped.lock().push(skipped);

@@ -32,10 +32,29 @@ pub enum Action {
     Spot,
     /// Replaces all nodes in a rolling update.
     Roll,
+    /// [`ZoneFault::Isolate`] in a zone without the primary database.
+    IsolateZone,
+    /// A fault in the primary database's zone, which starts a database failover.
+    PrimaryZone(ZoneFault),
+    /// Changes nothing, and lasts until the database failover is complete.
+    AwaitFailover,
+}
+
+/// How a zone fails. A load balancer node in the zone fails with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ZoneFault {
+    /// Every process in the zone is killed.
+    Lose,
+    /// Traffic to and from the other zones is dropped.
+    Cut,
+    /// Traffic to the other zones is dropped.
+    Mute,
+    /// All traffic is dropped silently, including that of the load balancer and of the experiment.
+    Isolate,
 }
 
 /// The names of the actions without arguments.
-const ACTIONS: [(&str, Action); 9] = [
+const ACTIONS: [(&str, Action); 15] = [
     ("kill-follower", Action::KillFollower),
     ("kill-leader", Action::KillLeader),
     ("lose-zone", Action::LoseZone),
@@ -45,6 +64,15 @@ const ACTIONS: [(&str, Action); 9] = [
     ("restore", Action::Restore),
     ("spot", Action::Spot),
     ("roll", Action::Roll),
+    ("isolate-zone", Action::IsolateZone),
+    ("lose-primary-zone", Action::PrimaryZone(ZoneFault::Lose)),
+    ("cut-primary-zone", Action::PrimaryZone(ZoneFault::Cut)),
+    ("mute-primary-zone", Action::PrimaryZone(ZoneFault::Mute)),
+    (
+        "isolate-primary-zone",
+        Action::PrimaryZone(ZoneFault::Isolate),
+    ),
+    ("await-failover", Action::AwaitFailover),
 ];
 
 /// The syntax of the actions with arguments.
@@ -54,7 +82,39 @@ impl Action {
     /// Whether the action requires an existing node as its target.
     #[must_use]
     pub fn is_for_nodes(self) -> bool {
-        !matches!(self, Self::Nodes(_) | Self::Frontends(_) | Self::Restore)
+        !matches!(
+            self,
+            Self::Nodes(_) | Self::Frontends(_) | Self::Restore | Self::AwaitFailover
+        )
+    }
+
+    /// Whether only a phase can perform the action, and not a wave or a stage.
+    pub(crate) fn is_for_phases(self) -> bool {
+        matches!(
+            self,
+            Self::IsolateZone | Self::PrimaryZone(_) | Self::AwaitFailover
+        )
+    }
+
+    pub(crate) fn zone_fault(self) -> Option<ZoneFault> {
+        match self {
+            Self::LoseZone => Some(ZoneFault::Lose),
+            Self::CutZone => Some(ZoneFault::Cut),
+            Self::MuteZone => Some(ZoneFault::Mute),
+            Self::IsolateZone => Some(ZoneFault::Isolate),
+            Self::PrimaryZone(fault) => Some(fault),
+            _ => None,
+        }
+    }
+
+    /// The simplest action with the same effect on the cluster's membership; `None` if there is no effect.
+    pub(crate) fn equivalent(self) -> Option<Self> {
+        match self {
+            Self::PrimaryZone(ZoneFault::Lose) => Some(Self::LoseZone),
+            Self::IsolateZone | Self::PrimaryZone(_) => Some(Self::CutZone),
+            Self::AwaitFailover => None,
+            other => Some(other),
+        }
     }
 
     fn numbered(text: &str) -> Option<Self> {

@@ -42,13 +42,13 @@ fn count<T: TryFrom<u128>>(value: &Value, unit_ms: u128, unit: &str) -> Result<T
 mod tests {
     use crate::config::from_toml;
     use crate::loadgen::experiments::scenario::parts::Wave;
-    use crate::loadgen::experiments::scenario::spec::PhaseSpec;
+    use crate::loadgen::experiments::scenario::spec::Phase;
 
     #[test]
     fn a_time_is_an_integer_or_a_duration() {
         let phase = |time: &str| {
             let text = format!("what = 'x'\nseconds = {time}\nhold_seconds = {time}");
-            from_toml::<PhaseSpec>(&text).map(|spec| (spec.seconds, spec.hold_seconds))
+            from_toml::<Phase>(&text).map(|spec| (spec.seconds, spec.hold_seconds))
         };
         assert_eq!(phase("90"), Ok((90, 90)));
         assert_eq!(phase("'1m30s'"), Ok((90, 90)));

@@ -62,12 +62,6 @@ pub enum Measure {
     RingOffPartitions,
     /// Partition moves in excess of the minimum when a member joins the computed placement.
     RingSurplusMoves,
-}
-
-/// Measures that the public [`Measure`] lacks. Each is the worst of the phases that a hypothesis covers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum ExtraMeasure {
     /// Requests whose first attempt failed, whether or not a later attempt succeeded.
     FirstAttemptFailedPercent,
     /// Time from the action to the start of the last failed request.
@@ -81,7 +75,6 @@ pub(crate) enum ExtraMeasure {
 #[serde(untagged)]
 pub(crate) enum Metric {
     Basic(Measure),
-    Extra(ExtraMeasure),
     Run(RunMeasure),
 }
 
@@ -97,9 +90,6 @@ impl Metric {
         match self {
             Self::Basic(measure) => measure.unit(),
             Self::Run(measure) => measure.unit(),
-            Self::Extra(ExtraMeasure::FirstAttemptFailedPercent) => "%",
-            Self::Extra(ExtraMeasure::RecoverySeconds) => "s",
-            Self::Extra(ExtraMeasure::ReplicaReads) => "reads",
         }
     }
 }
@@ -111,6 +101,7 @@ impl Measure {
             | Self::ConnectionsPercent
             | Self::MemoryGrowthPercent
             | Self::FailedPercent
+            | Self::FirstAttemptFailedPercent
             | Self::HitDropPercent
             | Self::PartitionsOffPercent
             | Self::KeysOffPercent
@@ -119,6 +110,7 @@ impl Measure {
             | Self::SettledSeconds
             | Self::WholeSeconds
             | Self::WithoutLeaderSeconds
+            | Self::RecoverySeconds
             | Self::JoinSeconds => "s",
             Self::TimesDirect
             | Self::WaitBeyondLoad
@@ -128,6 +120,7 @@ impl Measure {
             Self::SurplusQueries => "queries",
             Self::Connections => "connections",
             Self::Unfinished => "requests",
+            Self::ReplicaReads => "reads",
             Self::DoubleTerms => "terms",
             Self::HitDropPoints => "points",
             Self::MinorityChanges => "changes",
@@ -143,7 +136,6 @@ impl<'de> Deserialize<'de> for Metric {
         let input = StrDeserializer::<Error>::new(&name);
         let attempts = [
             Measure::deserialize(input).map(Self::Basic),
-            ExtraMeasure::deserialize(input).map(Self::Extra),
             RunMeasure::deserialize(input).map(Self::Run),
         ];
         let mut expected = Vec::new();

@@ -3,7 +3,6 @@
 pub mod action;
 mod durations;
 pub(crate) mod measure;
-pub(crate) mod operation;
 mod parts;
 mod ranges;
 pub(crate) mod run_measure;

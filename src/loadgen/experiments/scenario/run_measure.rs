@@ -60,14 +60,14 @@ impl RunMeasure {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spec::Spec;
+    use super::super::spec::Scenario;
 
     #[test]
     fn a_file_that_run_measures_would_misjudge_is_rejected() {
         let valid = "name='x'\nquestion='?'\ngroups=''\nload={rate=1,keys=1}\n\
             phase=[{what='baseline',seconds=1},{what='join',command=['join'],seconds=2}]\n\
             hypothesis=[{claim='c',of='literal',measure='run-failed-percent',at_most=0}]";
-        Spec::read(valid).unwrap();
+        Scenario::read(valid).unwrap();
         for (old, new, expected) in [
             ("seconds=1", "seconds=1,hold_seconds=1", "requires command"),
             ("seconds=1", "seconds=1,do='roll'", "cannot use do"),
@@ -75,7 +75,7 @@ mod tests {
             ("at_most", "after=['join'],at_most", "remove after"),
             ("run-failed-percent", "run", "`run-p999-ratio`"),
         ] {
-            let reason = Spec::read(&valid.replace(old, new)).unwrap_err();
+            let reason = Scenario::read(&valid.replace(old, new)).unwrap_err();
             assert!(reason.contains(expected), "{new}: {reason}");
         }
     }

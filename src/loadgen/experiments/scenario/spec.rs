@@ -4,7 +4,6 @@ use serde::Deserialize;
 
 use super::action::Action;
 use super::measure::Metric;
-use super::operation::Operation;
 use super::parts::{HypothesisKind, Price, Stage, Wave, Workload};
 use super::{durations, ranges};
 use crate::config::from_toml;
@@ -29,7 +28,7 @@ const BUILT_IN: &[(&str, &str)] = &[
 /// A scenario file.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Spec {
+pub(crate) struct Scenario {
     /// The name that selects the experiment.
     pub(crate) name: String,
     /// The question that the experiment investigates.
@@ -37,9 +36,9 @@ pub(crate) struct Spec {
     /// A groups file whose queries generate a row for any key. The groups exist only during the experiment.
     pub(crate) groups: String,
     /// The background load of the phases; `None` if there are no phases.
-    pub(crate) load: Option<LoadSpec>,
+    pub(crate) load: Option<Load>,
     #[serde(default, rename = "phase")]
-    pub(crate) phases: Vec<PhaseSpec>,
+    pub(crate) phases: Vec<Phase>,
     #[serde(default, rename = "wave")]
     pub(crate) waves: Vec<Wave>,
     /// The cluster sizes to measure after the phases or waves.
@@ -58,7 +57,7 @@ pub(crate) struct Spec {
     #[serde(default)]
     pub(crate) has_rings: bool,
     #[serde(rename = "hypothesis")]
-    pub(crate) hypotheses: Vec<HypothesisSpec>,
+    pub(crate) hypotheses: Vec<Hypothesis>,
     /// The parts that `--quick` and `--without` removed.
     #[serde(skip)]
     pub(crate) omitted: Vec<Omission>,
@@ -67,7 +66,7 @@ pub(crate) struct Spec {
 /// The open-loop load that runs during the phases.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LoadSpec {
+pub(crate) struct Load {
     /// Requests per second.
     pub(crate) rate: f64,
     pub(crate) keys: u64,
@@ -81,10 +80,10 @@ pub(crate) struct LoadSpec {
 /// A period under load, which may start with an action.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PhaseSpec {
+pub(crate) struct Phase {
     pub(crate) what: String,
     #[serde(rename = "do")]
-    pub(crate) operation: Option<Operation>,
+    pub(crate) action: Option<Action>,
     /// A command and its arguments for the driver's control socket, instead of `do`.
     #[serde(default)]
     pub(crate) command: Vec<String>,
@@ -104,7 +103,7 @@ pub(crate) struct PhaseSpec {
     pub(crate) load: Option<PhaseLoad>,
 }
 
-impl PhaseSpec {
+impl Phase {
     fn validate_ranges(&self) -> Result<(), String> {
         ranges::check_seconds("seconds", self.seconds)?;
         ranges::check_seconds("hold_seconds", self.hold_seconds.into())?;
@@ -114,8 +113,8 @@ impl PhaseSpec {
     }
 
     /// The name of the action in reports and in `after`; empty if the phase has no action.
-    pub(crate) fn action(&self) -> String {
-        self.operation
+    pub(crate) fn action_name(&self) -> String {
+        self.action
             .as_ref()
             .map_or_else(|| self.command.join(" "), ToString::to_string)
     }
@@ -135,7 +134,7 @@ pub(crate) struct PhaseLoad {
 /// A claim and the thresholds that determine whether it holds.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct HypothesisSpec {
+pub(crate) struct Hypothesis {
     pub(crate) claim: String,
     pub(crate) of: HypothesisKind,
     pub(crate) measure: Metric,
@@ -153,7 +152,7 @@ pub(crate) struct HypothesisSpec {
     pub(crate) scope: String,
 }
 
-impl HypothesisSpec {
+impl Hypothesis {
     pub(crate) fn has_upper_bound(&self) -> bool {
         self.at_most.or(self.below).is_some()
     }
@@ -203,7 +202,7 @@ pub(crate) struct Omission {
     pub(crate) phase_action: Option<String>,
 }
 
-impl Spec {
+impl Scenario {
     /// The names of the built-in scenarios.
     pub(crate) fn names() -> Vec<&'static str> {
         BUILT_IN.iter().map(|(name, _)| *name).collect()
@@ -235,12 +234,13 @@ impl Spec {
             return Err("phases require a [load] section".into());
         }
         scenario.validate_ranges()?;
+        scenario.validate_actions()?;
         scenario.validate_failovers()?;
         scenario.validate_commands()?;
         scenario
             .hypotheses
             .iter()
-            .try_for_each(HypothesisSpec::validate)?;
+            .try_for_each(Hypothesis::validate)?;
         Ok(scenario)
     }
 
@@ -268,17 +268,26 @@ impl Spec {
         ranges::check_price(&self.price).map_err(|reason| format!("[price]: {reason}"))
     }
 
+    fn validate_actions(&self) -> Result<(), String> {
+        let of_waves = self.waves.iter().flat_map(|wave| &wave.action);
+        let of_stages = self.stages.iter().flat_map(|stage| &stage.actions);
+        match of_waves.chain(of_stages).find(|it| it.is_for_phases()) {
+            Some(action) => Err(format!("only a [[phase]] can do {action}")),
+            None => Ok(()),
+        }
+    }
+
     fn validate_failovers(&self) -> Result<(), String> {
         let mut previous = None;
         for phase in &self.phases {
-            let follows_fault = matches!(previous, Some(Operation::PrimaryZone(_)));
-            if phase.operation == Some(Operation::AwaitFailover) && !follows_fault {
+            let follows_fault = matches!(previous, Some(Action::PrimaryZone(_)));
+            if phase.action == Some(Action::AwaitFailover) && !follows_fault {
                 return Err(format!(
                     "phase {:?}: await-failover must directly follow a fault in the primary's zone",
                     phase.what
                 ));
             }
-            previous = phase.operation;
+            previous = phase.action;
         }
         Ok(())
     }
@@ -288,7 +297,7 @@ impl Spec {
         for phase in &self.phases {
             let problem = if phase.command.is_empty() && phase.hold_seconds > 0 {
                 "hold_seconds requires command"
-            } else if has_commands && phase.operation.is_some() {
+            } else if has_commands && phase.action.is_some() {
                 "a scenario with commands cannot use do"
             } else if has_commands && (phase.is_cold || phase.load.is_some()) {
                 "a scenario with commands needs one load: remove is_cold and load"
@@ -305,16 +314,12 @@ impl Spec {
         first_group(&self.groups)
     }
 
-    /// Removes everything that performs one of `operations`.
-    pub(crate) fn without(mut self, operations: &[Operation]) -> Self {
-        let is_named = |action: &Action| operations.contains(&Operation::Basic(*action));
+    /// Removes everything that performs one of `actions`.
+    pub(crate) fn without(mut self, actions: &[Action]) -> Self {
+        let is_named = |action: &Action| actions.contains(action);
         self.omit(
             "--without",
-            |phase| {
-                phase
-                    .operation
-                    .is_some_and(|operation| operations.contains(&operation))
-            },
+            |phase| phase.action.as_ref().is_some_and(is_named),
             |wave| wave.action.as_ref().is_some_and(is_named),
             |stage| stage.actions.iter().any(is_named),
         );
@@ -342,7 +347,7 @@ impl Spec {
     fn omit(
         &mut self,
         flag: &str,
-        phase: impl Fn(&PhaseSpec) -> bool,
+        phase: impl Fn(&Phase) -> bool,
         wave: impl Fn(&Wave) -> bool,
         stage: impl Fn(&Stage) -> bool,
     ) {
@@ -352,7 +357,7 @@ impl Spec {
         };
         let phases = self.phases.extract_if(.., |part| phase(part));
         self.omitted
-            .extend(phases.map(|part| omission(&part.what, Some(part.action()))));
+            .extend(phases.map(|part| omission(&part.what, Some(part.action_name()))));
         let waves = self.waves.extract_if(.., |part| wave(part));
         self.omitted
             .extend(waves.map(|part| omission(&part.what, None)));
@@ -382,7 +387,7 @@ pub(crate) mod tests {
     #[test]
     fn every_built_in_scenario_and_its_groups_are_valid() {
         for &(name, text) in BUILT_IN {
-            let scenario = Spec::read(text).unwrap_or_else(|error| panic!("{name}: {error}"));
+            let scenario = Scenario::read(text).unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(scenario.name, name);
             let entries = BUILT_IN.iter().filter(|(other, _)| *other == name);
             assert_eq!(entries.count(), 1, "{name}");
@@ -424,7 +429,7 @@ pub(crate) mod tests {
             ("below=1", "below=nan", "must be a number"),
             ("below=1", "stretch=1", "stretch requires"),
         ] {
-            let reason = Spec::read(&MINIMAL.replace(old, new)).unwrap_err();
+            let reason = Scenario::read(&MINIMAL.replace(old, new)).unwrap_err();
             assert!(reason.contains(expected), "{new}: {reason}");
         }
     }

@@ -2,8 +2,8 @@
 
 use super::findings::Findings;
 use crate::loadgen::experiments::analysis::record::{Record, Step};
-use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Measure, Metric};
-use crate::loadgen::experiments::scenario::spec::{HypothesisSpec, Spec};
+use crate::loadgen::experiments::scenario::measure::{Measure, Metric};
+use crate::loadgen::experiments::scenario::spec::{Hypothesis, Scenario};
 
 /// Why a step has no value.
 enum NoValue {
@@ -17,7 +17,7 @@ const NO_REQUESTS: NoValue = NoValue::NoData("no requests were recorded");
 const NO_SAMPLES: NoValue = NoValue::NoData("the cluster was not sampled");
 
 /// The values of the phases that `hypothesis` covers; empty unless it uses a per-phase measure.
-pub(super) fn findings(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
+pub(super) fn findings(hypothesis: &Hypothesis, spec: &Scenario, record: &Record) -> Findings {
     let mut findings = Findings::default();
     if value(hypothesis.measure, &Step::default()).is_none() {
         return findings;
@@ -42,11 +42,11 @@ pub(super) fn findings(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record
 }
 
 /// Lists the covered phases that did not run. A phase named in `after` is required, unless a flag omitted it.
-fn missing_phases(hypothesis: &HypothesisSpec, spec: &Spec, record: &Record) -> Findings {
+fn missing_phases(hypothesis: &Hypothesis, spec: &Scenario, record: &Record) -> Findings {
     let mut findings = Findings::default();
     let mut steps = record.steps.iter().peekable();
     for phase in &spec.phases {
-        let action = phase.action();
+        let action = phase.action_name();
         let step = steps.next_if(|step| step.what == phase.what && step.action == action);
         if step.is_some() || !hypothesis.covers(&action) {
             continue;
@@ -83,11 +83,11 @@ fn value(metric: Metric, step: &Step) -> Option<Result<f64, NoValue>> {
     Some(match metric {
         Metric::Basic(Measure::FailedPercent) => under_load(Some(percent(step.since.failed))),
         Metric::Basic(Measure::FailedSeconds) => under_load(Some(step.failed_seconds)),
-        Metric::Extra(ExtraMeasure::FirstAttemptFailedPercent) => {
+        Metric::Basic(Measure::FirstAttemptFailedPercent) => {
             under_load(step.first_attempt_failed.map(percent))
         }
-        Metric::Extra(ExtraMeasure::RecoverySeconds) => under_load(step.recovery_seconds),
-        Metric::Extra(ExtraMeasure::ReplicaReads) => {
+        Metric::Basic(Measure::RecoverySeconds) => under_load(step.recovery_seconds),
+        Metric::Basic(Measure::ReplicaReads) => {
             under_load(step.replica_reads.map(|count| count as f64))
         }
         Metric::Basic(measure) => return cluster_value(measure, step),

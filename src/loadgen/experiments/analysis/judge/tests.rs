@@ -45,8 +45,8 @@ fn step(action: &str, failed: u64, settled_seconds: Option<f64>) -> Step {
     }
 }
 
-fn bounded(measure: Measure, at_least: Option<f64>, at_most: Option<f64>) -> HypothesisSpec {
-    HypothesisSpec {
+fn bounded(measure: Measure, at_least: Option<f64>, at_most: Option<f64>) -> Hypothesis {
+    Hypothesis {
         claim: "it holds".into(),
         of: HypothesisKind::Stricter,
         measure: Metric::Basic(measure),
@@ -59,10 +59,10 @@ fn bounded(measure: Measure, at_least: Option<f64>, at_most: Option<f64>) -> Hyp
     }
 }
 
-fn judge(hypothesis: HypothesisSpec, record: &Record) -> Verdict {
-    let spec = Spec {
+fn judge(hypothesis: Hypothesis, record: &Record) -> Verdict {
+    let spec = Scenario {
         hypotheses: vec![hypothesis],
-        ..Spec::default()
+        ..Scenario::default()
     };
     let mut results = Results::from(record.clone());
     evaluate_hypotheses(&spec, &mut results);
@@ -75,7 +75,7 @@ fn evaluate_measure(
     record: &Record,
     after: &[&str],
 ) -> (Option<f64>, HypothesisOutcome) {
-    let hypothesis = HypothesisSpec {
+    let hypothesis = Hypothesis {
         after: after.iter().map(ToString::to_string).collect(),
         ..bounded(measure, None, Some(limit))
     };
@@ -261,10 +261,10 @@ fn a_lost_node_and_a_minority_are_judged_by_the_other_nodes_observations() {
 }
 
 /// A scenario in which a network partition is injected and then healed. `hypothesis` supplies the measure and bounds.
-fn partition_spec(hypothesis: &str) -> Spec {
+fn partition_spec(hypothesis: &str) -> Scenario {
     let text = MINIMAL.replace("measure='failed-percent'\nbelow=1", hypothesis);
     let text = text + "[[phase]]\nwhat='healing'\ndo='restore'\nseconds=1\nis_long=true\n";
-    Spec::read(&text).expect("a valid scenario")
+    Scenario::read(&text).expect("a valid scenario")
 }
 
 fn partition(failed: u64) -> Step {
@@ -274,7 +274,7 @@ fn partition(failed: u64) -> Step {
     }
 }
 
-fn evaluate_steps(spec: &Spec, steps: Vec<Step>) -> (Verdict, Detail) {
+fn evaluate_steps(spec: &Scenario, steps: Vec<Step>) -> (Verdict, Detail) {
     let mut results = Results::from(Record {
         steps,
         ..Record::default()

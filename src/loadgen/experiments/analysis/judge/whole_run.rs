@@ -3,10 +3,10 @@
 use super::findings::Findings;
 use crate::loadgen::experiments::analysis::results::Results;
 use crate::loadgen::experiments::scenario::run_measure::RunMeasure;
-use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::scenario::spec::Scenario;
 
 /// The one value of `measure`, or the reason why there is none.
-pub(super) fn findings(measure: RunMeasure, spec: &Spec, results: &Results) -> Findings {
+pub(super) fn findings(measure: RunMeasure, spec: &Scenario, results: &Results) -> Findings {
     let disruption = results.disruption.as_ref();
     let value = disruption
         .ok_or("the run: requires a command, and every phase must complete")

@@ -53,7 +53,7 @@ fn a_version_is_finalized_only_once_and_after_every_member_supports_it() {
 fn a_version_that_needs_no_finalizing_is_refused_before_it_is_proposed() {
     let state = upgraded();
     for version in [0, 1, 2] {
-        let result = state.may_use(&finalize(version, "gcache"));
+        let result = state.check_version(&finalize(version, "gcache"));
         assert_eq!(result, Err(Refusal::NeedsNoFinalizing(version)));
     }
 }
