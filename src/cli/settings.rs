@@ -93,7 +93,7 @@ async fn set(changes: &[String], is_dry_run: bool, operator: &OperatorArgs) -> R
     let is_unchanged = (timing, connections) == (state.timing(), state.connections());
     if !is_unchanged {
         // An older node cannot decode the command, and its error does not name the remedy.
-        let supported = state.check_members_support(&(&command).into());
+        let supported = state.check_members_support(&command);
         supported.map_err(Failure::Failed)?;
     }
     let (state, timing) = match (is_unchanged, is_dry_run) {
@@ -104,7 +104,7 @@ async fn set(changes: &[String], is_dry_run: bool, operator: &OperatorArgs) -> R
             (state, timing)
         }
         (false, false) => {
-            cluster.commit(&command.into()).await?;
+            cluster.commit(&command).await?;
             let state: State = cluster.state().await?;
             let timing = state.timing();
             (state, timing)

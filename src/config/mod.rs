@@ -40,8 +40,8 @@ pub(crate) use sections::secret::secret_region;
 pub use sections::seeds::CloudMapService;
 pub use sections::seeds::{NodeAddress, SEED_PORT, Seed, read_seeds};
 pub use sections::tls::{TextSource, TlsMode};
+pub(crate) use sections::tokens::TokenConfig;
 pub use sections::tokens::{Access, Scope, Token, TokenSource};
-pub(crate) use sections::tokens::{TokenConfig, TokenConfigs};
 pub use syntax::value::{ByteSize, parse_duration, show_duration};
 
 pub(crate) use loader::document::{MAX_CONFIG_BYTES, MAX_GROUPS_BYTES, from_toml};

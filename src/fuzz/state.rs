@@ -57,13 +57,13 @@ static CLUSTER: LazyLock<State> = LazyLock::new(|| {
         cluster_name: "test".into(),
     };
     let mut commands = vec![
-        Command::Join(node(2)).into(),
-        Command::Join(node(3)).into(),
-        status(2, MemberStatus::Up).into(),
+        Command::Join(node(2)),
+        Command::Join(node(3)),
+        status(2, MemberStatus::Up),
         set_group(0, table_spec("public.scores", 60)),
     ];
     if state.version() < COMMAND_VERSION {
-        commands.insert(0, Command::Finalize(finalize).into());
+        commands.insert(0, Command::Finalize(finalize));
     }
     for command in commands {
         state.apply(&command).expect("a valid command");
@@ -213,7 +213,7 @@ fn commands() -> Vec<Command> {
             who: "operator".into(),
             what: "pause".into(),
             at_unix_ms: 1,
-            command: Some(Box::new(Command::SetPaused(true).into())),
+            command: Some(Box::new(Command::SetPaused(true))),
         }),
     ];
     commands.extend(begin_following());

@@ -34,7 +34,7 @@ use bytes::Bytes;
 
 pub use self::callback::{MarkedRowCallback, RowCallback};
 pub use self::finding::Finding;
-pub(crate) use self::keys::{check_declared, redacted};
+pub(crate) use self::keys::redacted;
 pub(crate) use self::limit::ValueLimit;
 pub use self::postgres::OpenError;
 pub(crate) use self::request::FallbackRequest;

@@ -16,7 +16,7 @@ pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failur
     let state = cluster.state().await?;
     check_version(state.version()).map_err(Failure::Failed)?;
     let command = Command::Database(DatabaseCommand::AcceptRestore);
-    let epoch = Epoch(cluster.commit(&command.into()).await?.epoch);
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
     let groups: Vec<&str> = state.cache_groups().map(|group| &*group.name).collect();
     if operator.json {

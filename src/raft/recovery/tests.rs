@@ -102,7 +102,7 @@ fn lost_cluster() -> TempDir {
     let root = tempfile::tempdir().unwrap();
     let reset = Command::ResetGroup(GroupRef::Name("scores".into()));
     write(&root, "n1", OLD, &[groups()]);
-    write(&root, "n2", OLD, &[groups(), reset.into()]);
+    write(&root, "n2", OLD, &[groups(), reset]);
     Driver::join(&mut disk(&root, "n3"), OLD, NodeId(3)).unwrap();
     Root::open(root.path()).unwrap().publish(OLD).unwrap();
     root

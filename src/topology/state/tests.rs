@@ -274,7 +274,7 @@ fn other_command(state: &State, template: &Template) -> Option<Command> {
         Template::Reset { name } => Command::ResetGroup(GroupRef::Name(format!("g{name}").into())),
         _ => return None,
     };
-    Some(command.into())
+    Some(command)
 }
 
 /// Adds or removes one voter as Raft would, if the change is valid.

@@ -26,7 +26,6 @@ use crate::topology::placement::rendezvous;
 pub use check::{PartitionRule, ViewError};
 pub use stamps::PartitionRole;
 pub use stamps::Stamps;
-pub(crate) use stamps::stamps;
 
 pub use check::ViewViolation;
 

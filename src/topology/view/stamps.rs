@@ -93,7 +93,7 @@ impl View {
 }
 
 #[inline]
-pub(crate) fn stamps(route: &Route, copies: Copies, generation: Generation) -> Stamps {
+fn stamps(route: &Route, copies: Copies, generation: Generation) -> Stamps {
     Stamps {
         tenure: route.tenure,
         inherits: route.inherits,

@@ -3,7 +3,7 @@
 use super::hypotheses::{measured, threshold};
 use super::markdown::table;
 use super::text::NONE;
-use crate::loadgen::experiments::analysis::record::{HypothesisOutcome, Verdict};
+use crate::loadgen::experiments::analysis::record::{HypothesisOutcome, Record, Verdict};
 use crate::loadgen::experiments::analysis::results::Results;
 
 /// One bound of one hypothesis, and each report's result.

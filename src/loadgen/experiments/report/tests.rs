@@ -5,7 +5,9 @@ use std::path::Path;
 use super::page::render_page;
 use super::*;
 use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
-use crate::loadgen::experiments::analysis::record::{ClientResults, Direct, Stage, Step, Wave};
+use crate::loadgen::experiments::analysis::record::{
+    ClientResults, Direct, Record, Stage, Step, Wave,
+};
 use crate::loadgen::experiments::analysis::repeat::merge_results;
 use crate::loadgen::experiments::analysis::windows::Sums;
 use crate::loadgen::experiments::scenario::spec::Scenario;

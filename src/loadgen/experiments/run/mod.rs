@@ -19,7 +19,6 @@ use self::live::LiveMetrics;
 use self::load_target::LoadTarget;
 use self::monitor::Monitor;
 use crate::loadgen::experiments::analysis::judge::evaluate_hypotheses;
-use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
 use crate::loadgen::experiments::analysis::ring;
 use crate::loadgen::experiments::analysis::sample::Cluster;

@@ -98,7 +98,7 @@ mod tests {
             cluster_name: "east".into(),
         });
         state
-            .apply(&audited("operator/ann", Some(finalize.into())))
+            .apply(&audited("operator/ann", Some(finalize)))
             .unwrap();
         assert_eq!(state.version(), COMMAND_VERSION + 1);
     }
@@ -108,10 +108,7 @@ mod tests {
         let mut state = cluster(2);
         let before = state.audit().len();
         state
-            .apply_unchecked(&audited(
-                "operator/ann",
-                Some(Command::SetPaused(true).into()),
-            ))
+            .apply_unchecked(&audited("operator/ann", Some(Command::SetPaused(true))))
             .unwrap();
         assert!(state.is_paused());
         let audit_record = state.audit().last().unwrap().clone();
@@ -119,10 +116,7 @@ mod tests {
             (&*audit_record.who, audit_record.epoch),
             ("operator/ann", state.epoch())
         );
-        let refused = audited(
-            "operator/ann",
-            Some(Command::RemoveMember(NodeId(99)).into()),
-        );
+        let refused = audited("operator/ann", Some(Command::RemoveMember(NodeId(99))));
         assert!(state.apply_unchecked(&refused).is_err());
         let nested = audited("a", Some(audited("b", None)));
         assert!(state.apply_unchecked(&nested).is_err());

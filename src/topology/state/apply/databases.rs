@@ -154,10 +154,7 @@ mod tests {
         let mut state = state();
         state.set_version(DATABASES_VERSION - 1);
         for command in [observe_command(-1, 2, 3), ACCEPT_RESTORE] {
-            assert_eq!(
-                Command::decode(&command.encode()).unwrap(),
-                (&command).into()
-            );
+            assert_eq!(Command::decode(&command.encode()).unwrap(), command);
             let result = state.apply(&command);
             assert!(matches!(result, Err(Refusal::NotFinalized { .. })));
         }

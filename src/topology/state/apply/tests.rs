@@ -13,8 +13,7 @@ use crate::ids::{Epoch, Tenure};
 use crate::topology::fixtures::{cluster, joiner, status};
 
 /// Applies a command that must be refused, and asserts that the state is unchanged.
-fn apply_refused(state: &mut State, command: &(impl Clone + Into<Command>)) -> Refusal {
-    let command = &command.clone().into();
+fn apply_refused(state: &mut State, command: &Command) -> Refusal {
     let before = state.encode();
     let refusal = state.apply(command).unwrap_err();
     assert_eq!(state.encode(), before, "{refusal}");
@@ -22,8 +21,7 @@ fn apply_refused(state: &mut State, command: &(impl Clone + Into<Command>)) -> R
 }
 
 /// Applies a command that must increment the epoch.
-fn apply_change(state: &mut State, command: &(impl Clone + Into<Command>)) -> Change {
-    let command = &command.clone().into();
+fn apply_change(state: &mut State, command: &Command) -> Change {
     let before = state.epoch();
     let change = state.apply(command).unwrap();
     assert_eq!(state.epoch().0, before.0 + 1, "{command:?}");
@@ -32,8 +30,7 @@ fn apply_change(state: &mut State, command: &(impl Clone + Into<Command>)) -> Ch
 }
 
 /// Applies a command that must be a no-op.
-fn apply_noop(state: &mut State, command: &(impl Clone + Into<Command>)) {
-    let command = &command.clone().into();
+fn apply_noop(state: &mut State, command: &Command) {
     let before = state.encode();
     assert_eq!(state.apply(command), Ok(Change::Nothing));
     assert_eq!(state.encode(), before);

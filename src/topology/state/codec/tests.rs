@@ -123,14 +123,9 @@ fn commands() -> Vec<(&'static str, Command)> {
             }]),
         ),
     ];
-    let to_log_command = |(name, command): (_, Command)| (name, command.into());
-    let mut all = Vec::from(early.map(to_log_command));
+    let mut all = Vec::from(early);
     all.push(("set_groups", Command::SetGroups(set)));
-    all.extend(
-        rest.into_iter()
-            .chain(databases::example_commands())
-            .map(to_log_command),
-    );
+    all.extend(rest.into_iter().chain(databases::example_commands()));
     let identities = super::identity::example_commands();
     all.extend(identities.map(|(name, command)| (name, Command::Identity(command))));
     all.push(("update_fingerprint", super::changes::example_update()));
@@ -150,8 +145,8 @@ fn version_1_joiner(n: u64) -> Joiner {
 fn state() -> State {
     let mut state = cluster(4);
     let mut apply = |command: Command| state.apply(&command).unwrap();
-    apply(Command::Join(joiner(5)).into());
-    apply(Command::RemoveMember(NodeId(5)).into());
+    apply(Command::Join(joiner(5)));
+    apply(Command::RemoveMember(NodeId(5)));
     let scores = table_spec("public.scores", 60);
     apply(Command::SetGroups(set_groups(
         0,
@@ -163,17 +158,14 @@ fn state() -> State {
         &[("scores", table_spec("s", 9))],
         &["accounts"],
     )));
-    apply(Command::ResetGroup(GroupRef::Id(GroupId(2))).into());
-    apply(status(4, MemberStatus::Down).into());
-    apply(
-        Command::Join(Joiner {
-            nonce: 44,
-            leaves_on_term: true,
-            ..joiner(4)
-        })
-        .into(),
-    );
-    apply(status(6, MemberStatus::Down).into());
+    apply(Command::ResetGroup(GroupRef::Id(GroupId(2))));
+    apply(status(4, MemberStatus::Down));
+    apply(Command::Join(Joiner {
+        nonce: 44,
+        leaves_on_term: true,
+        ..joiner(4)
+    }));
+    apply(status(6, MemberStatus::Down));
     let expected = state.epoch();
     let first = state
         .table()

@@ -121,7 +121,7 @@ mod tests {
         });
         for command in [set, Command::LowerDown(Epoch(7))] {
             assert_eq!(command.version(), 3);
-            assert_eq!(Command::decode(&command.encode()), Ok(command.into()));
+            assert_eq!(Command::decode(&command.encode()), Ok(command));
         }
     }
 }

@@ -158,7 +158,6 @@ fn observe_command(system_id: i64, timeline: u32) -> Command {
         restores: 0,
         at_unix_ms: 7,
     }))
-    .into()
 }
 
 #[test]
@@ -283,8 +282,8 @@ fn only_a_gap_in_the_same_history_retains_entries() {
             .into(),
         with_gap.start(A, true, |started| started.lsn = 999).into(),
         with_gap.reset(A).into(),
-        Command::ResetGroup(GroupRef::Id(A)).into(),
-        Command::Database(DatabaseCommand::AcceptRestore).into(),
+        Command::ResetGroup(GroupRef::Id(A)),
+        Command::Database(DatabaseCommand::AcceptRestore),
         observe_command(1, 1),
         with_gap.define(spec("other", |_| {})),
     ];
