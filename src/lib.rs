@@ -54,8 +54,8 @@
 //
 // ## A read through the proxy
 //
-// 1. `src/proxy/relay.rs` forwards a connection's messages, and holds a read that `src/proxy/route.rs` finds costly.
-// 2. `src/proxy/relay/held_read.rs` has PostgreSQL check the session and the privileges, sends `GCACHE.QUERY`, and
+// 1. `src/proxy/session/relay.rs` forwards a connection's messages, and holds a read that is costly.
+// 2. `src/proxy/read/machine.rs` has PostgreSQL check the session and the privileges, sends `GCACHE.QUERY`, and
 //    answers the client or releases the read.
 //
 // ## A WAL change (groups with `follow`)

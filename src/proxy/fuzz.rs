@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::batch::{Batch, Extent, extent};
-use super::lookup::Reply;
-use super::relay::{Context, Relay};
-use super::shared::Shared;
-use super::startup::{Login, Packet};
-use super::values::Codec;
-use super::wire::{self, Description};
+use super::client::commands::Reply;
+use super::policy::shared::Shared;
+use super::protocol::batch::{Batch, Extent, extent};
+use super::protocol::startup::{Login, Packet};
+use super::protocol::values::Codec;
+use super::protocol::wire::{self, Description};
+use super::session::relay::{Context, Relay};
 use crate::property::{Property, take, texts};
 
 pub(crate) const PROPERTIES: &[Property] = &[

@@ -1,0 +1,4 @@
+//! The proxy's RESP client for gcache.
+
+pub(crate) mod commands;
+pub(crate) mod pool;

@@ -1,0 +1,6 @@
+//! Decides how a read is answered. Pure.
+
+pub(crate) mod ddl;
+pub(crate) mod machine;
+mod result;
+pub(crate) mod verify;
