@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::client::commands::Reply;
-use super::policy::shared::Shared;
+use super::policy::local::Local;
+use super::policy::{Context, Shared};
 use super::protocol::batch::{Batch, Extent, extent};
 use super::protocol::startup::{Login, Packet};
 use super::protocol::values::Codec;
 use super::protocol::wire::{self, Description};
-use super::session::relay::{Context, Relay};
+use super::session::relay::Relay;
 use crate::property::{Property, take, texts};
 
 pub(crate) const PROPERTIES: &[Property] = &[
@@ -118,11 +117,14 @@ fn conversation() -> Vec<u8> {
 
 /// Without gcache, each side gets the other's bytes in order, apart from an incomplete last message.
 fn relayed(mut input: &[u8]) {
-    let shared = Mutex::new(Shared::new(Some(Duration::ZERO)));
-    let context = Context {
+    let shared = Shared {
+        threshold: Some(Duration::ZERO),
+        ..Shared::default()
+    };
+    let context = &mut Context {
         shared: &shared,
+        local: &mut Local::default(),
         now: Duration::ZERO,
-        is_verifying: false,
     };
     let login = Login {
         is_cacheable: true,

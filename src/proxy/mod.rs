@@ -13,6 +13,7 @@ mod protocol;
 mod read;
 mod server;
 mod session;
+mod snapshot;
 
 pub(crate) use self::client::pool::CacheOptions;
 pub(crate) use self::server::{ProxyContext, UnixSocket, spawn};

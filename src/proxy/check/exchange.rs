@@ -1,17 +1,12 @@
-//! Sends the proxy's own requests in a client's session, and collects their replies. Pure.
+//! Writes the proxy's own requests for a client's session, and collects their replies. Pure.
 //!
 //! They leave the client's unnamed statement alone. In a transaction they run under a savepoint, so that their failure
 //! does not abort it.
 
+use crate::proxy::prepared::reserved::NAME;
+use crate::proxy::protocol::request::Request;
 use crate::proxy::protocol::statement::{Read, Statement};
 use crate::proxy::protocol::wire::{self, BINARY, Description};
-use crate::proxy::session::tracker::{Purpose, Request, Tracker};
-
-/// The name of the proxy's temporary statement, portal and savepoint. Those of its other statements start with it.
-pub(crate) const NAME: &[u8] = b"_gcache_proxy";
-
-/// The prepared statement of the full check.
-pub(crate) const CHECK_NAME: &str = "_gcache_proxy_check";
 
 /// A portal that does not exist. The server logs its name.
 const CANCELLED_PORTAL: &[u8] = b"gcache proxy: the read was cancelled";
@@ -19,28 +14,50 @@ const CANCELLED_PORTAL: &[u8] = b"gcache proxy: the read was cancelled";
 const STATEMENT: u8 = b'S';
 const PORTAL: u8 = b'P';
 
-/// Writes requests, and registers them with the tracker.
-pub(crate) struct Sender<'a> {
-    pub(crate) out: &'a mut Vec<u8>,
-    pub(crate) tracker: &'a mut Tracker,
+/// The purpose of one of the proxy's own requests, whose replies the client does not get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Describes the client's read, so its error is the read's.
+    Describe,
+    /// Describes an earlier simple query of the read's shape.
+    DescribeTwin,
+    /// Describes the text of a prepared statement as if it were new.
+    DescribeAgain,
+    Savepoint,
+    Identity,
+    Resolve,
+    Restricted,
+    Prepared,
+    Privileges,
+    Check,
+    ShortCheck,
+    Control,
 }
 
-impl Sender<'_> {
+/// One round of the proxy's requests.
+#[derive(Default)]
+pub(crate) struct Requests {
+    pub(crate) bytes: Vec<u8>,
+    /// The messages that have replies, in order.
+    pub(crate) pending: Vec<(Request, Purpose)>,
+}
+
+impl Requests {
     fn parse(&mut self, purpose: Purpose, name: &[u8], sql: &str, types: &[u32]) {
-        let start = wire::begin(self.out, b'P');
+        let start = wire::begin(&mut self.bytes, b'P');
         for text in [name, sql.as_bytes()] {
-            self.out.extend_from_slice(text);
-            self.out.push(0);
+            self.bytes.extend_from_slice(text);
+            self.bytes.push(0);
         }
-        wire::write_types(self.out, types);
-        wire::end(self.out, start);
-        self.tracker
-            .send(Request::Parse(name.into(), Statement::Other), Some(purpose));
+        wire::write_types(&mut self.bytes, types);
+        wire::end(&mut self.bytes, start);
+        self.pending
+            .push((Request::Parse(name.into(), Statement::Other), purpose));
     }
 
     /// Runs a statement with text arguments and binary results.
     fn execute(&mut self, purpose: Purpose, portal: &[u8], statement: &[u8], arguments: &[&str]) {
-        let (start, out) = (wire::begin(self.out, b'B'), &mut *self.out);
+        let (start, out) = (wire::begin(&mut self.bytes, b'B'), &mut self.bytes);
         for part in [
             portal,
             b"\0",
@@ -57,28 +74,27 @@ impl Sender<'_> {
         wire::end(out, start);
         wire::write(out, b'E', &[portal, &[0; 5]]);
         let is_unnamed = portal.is_empty();
-        self.tracker
-            .send(Request::Bind { is_unnamed }, Some(purpose));
-        self.tracker.send(Request::Execute, Some(purpose));
+        self.pending.push((Request::Bind { is_unnamed }, purpose));
+        self.pending.push((Request::Execute, purpose));
     }
 
     fn close(&mut self, kind: u8, name: &[u8]) {
-        wire::write(self.out, b'C', &[&[kind], name, b"\0"]);
+        wire::write(&mut self.bytes, b'C', &[&[kind], name, b"\0"]);
         let statement = (kind == STATEMENT).then(|| name.into());
-        self.tracker
-            .send(Request::Close(statement), Some(Purpose::Control));
+        self.pending
+            .push((Request::Close(statement), Purpose::Control));
     }
 
     fn describe(&mut self, purpose: Purpose, name: &[u8]) {
-        wire::write(self.out, b'D', &[&[STATEMENT], name, b"\0"]);
+        wire::write(&mut self.bytes, b'D', &[&[STATEMENT], name, b"\0"]);
         let is_unnamed_portal = false;
-        self.tracker
-            .send(Request::Describe { is_unnamed_portal }, Some(purpose));
+        self.pending
+            .push((Request::Describe { is_unnamed_portal }, purpose));
     }
 
     /// Describes the client's prepared statement, or else the text of its simple query. Like an execution, this takes
     /// the table locks, and fails if the text or the statement is no longer valid.
-    pub(crate) fn describe_read(&mut self, read: &Read, name: Option<&[u8]>) {
+    pub(super) fn describe_read(&mut self, read: &Read, name: Option<&[u8]>) {
         if name.is_none() {
             self.parse(Purpose::Describe, b"", &read.sql, &[]);
         }
@@ -94,38 +110,38 @@ impl Sender<'_> {
     }
 
     /// Like [`Self::describe_read`] for a simple query, whose text stays prepared as `twin`.
-    pub(crate) fn prepare_twin(&mut self, read: &Read, twin: &str) {
+    pub(super) fn prepare_twin(&mut self, read: &Read, twin: &str) {
         self.prepare(Purpose::Describe, twin, &read.sql);
         self.describe(Purpose::Describe, twin.as_bytes());
     }
 
     /// Takes the locks of a simple query, and fails unless its description is still that of `twin`.
-    pub(crate) fn describe_twin(&mut self, twin: &str) {
+    pub(super) fn describe_twin(&mut self, twin: &str) {
         self.describe(Purpose::DescribeTwin, twin.as_bytes());
     }
 
-    pub(crate) fn describe_again(&mut self, read: &Read) {
+    pub(super) fn describe_again(&mut self, read: &Read) {
         self.parse(Purpose::DescribeAgain, NAME, &read.sql, &read.types);
         self.describe(Purpose::DescribeAgain, NAME);
         self.close(STATEMENT, NAME);
     }
 
     /// Parses and runs a statement, and leaves nothing behind.
-    pub(crate) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[&str]) {
+    pub(super) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[&str]) {
         self.parse(purpose, NAME, sql, &[]);
         self.execute(purpose, NAME, NAME, arguments);
         self.close(PORTAL, NAME);
         self.close(STATEMENT, NAME);
     }
 
-    pub(crate) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
+    pub(super) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
         self.close(STATEMENT, name.as_bytes());
         self.parse(purpose, name.as_bytes(), sql, &[]);
     }
 
     /// Runs a check in the unnamed portal, which the client's read replaces in any case. After a hit, it is an
     /// exhausted portal like the read's own.
-    pub(crate) fn check(
+    pub(super) fn check(
         &mut self,
         purpose: Purpose,
         name: &str,
@@ -139,8 +155,7 @@ impl Sender<'_> {
     }
 
     /// Sends the requests of `body`, whose errors a transaction can recover from.
-    pub(crate) fn protected(&mut self, body: impl FnOnce(&mut Self)) {
-        let is_in_transaction = self.tracker.is_in_transaction();
+    pub(super) fn protected(&mut self, is_in_transaction: bool, body: impl FnOnce(&mut Self)) {
         // An error may have left it.
         self.close(STATEMENT, NAME);
         if is_in_transaction {
@@ -158,21 +173,23 @@ impl Sender<'_> {
         self.close(STATEMENT, NAME);
         self.run(Purpose::Control, "ROLLBACK TO _gcache_proxy", &[]);
         self.run(Purpose::Control, "RELEASE _gcache_proxy", &[]);
+        self.sync();
     }
 
     /// Causes an error, which aborts the transaction as a cancelled read would.
     pub(crate) fn abort(&mut self) {
-        wire::write(self.out, b'E', &[CANCELLED_PORTAL, &[0; 5]]);
-        self.tracker.send(Request::Execute, Some(Purpose::Control));
+        wire::write(&mut self.bytes, b'E', &[CANCELLED_PORTAL, &[0; 5]]);
+        self.pending.push((Request::Execute, Purpose::Control));
+        self.sync();
     }
 
     pub(crate) fn sync(&mut self) {
-        wire::write(self.out, b'S', &[]);
-        self.tracker.send(Request::Sync, Some(Purpose::Control));
+        wire::write(&mut self.bytes, b'S', &[]);
+        self.pending.push((Request::Sync, Purpose::Control));
     }
 
-    pub(crate) fn flush(&mut self) {
-        wire::write(self.out, b'H', &[]);
+    pub(super) fn flush(&mut self) {
+        wire::write(&mut self.bytes, b'H', &[]);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::expected::{Cause, Expected};
+use crate::proxy::prepared::reserved::SlotKey;
 use crate::proxy::protocol::values::array_text;
 use crate::proxy::protocol::wire::{Description, Reader};
 use crate::sql_lexer::{Kind, tokenize};
@@ -26,17 +27,17 @@ const RESOLVED_FOR: Duration = Duration::from_mins(5);
 const MAX_CONDITION_TERMS: usize = 128;
 
 /// What stays the same for a connection.
-pub(crate) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
+pub(super) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
     (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())";
 
 /// The functions of operators and casts that not every role may call. A statement can use them without naming them.
-pub(crate) const RESTRICTED: &str = "SELECT ARRAY(SELECT oid FROM pg_catalog.pg_proc WHERE proacl IS NOT NULL \
+pub(super) const RESTRICTED: &str = "SELECT ARRAY(SELECT oid FROM pg_catalog.pg_proc WHERE proacl IS NOT NULL \
     AND NOT pg_catalog.has_function_privilege('public'::pg_catalog.name, oid, 'EXECUTE'::pg_catalog.text) \
     INTERSECT (SELECT oprcode::pg_catalog.oid FROM pg_catalog.pg_operator \
     UNION ALL SELECT castfunc FROM pg_catalog.pg_cast) ORDER BY 1)";
 
 /// The names of the statements that SQL's `PREPARE` has created.
-pub(crate) const PREPARED: &str =
+pub(super) const PREPARED: &str =
     "SELECT ARRAY(SELECT name FROM pg_catalog.pg_prepared_statement() WHERE from_sql)";
 
 /// What another session can change about this one: its settings, by a reload, the schemas of its `search_path`, and
@@ -87,7 +88,7 @@ fn oids_text(oids: &[u32]) -> String {
 }
 
 /// Judges the row of [`IDENTITY`]. `key` is the session's `BackendKeyData`.
-pub(crate) fn check_identity(
+pub(super) fn check_identity(
     body: &[u8],
     key: &[u8],
     expected: &Expected,
@@ -153,18 +154,18 @@ fn after(timeline: &str, position: &[u8]) -> Option<String> {
 }
 
 /// Takes the row of [`RESTRICTED`].
-pub(crate) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
+pub(super) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
     oids(*row(body)?.first()?)
 }
 
 /// Takes the row of [`PREPARED`].
-pub(crate) fn names(body: &[u8]) -> Option<Vec<&[u8]>> {
+pub(super) fn names(body: &[u8]) -> Option<Vec<&[u8]>> {
     let (_, names) = Reader((*row(body)?.first()?)?).elements()?;
     names.into_iter().collect()
 }
 
 /// A hash of the [`STATE`] in the row of a full or short check.
-pub(crate) fn state(body: &[u8]) -> Option<u64> {
+pub(super) fn state(body: &[u8]) -> Option<u64> {
     let mix = |seed, value: &Option<&[u8]>| xxh3_64_with_seed(value.unwrap_or_default(), seed);
     Some(row(body)?.get(2..5)?.iter().fold(0, mix))
 }
@@ -173,22 +174,24 @@ pub(crate) fn state(body: &[u8]) -> Option<u64> {
 #[derive(Debug, Default)]
 pub(crate) struct Objects {
     /// The relations, functions and schemas, as the arguments of a check.
-    pub(crate) arguments: [String; 3],
+    pub(super) arguments: [String; 3],
     /// The same privileges as one condition, which is cheaper to run. `None` if it would be too long.
     condition: Option<String>,
     /// The relations' [`version`] when they were resolved.
     version: String,
     has_views: bool,
     /// The user-defined types whose binary format is their text.
-    pub(crate) text_types: Vec<u32>,
+    pub(super) text_types: Vec<u32>,
     /// Whether it may call a set-returning function, whose tables are unknown.
-    pub(crate) may_read_others: bool,
-    pub(crate) expires_at: Duration,
+    pub(super) may_read_others: bool,
+    pub(super) expires_at: Duration,
+    /// Identifies its short check and its twin in each session.
+    pub(super) slot: SlotKey,
 }
 
 impl Objects {
     /// The query that finds them, with its arguments.
-    pub(crate) fn query(
+    pub(super) fn query(
         sql: &str,
         description: &Description,
         expected: &Expected,
@@ -217,7 +220,7 @@ impl Objects {
     }
 
     /// `None` if the row is not the current state of the catalog, or has no relation.
-    pub(crate) fn parse(
+    pub(super) fn parse(
         body: &[u8],
         expected: &Expected,
         restricted: &[u32],
@@ -255,13 +258,14 @@ impl Objects {
             text_types: oids(text_types)?,
             may_read_others: is_true(may_read_others),
             expires_at: now + lifetime,
+            slot: SlotKey::default(),
         })
     }
 }
 
 /// Whether a role may read a statement's objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Access {
+pub(super) enum Access {
     Allowed,
     Denied,
     /// A relation has been renamed, dropped, hidden or redefined.
@@ -269,12 +273,12 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    pub(crate) fn query() -> String {
+    pub(super) fn query() -> String {
         format!("SELECT {}, {PRIVILEGES}", version("$1", true))
     }
 
     /// Takes the row of [`Self::query`] or of a check.
-    pub(crate) fn parse(body: &[u8], objects: &Objects) -> Self {
+    pub(super) fn parse(body: &[u8], objects: &Objects) -> Self {
         match row(body).as_deref() {
             Some([version, ..]) if text(*version) != Some(&objects.version) => Self::Outdated,
             Some([_, is_allowed, ..]) if is_true(*is_allowed) => Self::Allowed,
@@ -285,14 +289,14 @@ impl Access {
 
 /// A check of only what another session can change: one shape's relations and privileges, the [`STATE`] and the WAL
 /// position.
-pub(crate) struct ShortCheck;
+pub(super) struct ShortCheck;
 
 impl ShortCheck {
-    pub(crate) fn exists(objects: &Objects) -> bool {
+    pub(super) fn exists(objects: &Objects) -> bool {
         objects.condition.is_some()
     }
 
-    pub(crate) fn query(objects: &Objects, has_token: bool) -> String {
+    pub(super) fn query(objects: &Objects, has_token: bool) -> String {
         format!(
             "SELECT {}, {}, {STATE}{}",
             version(&format!("'{}'", objects.arguments[0]), objects.has_views),
@@ -306,7 +310,7 @@ impl ShortCheck {
     }
 
     /// The argument of `AFTER`. A primary keeps the timeline of its session's last full check.
-    pub(crate) fn parse(body: &[u8], timeline: Option<&str>) -> Option<String> {
+    pub(super) fn parse(body: &[u8], timeline: Option<&str>) -> Option<String> {
         match (row(body)?.get(5..)?, timeline) {
             ([Some(position)], Some(timeline)) => after(timeline, position),
             ([], _) => Some(NOW.to_owned()),
@@ -317,21 +321,21 @@ impl ShortCheck {
 
 /// The state of a session at a read.
 #[derive(Debug)]
-pub(crate) struct Check<'a> {
-    pub(crate) role: &'a str,
-    pub(crate) has_written: bool,
+pub(super) struct Check<'a> {
+    pub(super) role: &'a str,
+    pub(super) has_written: bool,
     /// Why the session differs from gcache's, apart from its settings.
-    pub(crate) cause: Option<Cause>,
+    pub(super) cause: Option<Cause>,
     /// The values of [`Expected::names`], as a binary array.
-    pub(crate) settings: &'a [u8],
-    pub(crate) timeline: Option<&'a str>,
+    pub(super) settings: &'a [u8],
+    pub(super) timeline: Option<&'a str>,
     /// The argument of `AFTER`.
-    pub(crate) after: String,
+    pub(super) after: String,
 }
 
 impl<'a> Check<'a> {
     /// Takes the [arguments](Objects::arguments) of a statement's objects. Some services deny the token's functions.
-    pub(crate) fn query(expected: &Expected, has_token: bool) -> String {
+    pub(super) fn query(expected: &Expected, has_token: bool) -> String {
         format!(
             "{}, {STATE}, current_user, pg_catalog.pg_current_xact_id_if_assigned(), \
              pg_catalog.pg_is_in_recovery(), pg_catalog.pg_my_temp_schema(), \
@@ -342,7 +346,7 @@ impl<'a> Check<'a> {
         )
     }
 
-    pub(crate) fn parse(body: &'a [u8], expected: &Expected) -> Option<Self> {
+    pub(super) fn parse(body: &'a [u8], expected: &Expected) -> Option<Self> {
         let [
             _,
             _,
@@ -385,7 +389,7 @@ impl<'a> Check<'a> {
         })
     }
 
-    pub(crate) fn setting_values(&self) -> Option<Vec<&'a str>> {
+    pub(super) fn setting_values(&self) -> Option<Vec<&'a str>> {
         let (_, values) = Reader(self.settings).elements()?;
         values
             .into_iter()

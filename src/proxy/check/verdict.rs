@@ -5,258 +5,294 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::exchange::{self, Replies};
-use super::expected::{Cause, Expected, Settings};
+use super::exchange::{Purpose, Replies};
+use super::expected::{Cause, Settings};
 use super::queries::{self, Access, Check, Objects, ShortCheck, restricted_functions};
-use crate::proxy::client::commands::Lookup;
+use super::{Checker, RECHECK, Refusal};
+use crate::proxy::prepared::reserved::is_reserved;
+use crate::proxy::prepared::{self, statement_name};
 use crate::proxy::protocol::wire::Description;
-use crate::proxy::read::machine::{HeldRead, Next, Phase, decline};
-use crate::proxy::session::relay::{Action, Context, Relay};
-use crate::proxy::session::tracker::{IDLE, Purpose, statement_name};
 use crate::statements::usage::Outcome;
-
-/// After two failed checks in a row, as when a tenant is set before each statement, the next one waits this long.
-const RECHECK: Duration = Duration::from_secs(1);
 
 /// The backend is idle during a lookup, which may therefore use only half of an idle timeout of at least this length.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 
-impl Relay {
-    pub(crate) fn fail_check(&mut self, causes: Vec<Cause>, context: Context<'_>) -> Next {
-        let session = &mut self.session;
+/// After the database has denied a check, checks take no WAL token for this long.
+const TOKEN_RETRY: Duration = Duration::from_mins(10);
+
+/// The errors for a function that is denied, missing or unsupported.
+const DENIALS: [&[u8]; 4] = [b"42501", b"42883", b"0A000", b"55000"];
+
+const DENIED_CHECK: &str = "denied-check";
+
+/// The result of a check.
+pub(crate) enum Verdict {
+    Passed(Permit),
+    /// A short check has found a change, so a full one must decide.
+    Changed,
+    /// The objects of the read, which has this description, are not known yet.
+    Unresolved(Description),
+    Refused(Refusal),
+    /// A hit would omit a notice, or have other types than an execution.
+    Unsupported,
+    /// A relation has been renamed, dropped, hidden or redefined.
+    Outdated,
+}
+
+/// Proves that the session may see a read's result as of a WAL position. Only a check can create it.
+pub(crate) struct Permit {
+    pub(crate) description: Description,
+    /// The argument of `AFTER`.
+    pub(crate) after: String,
+    pub(crate) settings: Settings,
+    objects: Arc<Objects>,
+}
+
+impl Permit {
+    /// The user-defined types whose binary format is their text.
+    pub(crate) fn text_types(&self) -> Vec<u32> {
+        self.objects.text_types.clone()
+    }
+}
+
+impl Checker<'_> {
+    fn fail(&mut self, causes: Vec<Cause>) -> Refusal {
+        let session = &mut *self.session;
         session.failed_checks = session.failed_checks.saturating_add(1);
         if session.failed_checks > 1 {
-            session.bypass_until = context.now + RECHECK;
+            session.bypass_until = self.now + RECHECK;
         }
-        context.shared.lock().count_bypass(&causes);
-        session.causes = causes;
-        Next::Release(Outcome::Session)
+        session.causes.clone_from(&causes);
+        Refusal(Outcome::Session, causes)
     }
 
-    /// Decides by the replies to a check.
-    pub(crate) fn judge(
-        &mut self,
-        held: &mut HeldRead,
-        replies: &Replies,
-        context: Context<'_>,
-    ) -> Next {
-        let Some(row) = replies.row(Purpose::ShortCheck) else {
-            return self.judge_full(held, replies, context);
-        };
-        let is_allowed =
-            (held.objects.as_ref()).is_some_and(|it| Access::parse(row, it) == Access::Allowed);
-        let after = ShortCheck::parse(row, self.session.timeline.as_deref())
-            .filter(|_| queries::state(row) == self.session.state);
-        match after.zip(self.session.settings.as_ref()) {
-            Some((after, (_, settings))) if is_allowed && !self.tracker.may_have_changed => {
-                if held.is_sample {
-                    let time = context.now.saturating_sub(held.sent_at);
-                    context.shared.lock().short_checks.add(time);
-                }
-                self.look_up(held, replies, after, settings.clone(), context)
-            }
-            _ => {
-                self.tracker.may_have_changed = true;
-                self.send_check(held, context)
+    fn fail_with(&mut self, cause: &'static str) -> Refusal {
+        self.fail(vec![(cause, Vec::new())])
+    }
+
+    /// Forgets the statements that a check has not prepared. Must precede any other use of its replies.
+    pub(crate) fn confirm_statements(&mut self, replies: &Replies) {
+        let has_check = [Purpose::Check, Purpose::ShortCheck]
+            .iter()
+            .any(|it| replies.row(*it).is_some());
+        // The server may have skipped a `Parse`, and a twin would not repeat its notice.
+        if !has_check || replies.has_notice {
+            self.names.reserved.forget_slots();
+            if self.session.settings.is_none() {
+                self.names.reserved.forget();
             }
         }
     }
 
-    fn judge_full(&mut self, held: &mut HeldRead, replies: &Replies, context: Context<'_>) -> Next {
-        self.tracker.may_have_changed = true;
-        let row = replies.row(Purpose::Check).unwrap_or_default();
-        let check = Check::parse(row, &held.expected);
-        let Some((settings, check)) =
-            check.and_then(|it| Some((self.settings(&it, &held.expected)?, it)))
-        else {
-            self.session.check = None;
-            return self.fail_check(vec![("denied-check", Vec::new())], context);
-        };
-        let prepared = (replies.row(Purpose::Prepared)).map_or(Some(Vec::new()), queries::names);
-        let is_reserved = |name: &&[u8]| name.starts_with(exchange::NAME);
-        let Some(prepared) = prepared.filter(|it| !it.iter().any(is_reserved)) else {
-            self.session.forget_check();
-            return self.fail_check(vec![("reserved-name", Vec::new())], context);
-        };
-        let is_in_transaction = self.tracker.status != IDLE;
-        if is_in_transaction && (check.has_written || !settings.is_read_committed) {
-            self.session.is_transaction_relayed = true;
-            return Next::Release(Outcome::Transaction);
+    /// Takes the SQLSTATE of a request's error that the read itself would not have had.
+    pub(crate) fn judge_error(&mut self, purpose: Purpose, code: &[u8]) -> Refusal {
+        self.names.reserved.forget();
+        if purpose == Purpose::Check && DENIALS.contains(&code) {
+            (self.catalog).update(|it| it.lacks_tokens_until = self.now + TOKEN_RETRY);
         }
-        let idle_timeout = settings.idle_timeouts[usize::from(is_in_transaction)];
-        let causes = causes(&check, &settings, idle_timeout);
-        if !causes.is_empty() {
-            return self.fail_check(causes, context);
+        match purpose {
+            // A migration has changed the twin's result.
+            Purpose::DescribeTwin => Refusal::of(Outcome::Unavailable),
+            _ => self.fail_with(DENIED_CHECK),
         }
-        let session = &mut self.session;
-        (session.failed_checks, session.checked_at) = (0, held.sent_at);
-        session.state = queries::state(row);
-        session.timeline = check.timeline.map(str::to_owned);
-        check.role.clone_into(&mut session.role);
-        self.tracker.may_have_changed = replies.has_new_parameter;
-        // SQL has reused these names.
-        prepared.iter().for_each(|it| self.tracker.forget(it));
-        let name = held.batch.statement.as_deref().map(statement_name);
-        if name.is_some_and(|it| prepared.contains(&it)) {
-            self.tracker.may_have_changed = true;
-            return Next::Release(Outcome::Arguments);
-        }
-        self.look_up(held, replies, check.after, settings, context)
     }
 
-    /// Continues with a read whose session equals gcache's.
-    fn look_up(
-        &mut self,
-        held: &mut HeldRead,
-        replies: &Replies,
-        after: String,
-        settings: Settings,
-        context: Context<'_>,
-    ) -> Next {
-        self.session.lookups = self.session.lookups.saturating_add(1);
-        if let Some(functions) = replies
-            .row(Purpose::Restricted)
-            .and_then(restricted_functions)
-        {
-            let until = held.sent_at + held.expected.max_staleness;
-            if context.shared.lock().set_restricted(functions, until) {
-                held.objects = None;
-            }
-        }
-        let Some(description) = self.description(held, replies, context.now) else {
-            return decline(held, Outcome::Arguments, context);
-        };
-        let Some(objects) = held.objects.clone() else {
-            let (query, arguments) = Objects::query(&held.read.sql, &description, &held.expected);
-            let mut sender = self.sender();
-            sender.protected(|sender| {
-                // This fails unless every name of the text exists, which the query alone would not notice.
-                sender.describe_again(&held.read);
-                sender.run(
-                    Purpose::Resolve,
-                    &query,
-                    &arguments.each_ref().map(String::as_str),
-                );
-            });
-            sender.sync();
-            return Next::Wait(Phase::Objects);
-        };
-        if let Some(outcome) = self.authorize(held, &objects, replies, context) {
-            return Next::Release(outcome);
-        }
-        let size = |arguments: &[Option<String>]| {
-            arguments.iter().flatten().map(String::len).sum::<usize>()
-        };
-        let converted = held.batch.convert(description, &objects.text_types);
-        let Some((arguments, encoding)) =
-            converted.filter(|it| size(&it.0) <= held.expected.max_argument_bytes)
-        else {
-            return decline(held, Outcome::Arguments, context);
-        };
-        // The database applies the statement's timeout itself, once the read is released.
-        let idle_timeout = settings.idle_timeouts[usize::from(self.tracker.status != IDLE)];
-        let limits = [
-            settings.statement_timeout,
-            idle_timeout.map(|(_, it)| it / 2),
-        ];
-        let lookup = Lookup {
-            sql: held.read.text().to_owned(),
-            arguments,
-            zone: settings.zone,
-            interval_style: settings.interval_style,
-            after,
-            wait: limits
-                .into_iter()
-                .flatten()
-                .fold(held.expected.max_wait, Duration::min),
-        };
-        let kept = context.is_verifying.then(|| Box::new(lookup.clone()));
-        self.actions.push(Action::LookUp(lookup));
-        Next::Wait(Phase::Result {
-            encoding,
-            lookup: kept,
+    /// Takes a request whose reply has been discarded for its size.
+    pub(crate) fn judge_oversized(&mut self, purpose: Purpose) -> Refusal {
+        self.fail_with(match purpose {
+            Purpose::Prepared => prepared::TOO_MANY,
+            _ => DENIED_CHECK,
         })
     }
 
-    fn settings(&mut self, check: &Check<'_>, expected: &Expected) -> Option<Settings> {
-        let hash = xxh3_64(check.settings);
-        if self
-            .session
-            .settings
-            .as_ref()
-            .is_none_or(|(it, _)| *it != hash)
+    /// Refuses a session that is not on gcache's server and database.
+    pub(crate) fn judge_identity(&mut self, replies: &Replies) -> Result<(), Refusal> {
+        let (row, expected) = (replies.row(Purpose::Identity), &self.candidate.expected);
+        if let Err(cause) =
+            queries::check_identity(row.unwrap_or_default(), &self.session.key, expected)
         {
-            self.session.settings = Some((hash, expected.compare(&check.setting_values()?)?));
+            return Err(self.fail_with(cause));
         }
-        self.session.settings.as_ref().map(|(_, it)| it.clone())
+        self.session.identified = Some(expected.id);
+        Ok(())
+    }
+
+    /// Takes the objects of a new shape. Returns whether a check can test them.
+    pub(crate) fn resolve(&mut self, replies: &Replies) -> bool {
+        let (candidate, catalog) = (&mut *self.candidate, self.catalog.load());
+        let row = replies.row(Purpose::Resolve).unwrap_or_default();
+        let objects = Objects::parse(
+            row,
+            &candidate.expected,
+            &catalog.restricted,
+            candidate.sent_at,
+        );
+        candidate.objects = objects.map(Arc::new);
+        if candidate.objects.is_some() {
+            (candidate.permissions).update(&self.session.login.user, &catalog, |it| {
+                (it.objects, it.verified_until) = (candidate.objects.clone(), Duration::ZERO);
+            });
+        }
+        candidate.objects.is_some()
+    }
+
+    /// Decides by the replies to a check.
+    pub(crate) fn judge(&mut self, replies: &Replies) -> Verdict {
+        let Some(row) = replies.row(Purpose::ShortCheck) else {
+            return match self.judge_session(replies) {
+                Ok((after, settings)) => self.judge_read(replies, after, settings),
+                Err(refusal) => Verdict::Refused(refusal),
+            };
+        };
+        let (session, objects) = (&mut *self.session, self.candidate.objects.as_ref());
+        let is_allowed = objects.is_some_and(|it| Access::parse(row, it) == Access::Allowed);
+        let after = ShortCheck::parse(row, session.timeline.as_deref()).filter(|_| {
+            is_allowed && !session.may_have_changed && queries::state(row) == session.state
+        });
+        let Some((after, (_, settings))) = after.zip(session.settings.clone()) else {
+            session.may_have_changed = true;
+            return Verdict::Changed;
+        };
+        self.judge_read(replies, after, settings)
+    }
+
+    /// Takes the replies to a full check. Returns the argument of `AFTER`, if the session equals gcache's.
+    fn judge_session(&mut self, replies: &Replies) -> Result<(String, Settings), Refusal> {
+        self.session.may_have_changed = true;
+        let row = replies.row(Purpose::Check).unwrap_or_default();
+        let check = Check::parse(row, &self.candidate.expected);
+        let Some((settings, check)) = check.and_then(|it| Some((self.settings(&it)?, it))) else {
+            self.names.reserved.forget();
+            return Err(self.fail_with(DENIED_CHECK));
+        };
+        let prepared = (replies.row(Purpose::Prepared)).map_or(Some(Vec::new()), queries::names);
+        let Some(prepared) = prepared.filter(|it| !it.iter().any(|name| is_reserved(name))) else {
+            self.names.reserved.forget();
+            return Err(self.fail_with("reserved-name"));
+        };
+        if self.is_in_transaction && (check.has_written || !settings.is_read_committed) {
+            self.session.is_transaction_relayed = true;
+            return Err(Refusal::of(Outcome::Transaction));
+        }
+        let idle_timeout = settings.idle_timeouts[usize::from(self.is_in_transaction)];
+        let causes = causes(&check, &settings, idle_timeout);
+        if !causes.is_empty() {
+            return Err(self.fail(causes));
+        }
+        let session = &mut *self.session;
+        (session.failed_checks, session.checked_at) = (0, self.candidate.sent_at);
+        session.state = queries::state(row);
+        session.timeline = check.timeline.map(str::to_owned);
+        check.role.clone_into(&mut session.role);
+        // SQL has reused these names.
+        prepared.iter().for_each(|it| self.names.forget(it));
+        let name = self
+            .candidate
+            .batch
+            .statement
+            .as_deref()
+            .map(statement_name);
+        if name.is_some_and(|it| prepared.contains(&it)) {
+            return Err(Refusal::of(Outcome::Arguments));
+        }
+        session.may_have_changed = replies.has_new_parameter;
+        Ok((check.after, settings))
+    }
+
+    fn settings(&mut self, check: &Check<'_>) -> Option<Settings> {
+        let (hash, known) = (xxh3_64(check.settings), &mut self.session.settings);
+        if known.as_ref().is_none_or(|(it, _)| *it != hash) {
+            *known = Some((
+                hash,
+                self.candidate.expected.compare(&check.setting_values()?)?,
+            ));
+        }
+        known.as_ref().map(|(_, it)| it.clone())
+    }
+
+    /// Continues with a read whose session equals gcache's.
+    fn judge_read(&mut self, replies: &Replies, after: String, settings: Settings) -> Verdict {
+        self.session.lookups = self.session.lookups.saturating_add(1);
+        if let Some(functions) = (replies.row(Purpose::Restricted)).and_then(restricted_functions) {
+            let until = self.candidate.sent_at + self.candidate.expected.max_staleness;
+            if (self.catalog).update(|it| it.set_restricted(&functions, until)) {
+                self.candidate.objects = None;
+            }
+        }
+        let Some(description) = self.description(replies) else {
+            return Verdict::Unsupported;
+        };
+        let Some(objects) = self.candidate.objects.clone() else {
+            return Verdict::Unresolved(description);
+        };
+        match self.authorize(&objects, replies) {
+            Access::Outdated => Verdict::Outdated,
+            Access::Denied => Verdict::Refused(Refusal::denied(self.session.role.clone())),
+            Access::Allowed if objects.may_read_others => {
+                Verdict::Refused(Refusal::of(Outcome::Function))
+            }
+            Access::Allowed => Verdict::Passed(Permit {
+                description,
+                after,
+                settings,
+                objects,
+            }),
+        }
     }
 
     /// The read's description, unless a hit would differ from an execution.
-    fn description(
-        &mut self,
-        held: &HeldRead,
-        replies: &Replies,
-        now: Duration,
-    ) -> Option<Description> {
-        match (&replies.new_description, &held.batch.statement) {
+    fn description(&mut self, replies: &Replies) -> Option<Description> {
+        match (&replies.new_description, &self.candidate.batch.statement) {
             (Some(new), Some(name)) if Some(new) != replies.description.as_ref() => {
-                self.tracker.forget(name);
+                self.names.forget(name);
                 return None;
             }
-            (Some(_), _) => held.read.set_parsed_at(now),
+            (Some(_), _) => self.candidate.read.set_parsed_at(self.now),
             (None, _) => {}
         }
         replies.description.clone().filter(|_| !replies.has_notice)
     }
 
-    /// Returns the outcome of a read whose role may not get gcache's result.
-    fn authorize(
-        &self,
-        held: &HeldRead,
-        objects: &Arc<Objects>,
-        replies: &Replies,
-        context: Context<'_>,
-    ) -> Option<Outcome> {
+    /// Determines the role's access, and records it for all connections.
+    fn authorize(&self, objects: &Arc<Objects>, replies: &Replies) -> Access {
         let rows =
             [Purpose::Privileges, Purpose::Check, Purpose::ShortCheck].map(|it| replies.row(it));
-        let unforgeable = rows[0];
-        let access = rows
+        let is_unforgeable = rows[0].is_some();
+        let accesses = rows
             .into_iter()
             .flatten()
-            .map(|it| Access::parse(it, objects))
-            .max();
-        let (mut shared, max_staleness) = (context.shared.lock(), held.expected.max_staleness);
-        let shape = shared.shape(&held.read);
-        let permission = shape.permission(&self.session.user);
-        match access {
-            Some(Access::Allowed) => {
-                let is_same = permission
-                    .objects
-                    .as_ref()
-                    .is_some_and(|it| Arc::ptr_eq(it, objects));
-                if unforgeable.is_some() && is_same {
-                    permission.verified_until = held.sent_at + max_staleness;
+            .map(|it| Access::parse(it, objects));
+        let access = accesses.max().unwrap_or(Access::Denied);
+        let (candidate, user, catalog) = (
+            &self.candidate,
+            &self.session.login.user,
+            self.catalog.load(),
+        );
+        // A usual hit changes nothing, and so writes no shared state.
+        if access == Access::Allowed
+            && !is_unforgeable
+            && candidate.permissions.get(user, &catalog).denials == 0
+        {
+            return access;
+        }
+        (candidate.permissions).update(user, &catalog, |permission| match access {
+            Access::Allowed => {
+                if is_unforgeable && permission.covers(objects) {
+                    permission.verified_until =
+                        candidate.sent_at + candidate.expected.max_staleness;
                 }
                 permission.denials = 0;
-                objects.may_read_others.then_some(Outcome::Function)
             }
-            Some(Access::Outdated) => {
-                permission.objects = None;
-                shape.paused_until = context.now + max_staleness;
-                Some(Outcome::Unavailable)
-            }
-            _ => {
-                (permission.denials, permission.role) = (
-                    permission.denials.saturating_add(1),
-                    self.session.role.clone(),
-                );
+            Access::Outdated => permission.objects = None,
+            Access::Denied => {
+                permission.denials = permission.denials.saturating_add(1);
+                permission.role.clone_from(&self.session.role);
                 if permission.denials > 1 {
-                    permission.denied_until = context.now + RECHECK;
+                    permission.denied_until = self.now + RECHECK;
                 }
-                shared.count_bypass(&[("privileges", vec![self.session.role.clone()])]);
-                Some(Outcome::Session)
             }
-        }
+        });
+        access
     }
 }
 

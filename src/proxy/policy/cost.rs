@@ -3,7 +3,7 @@
 //! A read is looked up if its execution takes longer than a hit, unless gcache has declined it. Both times are measured,
 //! and an occasional trial of the other route keeps them current. No decision here affects a result.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use crate::proxy::client::commands::Skip;
@@ -21,7 +21,7 @@ const MAX_TRIAL_RATIO: u32 = 2;
 
 /// The time of a hit until some are measured. It is low, so that they are. Any slower statement keeps getting trials,
 /// because the last hits may have been measured during a fault.
-pub(crate) const FIRST_HIT_TIME: Duration = Duration::from_micros(600);
+pub(super) const FIRST_HIT_TIME: Duration = Duration::from_micros(600);
 
 /// The samples that the long-term mean follows, and the multiple of it that one of them can count as.
 const MEAN_SAMPLES: usize = 64;
@@ -41,17 +41,43 @@ const MAX_DOUBLINGS: u32 = 5;
 /// A table of arguments starts over at this size.
 const MAX_KEYS: usize = 256;
 
+/// The samples of a time that its estimate uses, and the most that one merge passes on.
+const RECENT_SAMPLES: usize = 8;
+
 /// The last few measurements of a time.
 #[derive(Debug, Default)]
 pub(crate) struct Samples {
-    values: [Duration; 8],
+    values: [Duration; RECENT_SAMPLES],
     count: usize,
     /// Of more samples than the recent ones, several of which can have waited for a CPU on a busy host.
-    pub(crate) mean: Duration,
+    pub(super) mean: Duration,
+    /// This worker's own samples since the last merge.
+    new: VecDeque<Duration>,
 }
 
 impl Samples {
     pub(crate) fn add(&mut self, value: Duration) {
+        if self.new.len() == RECENT_SAMPLES {
+            self.new.pop_front();
+        }
+        self.new.push_back(value);
+        self.push(value);
+    }
+
+    pub(super) fn take_new(&mut self) -> Vec<Duration> {
+        self.new.drain(..).collect()
+    }
+
+    /// Takes another worker's samples.
+    pub(super) fn merge(&mut self, values: &[Duration]) {
+        values.iter().for_each(|it| self.push(*it));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    fn push(&mut self, value: Duration) {
         self.values[self.count % self.values.len()] = value;
         self.count += 1;
         self.mean = match self.count.min(MEAN_SAMPLES) as u32 {
@@ -61,7 +87,7 @@ impl Samples {
     }
 
     /// The mean without the largest, which is often a cold cache or a wait for a CPU. `None` below `min_count` samples.
-    pub(crate) fn estimate(&self, min_count: usize) -> Option<Duration> {
+    pub(super) fn estimate(&self, min_count: usize) -> Option<Duration> {
         let values = &self.values[..self.count.min(self.values.len())];
         let largest = *values.iter().max().filter(|_| values.len() >= min_count)?;
         let others = values.iter().sum::<Duration>() - largest;
@@ -75,7 +101,7 @@ impl Samples {
 
 /// What a lookup has to beat.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Price {
+pub(super) enum Price {
     /// The time of other statements' hits, and what this connection needs in addition.
     Measured { typical: Duration, setup: Duration },
     /// The operator's threshold.
@@ -83,9 +109,9 @@ pub(crate) enum Price {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Route {
-    executions: Samples,
-    hits: Samples,
+pub(super) struct Route {
+    pub(super) executions: Samples,
+    pub(super) hits: Samples,
     paid: bool,
     trials: u32,
     reads_since_trial: u32,
@@ -105,9 +131,15 @@ pub(crate) struct Route {
 
 impl Route {
     /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
-    pub(crate) fn record_execution(&mut self, time: Duration) -> bool {
-        self.executions.add(time);
-        self.executions.count == 1 && time >= SLOW
+    pub(super) fn record_execution(&mut self, time: Duration) -> bool {
+        let is_new = self.executions.is_empty() && time >= SLOW;
+        if is_new {
+            // The caller publishes it at once, so a merge must not repeat it.
+            self.executions.push(time);
+        } else {
+            self.executions.add(time);
+        }
+        is_new
     }
 
     /// Zero without enough evidence.
@@ -120,7 +152,7 @@ impl Route {
     }
 
     /// Whether this read is worth a lookup.
-    pub(crate) fn pays(&mut self, price: Price) -> bool {
+    pub(super) fn pays(&mut self, price: Price) -> bool {
         let execution = self.execution_time();
         let (hit, setup) = match price {
             Price::Fixed(threshold) => return execution >= threshold,
@@ -153,7 +185,7 @@ impl Route {
     }
 
     /// The outcome of a read with these arguments, if an earlier decline still applies to it.
-    pub(crate) fn skips(&mut self, key: u64, now: Duration) -> Option<Outcome> {
+    pub(super) fn skips(&mut self, key: u64, now: Duration) -> Option<Outcome> {
         let cause = self.cause.unwrap_or(Outcome::Declined);
         if self
             .declined
@@ -169,7 +201,7 @@ impl Route {
         Some(cause)
     }
 
-    pub(crate) fn record_hit_time(&mut self, time: Duration) {
+    pub(super) fn record_hit_time(&mut self, time: Duration) {
         self.hits.add(time);
         if self.is_unlikely_trial && time < self.execution_time() {
             self.remaining_trial_lookups = TRIAL_LOOKUPS;
@@ -179,7 +211,7 @@ impl Route {
     }
 
     /// Takes the end of a lookup.
-    pub(crate) fn record(&mut self, key: u64, outcome: Outcome, skip: Option<Skip>, now: Duration) {
+    pub(super) fn record(&mut self, key: u64, outcome: Outcome, skip: Option<Skip>, now: Duration) {
         let is_served = matches!(outcome, Outcome::Hit | Outcome::Miss | Outcome::Invalidated);
         self.cause = (!is_served).then_some(outcome);
         let (declined, chances) = (self.declined.remove(&key), self.sampled.remove(&key));

@@ -7,10 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::shared::Shared;
 use crate::proxy::protocol::statement::{Read, Statement};
 use crate::sql_lexer::{Kind, tokenize};
 
@@ -39,8 +37,25 @@ fn fingerprint(sql: &str, types: &[u32]) -> u64 {
 }
 
 impl PresumedShapes {
-    fn get(&self, fingerprint: u64) -> Option<Arc<str>> {
-        self.shapes.get(&fingerprint)?.clone()
+    /// Like [`Statement::classify`], for a text that usually runs once.
+    pub(crate) fn classify(&mut self, sql: &[u8], types: Vec<u32>, now: Duration) -> Statement {
+        let Some(text) = (str::from_utf8(sql).ok()).filter(|it| Statement::may_be_read(it)) else {
+            return Statement::classify(sql, types, now);
+        };
+        let fingerprint = fingerprint(text, &types);
+        if let Some(Some(shape)) = self.shapes.get(&fingerprint) {
+            return Statement::Read(Arc::new(Read::presumed(
+                text,
+                types,
+                Arc::clone(shape),
+                now,
+            )));
+        }
+        let statement = Statement::classify(sql, types, now);
+        if let Statement::Read(read) = &statement {
+            self.add(fingerprint, &read.shape);
+        }
+        statement
     }
 
     /// Takes the computed shape of a text with this fingerprint.
@@ -54,54 +69,24 @@ impl PresumedShapes {
         });
     }
 
-    /// Stops guessing for the texts that are like this read's.
-    fn refute(&mut self, read: &Read) {
-        let entry = self.shapes.get_mut(&fingerprint(&read.sql, &read.types));
-        if let Some(shape) = entry {
+    /// The same read with its computed shape. `None` if the text is not a read after all.
+    pub(crate) fn confirm(&mut self, read: &Arc<Read>) -> Option<Arc<Read>> {
+        if !read.is_presumed {
+            return Some(Arc::clone(read));
+        }
+        let exact =
+            match Statement::classify(read.sql.as_bytes(), read.types.clone(), read.parsed_at()) {
+                Statement::Read(exact) => Some(exact),
+                _ => None,
+            };
+        // A wrong guess is not repeated for similar texts.
+        if exact.as_ref().is_none_or(|it| it.shape != read.shape)
+            && let Some(shape) = self.shapes.get_mut(&fingerprint(&read.sql, &read.types))
+        {
             *shape = None;
         }
+        exact
     }
-}
-
-/// Like [`Statement::classify`], for a text that usually runs once.
-pub(crate) fn classify(
-    sql: &[u8],
-    types: Vec<u32>,
-    shared: &Mutex<Shared>,
-    now: Duration,
-) -> Statement {
-    let Some(text) = str::from_utf8(sql)
-        .ok()
-        .filter(|it| Statement::may_be_read(it))
-    else {
-        return Statement::classify(sql, types, now);
-    };
-    let fingerprint = fingerprint(text, &types);
-    let shape = shared.lock().presumed.get(fingerprint);
-    if let Some(shape) = shape {
-        return Statement::Read(Arc::new(Read::presumed(text, types, shape, now)));
-    }
-    let statement = Statement::classify(sql, types, now);
-    if let Statement::Read(read) = &statement {
-        shared.lock().presumed.add(fingerprint, &read.shape);
-    }
-    statement
-}
-
-/// The same read with its computed shape. `None` if the text is not a read after all.
-pub(crate) fn confirm(read: &Arc<Read>, shared: &Mutex<Shared>) -> Option<Arc<Read>> {
-    if !read.is_presumed {
-        return Some(Arc::clone(read));
-    }
-    let exact = match Statement::classify(read.sql.as_bytes(), read.types.clone(), read.parsed_at())
-    {
-        Statement::Read(exact) => Some(exact),
-        _ => None,
-    };
-    if exact.as_ref().is_none_or(|it| it.shape != read.shape) {
-        shared.lock().presumed.refute(read);
-    }
-    exact
 }
 
 #[cfg(test)]
@@ -110,17 +95,22 @@ mod tests {
 
     #[test]
     fn a_guess_is_used_until_a_text_has_another_shape() {
-        let shared = Mutex::default();
-        let read = |sql: &str| match classify(sql.as_bytes(), Vec::new(), &shared, Duration::ZERO) {
+        let shapes = std::cell::RefCell::new(PresumedShapes::default());
+        let confirm = |read: &Arc<Read>| shapes.borrow_mut().confirm(read);
+        let read = |sql: &str| match shapes.borrow_mut().classify(
+            sql.as_bytes(),
+            Vec::new(),
+            Duration::ZERO,
+        ) {
             Statement::Read(read) => read,
             other => panic!("{other:?}"),
         };
         let first = read("SELECT a, b FROM t1 WHERE a = 1 AND b = 'x' ORDER BY 1");
         let same = read("SELECT a, b FROM t1 WHERE a = 22 AND b = 'yy' ORDER BY 1");
-        assert!(same.is_presumed && confirm(&same, &shared).unwrap().shape == first.shape);
+        assert!(same.is_presumed && confirm(&same).unwrap().shape == first.shape);
         assert!(!read("SELECT a, b FROM t2 WHERE a = 1 AND b = 'x' ORDER BY 1").is_presumed);
         let other = read("SELECT a, b FROM t1 WHERE a = 1 AND b = 'x' ORDER BY 2");
-        assert!(other.is_presumed && confirm(&other, &shared).unwrap().shape != first.shape);
+        assert!(other.is_presumed && confirm(&other).unwrap().shape != first.shape);
         assert!(!read(&first.sql).is_presumed);
     }
 }

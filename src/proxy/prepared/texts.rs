@@ -1,80 +1,101 @@
 //! Keeps one copy of each read that connections have prepared by name, within one limit for all of them. Pure.
 
-use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use parking_lot::Mutex;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::proxy::policy::shared::Shared;
 use crate::proxy::protocol::statement::{ENTRY_BYTES, Read, Source, Statement};
+use crate::proxy::snapshot::Snapshot;
 
 /// Further statements are only relayed.
 const MAX_BYTES: usize = 128 << 20;
 
-/// The cause of a bypass at this limit, or at that of one connection.
-pub(crate) const TOO_MANY: &str = "prepared-statements";
+/// A new text copies its bucket, which has about 1,000 entries at the limit.
+const BUCKETS: usize = 256;
 
-#[derive(Debug, Default)]
-pub(crate) struct PreparedReads {
-    /// By the hash of the text and the parameters' types.
-    sources: HashMap<u64, Arc<Source>, RandomState>,
+/// The copies of a bucket share it, so the other references to its source are exactly the source's uses.
+struct Entry {
+    /// Of the text and the parameters' types.
+    hash: u64,
+    source: Arc<Source>,
+}
+
+impl Entry {
+    fn uses(&self) -> usize {
+        Arc::strong_count(&self.source) - 1
+    }
+}
+
+pub(crate) struct Texts {
+    buckets: Vec<Snapshot<Vec<Arc<Entry>>>>,
+    hasher: RandomState,
     /// Includes the statements that have been closed since the last sweep.
-    bytes: usize,
+    bytes: AtomicUsize,
 }
 
-impl PreparedReads {
-    /// Accounts for one more use, and returns the shared copy. `None` at the limit, or if another text has this hash.
-    fn add(&mut self, hash: u64, source: &Arc<Source>) -> Option<Arc<Source>> {
-        let known = self.sources.get(&hash);
-        let bytes = self.bytes + ENTRY_BYTES + known.map_or(source.size(), |_| 0);
-        if bytes > MAX_BYTES || known.is_some_and(|it| !it.is(source.sql.as_bytes(), &source.types))
-        {
-            return None;
+impl Default for Texts {
+    fn default() -> Self {
+        Self {
+            buckets: (0..BUCKETS).map(|_| Snapshot::default()).collect(),
+            hasher: RandomState::default(),
+            bytes: AtomicUsize::default(),
         }
-        self.bytes = bytes;
-        let shared = self.sources.entry(hash);
-        Some(Arc::clone(shared.or_insert_with(|| Arc::clone(source))))
-    }
-
-    /// Frees the texts that no connection has any longer.
-    pub(crate) fn sweep(&mut self) {
-        self.bytes = 0;
-        self.sources.retain(|_, source| {
-            let uses = Arc::strong_count(source) - 1;
-            if uses > 0 {
-                self.bytes += source.size() + uses * ENTRY_BYTES;
-            }
-            uses > 0
-        });
     }
 }
 
-/// Like [`Statement::classify`], for a statement that stays prepared.
-pub(crate) fn classify(
-    sql: &[u8],
-    types: Vec<u32>,
-    shared: &Mutex<Shared>,
-    now: Duration,
-) -> Statement {
-    let mix = |seed, oid: &u32| xxh3_64_with_seed(&oid.to_le_bytes(), seed);
-    let hash = xxh3_64_with_seed(sql, types.iter().fold(0, mix));
-    let known = shared.lock().prepared.sources.get(&hash).cloned();
-    let source = match known.filter(|it| it.is(sql, &types)) {
-        Some(source) => source,
-        None => match Statement::classify(sql, types, now) {
-            Statement::Read(read) => Arc::clone(&read.source),
-            other => return other,
-        },
-    };
-    let mut shared = shared.lock();
-    let Some(source) = shared.prepared.add(hash, &source) else {
-        shared.count_bypass(&[(TOO_MANY, Vec::new())]);
-        return Statement::Other;
-    };
-    Statement::Read(Arc::new(Read::new(source, now)))
+impl Texts {
+    /// Like [`Statement::classify`], for a statement that stays prepared. `None` at the limit.
+    pub(crate) fn classify(&self, sql: &[u8], types: &[u32], now: Duration) -> Option<Statement> {
+        let hash = self.hasher.hash_one((sql, types));
+        let bucket = &self.buckets[hash as usize % BUCKETS];
+        let find = |entries: &[Arc<Entry>]| {
+            let entry = (entries.iter()).find(|it| it.hash == hash && it.source.is(sql, types));
+            entry.map(|it| Arc::clone(&it.source))
+        };
+        let known = find(&bucket.load());
+        let source = match known {
+            Some(source) => self.reserve(0).then_some(source)?,
+            None => match Statement::classify(sql, types.into(), now) {
+                Statement::Read(read) => {
+                    self.reserve(read.size()).then_some(())?;
+                    bucket.update(|entries| {
+                        find(entries).unwrap_or_else(|| {
+                            let source = Arc::clone(&read.source);
+                            entries.push(Arc::new(Entry { hash, source }));
+                            Arc::clone(&read.source)
+                        })
+                    })
+                }
+                other => return Some(other),
+            },
+        };
+        Some(Statement::Read(Arc::new(Read::new(source, now))))
+    }
+
+    /// Accounts for one more use, and for a new text of this size. False at the limit.
+    fn reserve(&self, text_bytes: usize) -> bool {
+        let add = |bytes| Some(bytes + ENTRY_BYTES + text_bytes).filter(|it| *it <= MAX_BYTES);
+        self.bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    /// Frees the texts that no connection has any longer. Only one task may call this.
+    pub(crate) fn sweep(&self) {
+        let (before, mut bytes) = (self.bytes.load(Relaxed), 0);
+        for bucket in &self.buckets {
+            if bucket.load().iter().any(|it| it.uses() == 0) {
+                bucket.update(|entries| entries.retain(|it| it.uses() > 0));
+            }
+            for entry in bucket.load().iter() {
+                bytes += entry.source.size() + entry.uses() * ENTRY_BYTES;
+            }
+        }
+        // The addition wraps, and keeps what has been reserved meanwhile.
+        self.bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
+    }
 }
 
 #[cfg(test)]
@@ -83,21 +104,21 @@ mod tests {
 
     #[test]
     fn equal_reads_share_their_text_until_the_last_is_closed() {
-        let shared = Mutex::<Shared>::default();
+        let texts = Texts::default();
         let read = |oid| {
             let sql = b"SELECT a FROM t WHERE b = $1";
-            match classify(sql, vec![oid], &shared, Duration::ZERO) {
+            match texts.classify(sql, &[oid], Duration::ZERO)? {
                 Statement::Read(read) => Some(Arc::clone(&read.source)),
-                _ => None,
+                other => panic!("{other:?}"),
             }
         };
         let [first, same, other] = [23, 23, 20].map(|it| read(it).unwrap());
         assert!(Arc::ptr_eq(&first, &same) && !Arc::ptr_eq(&first, &other));
-        shared.lock().prepared.bytes = MAX_BYTES;
+        texts.bytes.store(MAX_BYTES, Relaxed);
         assert!(read(23).is_none());
         drop((same, other));
-        shared.lock().prepared.sweep();
-        assert_eq!(shared.lock().prepared.bytes, first.size() + ENTRY_BYTES);
+        texts.sweep();
+        assert_eq!(texts.bytes.load(Relaxed), first.size() + ENTRY_BYTES);
         assert!(read(23).is_some());
     }
 }

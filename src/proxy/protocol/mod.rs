@@ -1,6 +1,7 @@
 //! PostgreSQL's messages, values and statements. Pure.
 
 pub(crate) mod batch;
+pub(crate) mod request;
 pub(crate) mod startup;
 pub(crate) mod statement;
 pub(crate) mod values;

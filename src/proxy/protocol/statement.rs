@@ -59,7 +59,7 @@ pub(crate) struct Source {
     typed: Option<Box<str>>,
     /// Identifies the texts that differ only in their values.
     pub(crate) shape: Arc<str>,
-    /// Whether its shape is only [a guess](crate::proxy::policy::presumed), and its casts are missing.
+    /// Whether its shape is only a guess, and its casts are missing.
     pub(crate) is_presumed: bool,
 }
 

@@ -8,6 +8,10 @@ pub(crate) const HEADER_BYTES: usize = 5;
 /// The format code of binary values. Text is 0.
 pub(crate) const BINARY: u16 = 1;
 
+/// The status in `ReadyForQuery`.
+pub(crate) const IDLE: u8 = b'I';
+pub(crate) const FAILED: u8 = b'E';
+
 /// A complete message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a> {

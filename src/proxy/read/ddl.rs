@@ -6,7 +6,7 @@ use crate::proxy::protocol::statement::Statement;
 const MAX_TEMPORARY_TABLES: usize = 64;
 
 #[derive(Default)]
-pub(crate) struct Ddl {
+pub(super) struct Ddl {
     /// Whether any has run since the last `ReadyForQuery`.
     is_recent: bool,
     /// Whether any has run earlier in the open transaction block.
@@ -18,7 +18,7 @@ pub(crate) struct Ddl {
 
 impl Ddl {
     /// Takes a statement as it is sent. `is_next` is false behind other statements of a pipeline.
-    pub(crate) fn send(&mut self, statement: &Statement, is_next: bool) {
+    pub(super) fn send(&mut self, statement: &Statement, is_next: bool) {
         let tables = &mut self.temporary_tables;
         let is_temporary = match statement {
             Statement::CreateTemporary(name) => {
@@ -34,7 +34,7 @@ impl Ddl {
     }
 
     /// Takes the tag of a completed command. Returns whether a change has been committed.
-    pub(crate) fn complete(&mut self, tag: &[u8]) -> bool {
+    pub(super) fn complete(&mut self, tag: &[u8]) -> bool {
         let verb = tag.split(|it| *it == b' ').next().unwrap_or_default();
         if matches!(verb, b"DISCARD" | b"ROLLBACK") {
             self.forget_temporary_tables();
@@ -48,12 +48,12 @@ impl Ddl {
     }
 
     /// They may no longer exist, so their names can be those of shared tables.
-    pub(crate) fn forget_temporary_tables(&mut self) {
+    pub(super) fn forget_temporary_tables(&mut self) {
         self.temporary_tables.clear();
     }
 
     /// Takes a `ReadyForQuery`. Returns whether a change may have been committed.
-    pub(crate) fn end_batch(&mut self, is_idle: bool) -> bool {
+    pub(super) fn end_batch(&mut self, is_idle: bool) -> bool {
         let is_recent = std::mem::take(&mut self.is_recent);
         self.is_uncommitted = !is_idle && (self.is_uncommitted || is_recent);
         is_idle && is_recent

@@ -1,108 +1,46 @@
-//! Takes a read from its check by PostgreSQL to its hit, or back to the database. Pure.
+//! The transitions of a read: from its first message through its check and its lookup, to a hit or the database. Pure.
 //!
-//! Each hit costs the server one round trip. In it, the server analyzes the read and takes its locks, and then reports
-//! the session's state, the role's privileges and the WAL position. gcache's result must reflect that position.
+//! ```text
+//! start ─▶ Identity ─▶ Check ─▶ Result ─▶ answer
+//!                       ▲ │
+//!                       │ ▼
+//!                      Objects
+//! ```
+//!
+//! `Identity` occurs once for a connection, and `Objects` once for a shape and role. Any phase can forward the read
+//! instead, after `Recovery` if a request has failed in a transaction. A cancel request ends it through `Abort`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::proxy::check::exchange::{Replies, Sender};
-use crate::proxy::check::expected::{Cause, Expected, Settings};
-use crate::proxy::check::queries::{self, Objects};
-use crate::proxy::client::commands::{Lookup, Skip};
-use crate::proxy::policy::shared::Shared;
-use crate::proxy::prepared::reserved::Slots;
-use crate::proxy::prepared::texts;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::verify::Comparison;
+use super::{Answer, Forward, Machine, Offer, RelayState, Step, To};
+use crate::proxy::check::exchange::{Purpose, Replies, Requests};
+use crate::proxy::check::verdict::{Permit, Verdict};
+use crate::proxy::check::{Candidate, Checker, Refusal};
+use crate::proxy::client::commands::{Lookup, Reply, Skip};
+use crate::proxy::policy::{Context, Decision};
 use crate::proxy::protocol::batch::{Batch, Encoding};
-use crate::proxy::protocol::startup::Login;
-use crate::proxy::protocol::statement::Read;
-use crate::proxy::protocol::wire;
-use crate::proxy::session::relay::{Context, Relay};
-use crate::proxy::session::tracker::{Effect, FAILED, Purpose};
+use crate::proxy::protocol::statement::{Read, Statement};
+use crate::proxy::protocol::wire::{self, FAILED};
 use crate::statements::usage::Outcome;
 
-/// After the database has denied a check, checks take no WAL token for this long.
-const TOKEN_RETRY: Duration = Duration::from_mins(10);
+/// After this many statements, a connection is expected to last long enough to pay for its first lookup.
+const LASTING_STATEMENTS: u32 = 64;
+
+/// A hit restarts an idle timeout of which it has used more than one part in this many.
+const IDLE_SHARE: u32 = 100;
 
 const QUERY_CANCELED: &str = "57014";
 
 /// A lock timeout and a deadlock.
 const LOCK_ERRORS: [&[u8]; 2] = [b"55P03", b"40P01"];
 
-/// What the checks of one connection have found.
-#[derive(Default)]
-pub(crate) struct Session {
-    pub(crate) user: Box<[u8]>,
-    pub(crate) database: Box<[u8]>,
-    /// The body of its `BackendKeyData`.
-    pub(crate) key: Box<[u8]>,
-    /// The ID of the [`Expected`] whose server and database this is.
-    pub(crate) identified: Option<u64>,
-    /// That ID for the prepared check, and whether it takes a token.
-    pub(crate) check: Option<(u64, bool)>,
-    pub(crate) slots: Slots,
-    pub(crate) lookups: u32,
-    /// The time, role, WAL timeline and [state](queries::state) of the last full check that it has passed.
-    pub(crate) checked_at: Duration,
-    pub(crate) state: Option<u64>,
-    pub(crate) role: String,
-    pub(crate) timeline: Option<String>,
-    /// With the hash of their values.
-    pub(crate) settings: Option<(u64, Settings)>,
-    pub(crate) is_transaction_relayed: bool,
-    pub(crate) failed_checks: u32,
-    pub(crate) bypass_until: Duration,
-    pub(crate) causes: Vec<Cause>,
-}
-
-impl Session {
-    pub(crate) fn new(login: Login) -> Self {
-        Self {
-            user: login.user,
-            database: login.database,
-            ..Self::default()
-        }
-    }
-
-    pub(crate) fn has_check(&self) -> bool {
-        self.check.is_some()
-    }
-
-    pub(crate) fn forget_check(&mut self) {
-        (self.check, self.slots) = (None, Slots::default());
-    }
-
-    /// The outcome of a read whose check would probably fail.
-    pub(crate) fn bypass(
-        &self,
-        shared: &mut Shared,
-        read: &Read,
-        now: Duration,
-    ) -> Option<Outcome> {
-        if self.is_transaction_relayed {
-            return Some(Outcome::Transaction);
-        }
-        if now < self.bypass_until {
-            shared.count_bypass(&self.causes);
-            return Some(Outcome::Session);
-        }
-        let permission = shared.shape(read).permission(&self.user);
-        if permission
-            .objects
-            .as_ref()
-            .is_some_and(|it| it.may_read_others && now < it.expires_at)
-        {
-            return Some(Outcome::Function);
-        }
-        let role = (now < permission.denied_until).then(|| permission.role.clone())?;
-        shared.count_bypass(&[("privileges", vec![role])]);
-        Some(Outcome::Session)
-    }
-}
-
 /// What a held read waits for.
-pub(crate) enum Phase {
-    /// The server: whether it is gcache's. Once for each connection.
+pub(super) enum Phase {
+    /// The server: whether it is gcache's.
     Identity,
     /// The server: the read's description and the session's state.
     Check,
@@ -115,296 +53,438 @@ pub(crate) enum Phase {
     /// gcache.
     Result {
         encoding: Encoding,
-        lookup: Option<Box<Lookup>>,
+        idle_timeout: Option<Duration>,
+        /// The lookup, if its result is only to be compared.
+        verified: Option<Box<Lookup>>,
     },
 }
 
-pub(crate) struct HeldRead {
-    pub(crate) read: Arc<Read>,
-    pub(crate) batch: Batch,
+/// A read that the server does not have yet.
+pub(super) struct Held {
+    pub(super) phase: Phase,
+    candidate: Candidate,
     /// The hash of its arguments.
-    pub(crate) key: u64,
-    pub(crate) expected: Arc<Expected>,
-    pub(crate) phase: Phase,
-    pub(crate) replies: Replies,
-    pub(crate) objects: Option<Arc<Objects>>,
-    /// When the last round of requests was sent, and when it was answered.
-    pub(crate) sent_at: Duration,
-    pub(crate) answered_at: Duration,
-    /// Whether its time is that of a usual hit.
-    pub(crate) is_sample: bool,
-    pub(crate) is_cancelled: bool,
+    key: u64,
+    replies: Replies,
+    /// When the server answered the last round of requests.
+    answered_at: Duration,
+    is_cancelled: bool,
 }
 
-impl HeldRead {
-    pub(crate) fn new(
-        read: Arc<Read>,
-        batch: Batch,
-        key: u64,
-        expected: Arc<Expected>,
-        now: Duration,
-    ) -> Self {
-        Self {
-            read,
-            batch,
-            key,
-            expected,
-            phase: Phase::Identity,
-            replies: Replies::default(),
-            objects: None,
-            sent_at: now,
-            answered_at: now,
-            is_sample: true,
-            is_cancelled: false,
-        }
-    }
+/// Where a read starts.
+enum Route {
+    Relay(Outcome),
+    Offer(Offer),
+    Hold(Box<Held>),
 }
 
 /// How a held read goes on.
-pub(crate) enum Next {
-    Wait(Phase),
-    /// To the database.
+enum Next {
+    Wait(Phase, To),
     Release(Outcome),
-    /// With these replies, and `ReadyForQuery`.
-    Answer(Vec<u8>),
+    Answer(Answer),
 }
 
-impl Relay {
+impl Next {
+    /// Sends the requests that `write` adds.
+    fn ask(phase: Phase, write: impl FnOnce(&mut Requests)) -> Self {
+        let mut requests = Requests::default();
+        write(&mut requests);
+        Self::Wait(phase, To::Server(requests))
+    }
+
+    /// Ends the read with the messages that `write` adds.
+    fn reply(write: impl FnOnce(&mut Vec<u8>)) -> Self {
+        let mut answer = Answer::default();
+        write(&mut answer.replies);
+        Self::Answer(answer)
+    }
+}
+
+impl Machine {
+    pub(crate) fn is_holding(&self) -> bool {
+        self.held.is_some()
+    }
+
     pub(crate) fn is_looking_up(&self) -> bool {
-        self.held
-            .as_ref()
-            .is_some_and(|it| matches!(it.phase, Phase::Result { .. }))
+        (self.held.as_ref()).is_some_and(|it| matches!(it.phase, Phase::Result { .. }))
     }
 
-    pub(crate) fn sender(&mut self) -> Sender<'_> {
-        Sender {
-            out: &mut self.to_server,
-            tracker: &mut self.tracker,
-        }
+    /// Collects the replies to the held read's requests.
+    pub(crate) fn replies(&mut self) -> Option<&mut Replies> {
+        self.held.as_mut().map(|it| &mut it.replies)
     }
 
-    pub(crate) fn hold(&mut self, mut held: HeldRead, context: Context<'_>) {
-        if held.batch.statement.is_none() {
-            self.sender().close_unnamed();
-        }
-        let next = if self.session.identified == Some(held.expected.id) {
-            self.send_check(&mut held, context)
-        } else {
-            // Behind a transaction pooler, a `Sync` would separate the client's `Parse` from its `Bind`.
-            let is_open = self.tracker.is_batch_open() && !self.tracker.is_in_transaction();
-            let mut sender = self.sender();
-            sender.protected(|it| it.run(Purpose::Identity, queries::IDENTITY, &[]));
-            if is_open {
-                sender.flush();
-            } else {
-                sender.sync();
+    /// Drops the held read, because the connection is ending.
+    pub(crate) fn abandon(&mut self) {
+        self.held = None;
+    }
+
+    /// Takes the statement of a `Query` or `Bind`. `lone` has its messages, if it is a read that can be held.
+    pub(crate) fn start(
+        &mut self,
+        statement: Statement,
+        lone: Option<&[u8]>,
+        relay: RelayState,
+        cx: &mut Context<'_>,
+    ) -> Step {
+        let mut forward = Forward::default();
+        let (read, outcome) = match (statement, lone) {
+            (Statement::Read(read), Some(bytes)) => match self.route(&read, bytes, relay, cx) {
+                Route::Relay(outcome) => (Some(read), outcome),
+                Route::Offer(offer) => {
+                    forward.offer = Some(offer);
+                    (Some(read), Outcome::Unmatched)
+                }
+                Route::Hold(held) => return self.hold(held, relay, cx),
+            },
+            (Statement::Read(read), None) => {
+                cx.local.count_bypass(&[("pipeline", Vec::new())]);
+                (Some(read), Outcome::Session)
             }
-            Next::Wait(Phase::Identity)
+            (Statement::UnsupportedRead, _) => (None, Outcome::Arguments),
+            (other, _) => {
+                if let Statement::Deallocate(name) = &other {
+                    self.names.forget(name);
+                }
+                self.ddl.send(&other, relay.is_quiet);
+                (None, Outcome::Write)
+            }
         };
-        self.apply(Box::new(held), next, context);
+        self.start_timer(read, outcome, relay, cx);
+        Step::Forward(forward)
     }
 
-    pub(crate) fn apply(&mut self, mut held: Box<HeldRead>, next: Next, context: Context<'_>) {
+    fn route(
+        &self,
+        read: &Arc<Read>,
+        bytes: &[u8],
+        relay: RelayState,
+        cx: &mut Context<'_>,
+    ) -> Route {
+        // Where comments differ, equal reads have other keys, so gcache is only asked more often.
+        let key = || xxh3_64(bytes) ^ xxh3_64(read.sql.as_bytes());
+        let is_new = !self.names.reserved.has_check() && self.statements < LASTING_STATEMENTS;
+        if !cx.pays(read, is_new) {
+            return Route::Relay(Outcome::Direct);
+        }
+        let Some(read) = cx.local.presumed.confirm(read) else {
+            return Route::Relay(Outcome::Write);
+        };
+        let decision = cx.decide(&read, key);
+        if let Decision::Relay(outcome) = decision {
+            return Route::Relay(outcome);
+        }
+        // The server rejects a wrong count before it replaces the unnamed portal, which a check would have done.
+        let batch = Batch::new(bytes).filter(|it| it.argument_count() == read.parameter_count());
+        let Some(batch) = batch.filter(|_| !relay.is_congested) else {
+            return Route::Relay(Outcome::Arguments);
+        };
+        let Decision::LookUp(expected, permissions) = decision else {
+            return Route::Offer(Offer {
+                lookup: Lookup::without_values(read.text(), batch.argument_count()),
+                is_first: matches!(decision, Decision::Offer { is_first: true }),
+                read,
+            });
+        };
+        let catalog = cx.shared.catalog.load();
+        if let Some(refusal) = self.session.bypass(&permissions, &catalog, cx.now) {
+            return Route::Relay(refuse(refusal, cx));
+        }
+        Route::Hold(Box::new(Held {
+            phase: Phase::Identity,
+            candidate: Candidate {
+                read,
+                batch,
+                expected,
+                permissions,
+                objects: None,
+                sent_at: cx.now,
+                is_sample: true,
+            },
+            key: key(),
+            replies: Replies::default(),
+            answered_at: cx.now,
+            is_cancelled: false,
+        }))
+    }
+
+    fn hold(&mut self, mut held: Box<Held>, relay: RelayState, cx: &mut Context<'_>) -> Step {
+        let mut requests = Requests::default();
+        let is_simple = held.candidate.batch.statement.is_none();
+        if is_simple {
+            requests.close_unnamed();
+        }
+        let mut checker = self.checker(&mut held.candidate, relay, cx);
+        let phase = if checker.session.is_identified(&checker.candidate.expected) {
+            checker.request_check(&mut requests);
+            Phase::Check
+        } else {
+            checker.request_identity(relay.is_batch_open || is_simple, &mut requests);
+            Phase::Identity
+        };
+        self.transition(held, Next::Wait(phase, To::Server(requests)), relay, cx)
+    }
+
+    /// Continues a held read whose requests the server has answered.
+    pub(crate) fn advance(&mut self, relay: RelayState, cx: &mut Context<'_>) -> Option<Step> {
+        if !self.is_holding() || self.is_looking_up() || !relay.is_answered {
+            return None;
+        }
+        if relay.is_skipping {
+            let mut requests = Requests::default();
+            requests.sync();
+            return Some(Step::Request(To::Server(requests)));
+        }
+        let mut held = self.held.take()?;
+        held.answered_at = cx.now;
+        let elapsed = cx.now.saturating_sub(held.candidate.sent_at);
+        cx.count(None, Outcome::Token, elapsed);
+        let next = self.after_replies(&mut held, relay, cx);
+        Some(self.transition(held, next, relay, cx))
+    }
+
+    /// Takes gcache's reply, or `None` if there was none in time.
+    pub(crate) fn complete_lookup(
+        &mut self,
+        reply: Option<&Reply>,
+        relay: RelayState,
+        cx: &mut Context<'_>,
+    ) -> Option<Step> {
+        let mut held = self.held.take()?;
+        let next = match reply {
+            // The server may have sent an error meanwhile, which must be the last message.
+            Some(reply) if !relay.is_lost => self.serve(&mut held, reply, relay, cx),
+            _ => Next::Release(Outcome::Unavailable),
+        };
+        Some(self.transition(held, next, relay, cx))
+    }
+
+    /// Takes a cancel request. A read that waits for the server ends once that has answered.
+    pub(crate) fn cancel(&mut self, relay: RelayState, cx: &mut Context<'_>) -> Option<Step> {
+        self.held.as_mut()?.is_cancelled = true;
+        let held = (self.held).take_if(|it| matches!(it.phase, Phase::Result { .. }))?;
+        Some(self.transition(held, Next::ask(Phase::Abort, Requests::abort), relay, cx))
+    }
+
+    fn transition(
+        &mut self,
+        mut held: Box<Held>,
+        next: Next,
+        relay: RelayState,
+        cx: &mut Context<'_>,
+    ) -> Step {
         match next {
-            Next::Wait(phase) => {
-                if !matches!(phase, Phase::Result { .. }) {
-                    held.sent_at = context.now;
+            Next::Wait(phase, to) => {
+                if let To::Server(_) = to {
+                    held.candidate.sent_at = cx.now;
                 }
                 held.phase = phase;
                 self.held = Some(held);
+                Step::Request(to)
             }
             Next::Release(outcome) => {
-                self.start_timer(Some(Arc::clone(&held.read)), outcome, context);
-                self.bound = Effect::Unknown;
-                self.tracker.execute(self.bound);
-                for message in wire::messages(&held.batch.bytes) {
-                    self.track(message.kind, message.body, true, context);
-                }
-                self.to_server.extend_from_slice(&held.batch.bytes);
+                self.start_timer(Some(held.candidate.read), outcome, relay, cx);
+                let held = held.candidate.batch.bytes;
+                Step::Forward(Forward { held, offer: None })
             }
-            Next::Answer(replies) => {
-                let (status, output) = (self.tracker.status, self.own_output());
-                output.extend_from_slice(&replies);
-                wire::write(output, b'Z', &[&[status]]);
+            Next::Answer(answer) => Step::Answer(answer),
+        }
+    }
+
+    fn checker<'a>(
+        &'a mut self,
+        candidate: &'a mut Candidate,
+        relay: RelayState,
+        cx: &Context<'a>,
+    ) -> Checker<'a> {
+        Checker {
+            session: &mut self.session,
+            names: &mut self.names,
+            candidate,
+            catalog: &cx.shared.catalog,
+            is_in_transaction: relay.is_in_transaction,
+            now: cx.now,
+        }
+    }
+
+    fn after_replies(&mut self, held: &mut Held, relay: RelayState, cx: &mut Context<'_>) -> Next {
+        let replies = std::mem::take(&mut held.replies);
+        let mut checker = self.checker(&mut held.candidate, relay, cx);
+        match held.phase {
+            Phase::Abort => {
+                let message = "canceling statement due to user request";
+                return Next::reply(|out| wire::write_error(out, "ERROR", QUERY_CANCELED, message));
             }
+            Phase::Check => checker.confirm_statements(&replies),
+            _ => {}
         }
-    }
-
-    /// Sends the held read to the database.
-    pub(crate) fn release(&mut self, outcome: Outcome, context: Context<'_>) {
-        if let Some(held) = self.held.take() {
-            self.apply(held, Next::Release(outcome), context);
-        }
-    }
-
-    /// Takes a cancel request for this session. Returns whether a held read is to end with it.
-    pub(crate) fn cancel(&mut self, context: Context<'_>) -> bool {
-        let is_idle = self.is_looking_up();
-        let Some(mut held) = self.held.take() else {
-            return false;
-        };
-        held.is_cancelled = true;
-        if is_idle {
-            let next = self.send_abort();
-            self.apply(held, next, context);
-        } else {
-            self.held = Some(held);
-        }
-        true
-    }
-
-    fn send_abort(&mut self) -> Next {
-        let mut sender = self.sender();
-        sender.abort();
-        sender.sync();
-        Next::Wait(Phase::Abort)
-    }
-
-    /// Continues a held read whose requests the server has answered, and then the client's further input.
-    pub(crate) fn advance(&mut self, context: Context<'_>) {
-        let is_due = self.tracker.is_answered() && !self.is_looking_up() && !self.is_broken;
-        if is_due && self.held.is_some() && self.tracker.is_skipping() {
-            self.sender().sync();
-        } else if let Some(mut held) = self.held.take_if(|_| is_due) {
-            let replies = std::mem::take(&mut held.replies);
-            held.answered_at = context.now;
-            (context.shared.lock()).count(
-                None,
-                Outcome::Token,
-                context.now.saturating_sub(held.sent_at),
-            );
-            let next = self.continue_with(&mut held, replies, context);
-            self.apply(held, next, context);
-            self.resume(context);
-        }
-    }
-
-    fn continue_with(
-        &mut self,
-        held: &mut HeldRead,
-        mut replies: Replies,
-        context: Context<'_>,
-    ) -> Next {
-        if let Phase::Abort = held.phase {
-            let mut error = Vec::new();
-            wire::write_error(
-                &mut error,
-                "ERROR",
-                QUERY_CANCELED,
-                "canceling statement due to user request",
-            );
-            return Next::Answer(error);
-        }
-        let has_check = [Purpose::Check, Purpose::ShortCheck]
-            .iter()
-            .any(|it| replies.row(*it).is_some());
-        if matches!(held.phase, Phase::Check) && (!has_check || replies.has_notice) {
-            // The server may have skipped a `Parse`, and a twin would not repeat its notice.
-            self.session.slots = Slots::default();
-            self.session
-                .check
-                .take_if(|_| self.session.settings.is_none());
-        }
-        if let Some((purpose, error)) = replies.error.take() {
-            return self.handle_error(purpose, &error, replies.has_savepoint, context);
+        if let Some((purpose, error)) = &replies.error {
+            let code = wire::error_field(error, b'C').unwrap_or_default();
+            let is_aborted = relay.status == FAILED;
+            // The read itself would have failed in this way, or the transaction cannot be restored.
+            if *purpose == Purpose::Describe
+                || *purpose == Purpose::DescribeTwin && LOCK_ERRORS.contains(&code)
+                || code == QUERY_CANCELED.as_bytes()
+                || is_aborted && !replies.has_savepoint
+            {
+                return Next::reply(|out| wire::write(out, b'E', &[error]));
+            }
+            let outcome = refuse(checker.judge_error(*purpose, code), cx);
+            return if is_aborted {
+                Next::ask(Phase::Recovery, Requests::recover)
+            } else {
+                Next::Release(outcome)
+            };
         }
         if !replies.has_any {
-            return Next::Answer(Vec::new());
+            return Next::Answer(Answer::default());
         }
         if held.is_cancelled {
-            return self.send_abort();
+            return Next::ask(Phase::Abort, Requests::abort);
         }
         if let Some(purpose) = replies.oversized {
-            let cause = match purpose {
-                Purpose::Prepared => texts::TOO_MANY,
-                _ => "denied-check",
-            };
-            return self.fail_check(vec![(cause, Vec::new())], context);
+            return Next::Release(refuse(checker.judge_oversized(purpose), cx));
         }
-        let row = |purpose| replies.row(purpose).unwrap_or_default();
         match held.phase {
-            Phase::Identity => match queries::check_identity(
-                row(Purpose::Identity),
-                &self.session.key,
-                &held.expected,
-            ) {
-                Ok(()) => {
-                    self.session.identified = Some(held.expected.id);
-                    context.shared.lock().database = Some(self.session.database.clone());
-                    self.send_check(held, context)
+            Phase::Identity => {
+                if let Err(refusal) = checker.judge_identity(&replies) {
+                    return Next::Release(refuse(refusal, cx));
                 }
-                Err(cause) => self.fail_check(vec![(cause, Vec::new())], context),
-            },
-            Phase::Objects => self.resolve(held, row(Purpose::Resolve), context),
-            Phase::Check => self.judge(held, &replies, context),
-            _ => Next::Release(Outcome::Session),
+                let database = &checker.session.login.database;
+                (cx.shared.availability).update(|it| it.database = Some(database.clone()));
+            }
+            Phase::Objects => {
+                if !checker.resolve(&replies) {
+                    return decline(checker.candidate, held.key, Outcome::Unmatched, cx);
+                }
+            }
+            Phase::Check => return after_check(checker, held.key, &replies, cx),
+            _ => return Next::Release(Outcome::Session),
         }
+        Next::ask(Phase::Check, |it| checker.request_check(it))
     }
 
-    /// Takes the row with the objects of a new shape.
-    fn resolve(&mut self, held: &mut HeldRead, row: &[u8], context: Context<'_>) -> Next {
-        let mut shared = context.shared.lock();
-        let Some(objects) = Objects::parse(row, &held.expected, &shared.restricted, held.sent_at)
-        else {
-            drop(shared);
-            return decline(held, Outcome::Unmatched, context);
-        };
-        let permission = shared.shape(&held.read).permission(&self.session.user);
-        (permission.objects, permission.verified_until) = (Some(Arc::new(objects)), Duration::ZERO);
-        held.objects.clone_from(&permission.objects);
-        drop(shared);
-        self.send_check(held, context)
-    }
-
-    fn handle_error(
+    fn serve(
         &mut self,
-        purpose: Purpose,
-        error: &[u8],
-        has_savepoint: bool,
-        context: Context<'_>,
+        held: &mut Held,
+        reply: &Reply,
+        relay: RelayState,
+        cx: &mut Context<'_>,
     ) -> Next {
-        let (code, is_aborted) = (
-            wire::error_field(error, b'C').unwrap_or_default(),
-            self.tracker.status == FAILED,
-        );
-        if purpose == Purpose::Describe
-            || purpose == Purpose::DescribeTwin && LOCK_ERRORS.contains(&code)
-            || code == QUERY_CANCELED.as_bytes()
-            || is_aborted && !has_savepoint
-        {
-            let mut replies = Vec::new();
-            wire::write(&mut replies, b'E', &[error]);
-            return Next::Answer(replies);
-        }
-        self.session.forget_check();
-        // A function is denied, missing or unsupported.
-        let is_denied = [&b"42501"[..], b"42883", b"0A000", b"55000"].contains(&code);
-        if purpose == Purpose::Check && is_denied {
-            context.shared.lock().lacks_tokens_until = context.now + TOKEN_RETRY;
-        }
-        let next = match purpose {
-            // A migration has changed the twin's result.
-            Purpose::DescribeTwin => Next::Release(Outcome::Unavailable),
-            _ => self.fail_check(vec![("denied-check", Vec::new())], context),
+        let Phase::Result {
+            encoding,
+            idle_timeout,
+            verified,
+        } = &mut held.phase
+        else {
+            return Next::Release(Outcome::Unavailable);
         };
-        if !is_aborted {
-            return next;
+        let Candidate { read, batch, .. } = &held.candidate;
+        let replies =
+            (reply.result()).map(|it| batch.replies(it, encoding, relay.is_in_transaction));
+        if let Some(None) = replies {
+            return decline(&held.candidate, held.key, Outcome::Arguments, cx);
         }
-        let mut sender = self.sender();
-        sender.recover();
-        sender.sync();
-        Next::Wait(Phase::Recovery)
+        let (outcome, waited) = (reply.outcome(), cx.now.saturating_sub(held.answered_at));
+        cx.record_lookup(read, held.key, outcome, reply.skip());
+        let Some(replies) = replies.flatten() else {
+            return Next::Release(outcome);
+        };
+        let is_hit = outcome == Outcome::Hit;
+        if is_hit && held.candidate.is_sample {
+            cx.record_hit_time(read, cx.now.saturating_sub(held.candidate.sent_at));
+        }
+        if let Some(lookup) = verified.take() {
+            self.comparison = Some(Box::new(Comparison::new(read, *lookup, reply, &replies)));
+            return Next::Release(if is_hit {
+                Outcome::VerifiedHit
+            } else {
+                outcome
+            });
+        }
+        cx.count(Some(read), outcome, waited * u32::from(!is_hit));
+        let keeps_portal = relay.is_in_transaction && batch.keeps_portal();
+        let portal_description = keeps_portal.then(|| batch.portal_description(encoding));
+        let mut requests = Requests::default();
+        if idle_timeout.is_some_and(|it| waited > it / IDLE_SHARE) {
+            requests.sync();
+        }
+        Next::Answer(Answer {
+            replies,
+            portal_description,
+            requests,
+        })
     }
 }
 
+fn after_check(
+    mut checker: Checker<'_>,
+    key: u64,
+    replies: &Replies,
+    cx: &mut Context<'_>,
+) -> Next {
+    let verdict = checker.judge(replies);
+    let is_short =
+        replies.row(Purpose::ShortCheck).is_some() && !matches!(verdict, Verdict::Changed);
+    if is_short && checker.candidate.is_sample {
+        (cx.local.short_checks).add(cx.now.saturating_sub(checker.candidate.sent_at));
+    }
+    match verdict {
+        Verdict::Passed(permit) => look_up(&checker, permit, cx.shared.is_verifying)
+            .unwrap_or_else(|| decline(checker.candidate, key, Outcome::Arguments, cx)),
+        Verdict::Changed => Next::ask(Phase::Check, |it| checker.request_check(it)),
+        Verdict::Unresolved(description) => Next::ask(Phase::Objects, |it| {
+            checker.request_objects(&description, it)
+        }),
+        Verdict::Refused(refusal) => Next::Release(refuse(refusal, cx)),
+        Verdict::Unsupported => decline(checker.candidate, key, Outcome::Arguments, cx),
+        Verdict::Outdated => {
+            let until = cx.now + checker.candidate.expected.max_staleness;
+            (cx.shared.shapes).update(&checker.candidate.read, |it| it.paused_until = until);
+            Next::Release(Outcome::Unavailable)
+        }
+    }
+}
+
+/// `None` if gcache cannot take the read's arguments, or its result cannot be sent in the client's formats.
+fn look_up(checker: &Checker<'_>, permit: Permit, is_verifying: bool) -> Option<Next> {
+    let (candidate, expected) = (&checker.candidate, &checker.candidate.expected);
+    let text_types = permit.text_types();
+    let (arguments, encoding) = candidate.batch.convert(permit.description, &text_types)?;
+    if arguments.iter().flatten().map(String::len).sum::<usize>() > expected.max_argument_bytes {
+        return None;
+    }
+    let settings = permit.settings;
+    let idle_timeout =
+        settings.idle_timeouts[usize::from(checker.is_in_transaction)].map(|(_, it)| it);
+    // The database applies the statement's timeout itself, once the read is released.
+    let limits = [settings.statement_timeout, idle_timeout.map(|it| it / 2)];
+    let lookup = Lookup {
+        sql: candidate.read.text().to_owned(),
+        arguments,
+        zone: settings.zone,
+        interval_style: settings.interval_style,
+        after: permit.after,
+        wait: (limits.into_iter().flatten()).fold(expected.max_wait, Duration::min),
+    };
+    let verified = is_verifying.then(|| Box::new(lookup.clone()));
+    let phase = Phase::Result {
+        encoding,
+        idle_timeout,
+        verified,
+    };
+    Some(Next::Wait(phase, To::Cache(lookup)))
+}
+
+/// Counts the causes of a refusal.
+fn refuse(Refusal(outcome, causes): Refusal, cx: &mut Context<'_>) -> Outcome {
+    cx.local.count_bypass(&causes);
+    outcome
+}
+
 /// Releases a read for a cause that its arguments or its statement will probably have again.
-pub(crate) fn decline(held: &HeldRead, outcome: Outcome, context: Context<'_>) -> Next {
-    (context.shared.lock()).record_lookup(
-        &held.read,
-        held.key,
-        outcome,
-        Some(Skip::Arguments),
-        context.now,
-    );
+fn decline(candidate: &Candidate, key: u64, outcome: Outcome, cx: &mut Context<'_>) -> Next {
+    cx.record_lookup(&candidate.read, key, outcome, Some(Skip::Arguments));
     Next::Release(outcome)
 }

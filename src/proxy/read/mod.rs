@@ -1,6 +1,109 @@
-//! Decides how a read is answered. Pure.
+//! The state machine that decides how each statement of a connection is answered. Pure.
+//!
+//! Each transition returns a [`Step`] for the relay to perform. The machine never sees the relay's buffers.
 
-pub(crate) mod ddl;
-pub(crate) mod machine;
-mod result;
+mod ddl;
+mod machine;
+mod observe;
 pub(crate) mod verify;
+
+use std::sync::Arc;
+
+use self::ddl::Ddl;
+use self::machine::Held;
+use self::observe::Timer;
+use self::verify::Comparison;
+use super::check::Session;
+use super::check::exchange::Requests;
+use super::client::commands::Lookup;
+use super::prepared::Names;
+use super::protocol::startup::Login;
+use super::protocol::statement::Read;
+
+/// What the relay must do next.
+pub(crate) enum Step {
+    /// Send the statement to the database.
+    Forward(Forward),
+    /// Hold the read, and send a request of the proxy's own.
+    Request(To),
+    /// End the read without executing it.
+    Answer(Answer),
+}
+
+#[derive(Default)]
+pub(crate) struct Forward {
+    /// The read's messages. Empty if it was never held, so that they are still in the client's input.
+    pub(crate) held: Vec<u8>,
+    pub(crate) offer: Option<Offer>,
+}
+
+/// A statement for gcache to learn. See [`Decision::Offer`](super::policy::Decision::Offer).
+pub(crate) struct Offer {
+    pub(crate) read: Arc<Read>,
+    pub(crate) lookup: Lookup,
+    pub(crate) is_first: bool,
+}
+
+/// The recipient of a request.
+pub(crate) enum To {
+    /// Pass the replies to [`Machine::replies`], and then call [`Machine::advance`].
+    Server(Requests),
+    /// Pass the reply to [`Machine::complete_lookup`].
+    Cache(Lookup),
+}
+
+#[derive(Default)]
+pub(crate) struct Answer {
+    /// The messages before `ReadyForQuery`.
+    pub(crate) replies: Vec<u8>,
+    /// The `RowDescription` of the read's portal, if that outlasts the batch.
+    pub(crate) portal_description: Option<Vec<u8>>,
+    /// Requests whose replies nothing waits for.
+    pub(crate) requests: Requests,
+}
+
+/// What the relay knows about the connection at an event.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct RelayState {
+    /// As of the last `ReadyForQuery`.
+    pub(crate) status: u8,
+    /// Whether a transaction block is open after the pending requests.
+    pub(crate) is_in_transaction: bool,
+    /// Whether nothing but `BEGIN` has been executed since the server was last idle.
+    pub(crate) is_quiet: bool,
+    /// Whether no reply is outstanding.
+    pub(crate) is_answered: bool,
+    /// Whether the last request awaits a `Sync`.
+    pub(crate) is_batch_open: bool,
+    /// Whether the server ignores all requests up to a `Sync`.
+    pub(crate) is_skipping: bool,
+    /// Whether replies can no longer be matched with requests.
+    pub(crate) is_lost: bool,
+    /// Whether the client has too much unread output for another result.
+    pub(crate) is_congested: bool,
+}
+
+/// The state of one connection's reads. [`machine`] has the transitions, and [`observe`] follows the relayed messages.
+pub(crate) struct Machine {
+    pub(crate) names: Names,
+    session: Session,
+    held: Option<Box<Held>>,
+    timer: Option<Timer>,
+    statements: u32,
+    ddl: Ddl,
+    comparison: Option<Box<Comparison>>,
+}
+
+impl Machine {
+    pub(crate) fn new(login: Login) -> Self {
+        Self {
+            names: Names::default(),
+            session: Session::new(login),
+            held: None,
+            timer: None,
+            statements: 0,
+            ddl: Ddl::default(),
+            comparison: None,
+        }
+    }
+}

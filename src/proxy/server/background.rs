@@ -1,4 +1,4 @@
-//! The proxy's commands to gcache that no client waits for.
+//! The tasks that no client waits for: commands to gcache, and the upkeep of the workers' state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,10 +8,13 @@ use tokio::time::{sleep, timeout};
 
 use super::{State, Worker};
 use crate::proxy::check::expected::{Cause, Expected};
-use crate::proxy::client::commands::{Lookup, command};
-use crate::proxy::policy::shared::OFFER_INTERVAL;
-use crate::proxy::protocol::statement::Read;
+use crate::proxy::client::commands::command;
+use crate::proxy::policy::local::merge_costs;
+use crate::proxy::policy::shapes::OFFER_INTERVAL;
+use crate::proxy::policy::usage::Usage;
+use crate::proxy::read::Offer;
 use crate::proxy::read::verify::{Comparison, Verdict};
+use crate::statements::learning::literals::reported_sql;
 use crate::statements::usage::bypasses::Bypass;
 
 /// How often the proxy reads gcache's session, and how long it waits for that or for a report's reply.
@@ -21,23 +24,24 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_BYTES_PER_POLL: usize = 32 << 10;
 const MAX_POLLS_PER_REPORT: usize = 10;
 
-/// The first pause before gcache is asked again for a statement that it is learning.
+/// The first pause before the next offer of a statement that gcache is learning.
 const FIRST_OFFER_PAUSE: Duration = Duration::from_millis(100);
 
 /// Further causes of bypasses are not logged.
 const MAX_LOGGED_CAUSES: usize = 256;
 
-/// Follows gcache's availability and session, and sends the reports. Never returns.
+/// Follows gcache's availability and session, merges the workers' costs, and sends the reports. Never returns.
 pub(super) async fn watch(worker: Arc<Worker>) {
     let (mut logged, mut polls_until_report) = (BTreeSet::new(), 0);
     loop {
         let expected = session(&worker).await;
         set_problem(&worker.state, expected.as_ref().err());
         let is_available = expected.is_ok();
-        worker.state.shared.lock().set_expected(expected.ok());
-        worker.state.shared.lock().prepared.sweep();
-        let ddl_pause = worker.state.shared.lock().ddl_pause.take();
-        if let Some(pause) = ddl_pause {
+        let shared = &worker.state.shared;
+        shared.set_expected(expected.ok());
+        shared.texts.sweep();
+        merge_costs(&worker.state.locals);
+        if let Some(pause) = shared.availability.update(|it| it.ddl_pause.take()) {
             tracing::info!(
                 ?pause,
                 "a client may have changed the schema, so all reads go to the database"
@@ -92,7 +96,7 @@ fn set_problem(state: &State, problem: Option<&String>) {
 
 /// Sends the usage since the last report, and returns its size. A report that fails is lost.
 pub(super) async fn report(worker: &Worker, logged: &mut BTreeSet<Cause>) -> usize {
-    let usage = worker.state.shared.lock().take_usage();
+    let usage = Usage::take(&worker.state.locals);
     // A pipeline is no fault, and many drivers send one now and then.
     for cause in usage.causes.keys().filter(|(name, _)| *name != "pipeline") {
         let bypass = Bypass {
@@ -121,19 +125,19 @@ pub(super) async fn report(worker: &Worker, logged: &mut BTreeSet<Cause>) -> usi
 }
 
 /// Asks whether gcache has a statement. The first time, the repeated question lets gcache learn it.
-pub(super) async fn offer(worker: Arc<Worker>, read: Arc<Read>, lookup: Lookup, is_first: bool) {
+pub(super) async fn offer(worker: Arc<Worker>, offer: Offer) {
     let mut pause = FIRST_OFFER_PAUSE;
     // gcache learns a statement at its second sighting.
     for attempt in 0.. {
-        let Ok(reply) = worker.cache.probe(&lookup).await else {
+        let Ok(reply) = worker.cache.probe(&offer.lookup).await else {
             return;
         };
         if reply.status.is_some() {
-            worker.state.shared.lock().shape(&read).is_matched = true;
+            (worker.state.shared.shapes).update(&offer.read, |it| it.is_matched = true);
             return;
         }
         if attempt > 0 {
-            if !is_first || pause > OFFER_INTERVAL {
+            if !offer.is_first || pause > OFFER_INTERVAL {
                 return;
             }
             sleep(pause).await;
@@ -153,11 +157,12 @@ pub(super) async fn compare(worker: Arc<Worker>, comparison: Box<Comparison>) {
     };
     worker.state.metrics.comparisons[verdict as usize].increment(1);
     if verdict == Verdict::Mismatch {
-        let mut shared = worker.state.shared.lock();
-        let shape = shared.shape(&comparison.read);
-        if !std::mem::replace(&mut shape.has_logged_mismatch, true) {
+        let (shapes, read) = (&worker.state.shared.shapes, &comparison.read);
+        if !shapes.update(read, |it| {
+            std::mem::replace(&mut it.has_logged_mismatch, true)
+        }) {
             tracing::warn!(
-                sql = shape.sql,
+                sql = reported_sql(read.text()),
                 "gcache's result differs from the database's"
             );
         }

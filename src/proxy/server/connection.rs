@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll};
@@ -14,12 +15,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::login::{Client, Owner};
 use super::sessions::{Registration, Signal};
 use super::{Worker, background, silence};
 use crate::origin::Duplex;
 use crate::proxy::client::commands::Reply;
 use crate::proxy::session::relay::{Action, Relay};
+use crate::security::{is_own_user, is_trusted_user};
 use crate::sock_diag::{self, SocketId};
 use crate::task::boxed;
 
@@ -47,6 +48,30 @@ const READ_BYTES: usize = 64 << 10;
 thread_local! {
     /// Shared by a thread's connections, so that an idle one needs no buffer.
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// An accepted connection.
+pub(super) struct Client {
+    pub(super) stream: Box<dyn Duplex>,
+    pub(super) owner: Owner,
+}
+
+/// A client's operating system user.
+#[derive(Clone, Copy)]
+pub(super) enum Owner {
+    User(u32),
+    /// That of the TCP socket with this address.
+    OfSocket(SocketAddr),
+}
+
+impl Owner {
+    /// Whether it is root or the user of this process, which listens at `server`.
+    pub(super) async fn is_own(self, server: SocketAddr) -> bool {
+        match self {
+            Self::User(user) => is_trusted_user(user),
+            Self::OfSocket(client) => is_own_user(client, server).await,
+        }
+    }
 }
 
 /// A connection to the server.
@@ -278,7 +303,7 @@ impl Connection<'_> {
         while let Poll::Ready(Some(signal)) = self.registration.signals.poll_recv(cx) {
             match signal {
                 Signal::Drain => self.is_draining = true,
-                Signal::Cancel(reply) if self.relay.cancel(self.worker.state.context()) => {
+                Signal::Cancel(reply) if self.worker.with_context(|it| self.relay.cancel(it)) => {
                     self.cancel_reply = Some(reply)
                 }
                 Signal::Cancel(reply) => drop(reply.send(true)),
@@ -288,11 +313,15 @@ impl Connection<'_> {
 
     /// Reads and writes each socket once. Returns whether anything has happened.
     fn transfer(&mut self, cx: &mut task::Context<'_>) -> bool {
-        let (relay, state) = (&mut self.relay, &self.worker.state);
+        let (relay, worker) = (&mut self.relay, self.worker);
         let mut has_read = relay.accepts_client_input()
-            && (self.client).read(cx, |data| relay.receive_from_client(data, state.context()));
+            && (self.client).read(cx, |data| {
+                worker.with_context(|it| relay.receive_from_client(data, it))
+            });
         has_read |= relay.accepts_server_input()
-            && (self.server).read(cx, |data| relay.receive_from_server(data, state.context()));
+            && (self.server).read(cx, |data| {
+                worker.with_context(|it| relay.receive_from_server(data, it))
+            });
         let to_server = self.server.write(cx, relay.server_output());
         relay.sent_to_server(to_server);
         let to_client = self.client.write(cx, relay.client_output());
@@ -315,7 +344,7 @@ impl Connection<'_> {
         let is_over = self.client.has_ended || timer.as_mut().poll(cx).is_ready();
         if is_over {
             self.batch_timer = None;
-            self.relay.end_batch_wait(self.worker.state.context());
+            self.worker.with_context(|it| self.relay.end_batch_wait(it));
         }
         is_over
     }
@@ -329,18 +358,7 @@ impl Connection<'_> {
                 Action::LookUp(lookup) => {
                     self.lookup = Some(boxed(async move { worker.look_up(&lookup).await }))
                 }
-                Action::Offer {
-                    read,
-                    lookup,
-                    is_first,
-                } => {
-                    worker.spawn(background::offer(
-                        Arc::clone(worker),
-                        read,
-                        lookup,
-                        is_first,
-                    ));
-                }
+                Action::Offer(offer) => worker.spawn(background::offer(Arc::clone(worker), offer)),
                 Action::Compare(comparison) => {
                     worker.spawn(background::compare(Arc::clone(worker), comparison))
                 }
@@ -353,8 +371,7 @@ impl Connection<'_> {
             return false;
         };
         self.lookup = None;
-        self.relay
-            .complete_lookup(reply.as_ref(), worker.state.context());
+        worker.with_context(|it| self.relay.complete_lookup(reply.as_ref(), it));
         true
     }
 }

@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::Worker;
+use super::connection::{Client, Owner};
 use super::limits::Limits;
-use super::login::{self, Client, Owner};
+use super::{Worker, login};
 use crate::origin::Duplex;
 
 /// The pause after an error, such as a lack of memory.

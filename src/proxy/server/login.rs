@@ -1,20 +1,20 @@
 //! Takes a client from its first packet to the start of its authentication, or delivers its cancel request.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::connection::{self, CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT, Link, PROTOCOL_VIOLATION};
+use super::connection::{
+    self, CANNOT_CONNECT_NOW, Client, LOGIN_TIMED_OUT, Link, PROTOCOL_VIOLATION,
+};
 use super::{State, Worker};
 use crate::origin::{Duplex, Upstream};
 use crate::proxy::protocol::startup::{self, Login, Offer, Packet, packet_length};
 use crate::proxy::protocol::wire;
 use crate::proxy::session::relay::Relay;
-use crate::security::{is_own_user, is_trusted_user};
 use crate::task::boxed;
 
 /// The time for a client's startup message, and for the delivery of a cancel request.
@@ -29,7 +29,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(50);
 /// If a held read does not end within this time of a cancel request, the server is probably waiting for a lock.
 const HELD_CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A client can ask for GSSAPI encryption and for TLS.
+/// A client can request GSSAPI encryption and TLS.
 const MAX_STARTUP_PACKETS: usize = 3;
 
 /// A longer message of a login is relayed without inspection.
@@ -47,30 +47,6 @@ const CANNOT_BIND: &str = "gcache proxy cannot relay this SCRAM login over TLS, 
 
 const NEEDS_PASSWORD: &str = "gcache proxy relays a login without a password only for root and for its own \
     user, because PostgreSQL has identified only the proxy; require a password in pg_hba.conf";
-
-/// An accepted connection.
-pub(super) struct Client {
-    pub(super) stream: Box<dyn Duplex>,
-    pub(super) owner: Owner,
-}
-
-/// A client's operating system user.
-#[derive(Clone, Copy)]
-pub(super) enum Owner {
-    User(u32),
-    /// That of the TCP socket with this address.
-    OfSocket(SocketAddr),
-}
-
-impl Owner {
-    /// Whether it is root or the user of this process, which listens at `server`.
-    async fn is_own(self, server: SocketAddr) -> bool {
-        match self {
-            Self::User(user) => is_trusted_user(user),
-            Self::OfSocket(client) => is_own_user(client, server).await,
-        }
-    }
-}
 
 /// Why a connection ends before its session.
 enum Failure {
@@ -142,7 +118,7 @@ async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Res
     }
     let _permit = (state.session_permits.try_acquire()).map_err(|_| too_many())?;
     let deadline = Instant::now() + LOGIN_TIMEOUT;
-    let started = timeout_at(deadline, boxed(start(client, login, packet, state))).await;
+    let started = timeout_at(deadline, boxed(start(client, login, packet, worker))).await;
     let (relay, link) =
         started.map_err(|_| Failure::Refused(CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT.to_owned()))??;
     connection::run(relay, client, link, worker, deadline).await;
@@ -167,8 +143,8 @@ async fn read_startup(client: &mut Box<dyn Duplex>) -> io::Result<Option<Vec<u8>
     Ok(None)
 }
 
-async fn connect(state: &State) -> Result<Link, Failure> {
-    let started_at = Instant::now();
+async fn connect(worker: &Worker) -> Result<Link, Failure> {
+    let (state, started_at) = (&*worker.state, Instant::now());
     let connected = (state.upstream.connect(None).await).and_then(|(stream, socket)| {
         // A name can lead elsewhere than it did at the start.
         if Upstream::leads_to(socket.remote, state.address) {
@@ -178,7 +154,7 @@ async fn connect(state: &State) -> Result<Link, Failure> {
     });
     state.set_upstream_problem(connected.as_ref().err());
     let link = connected.map_err(cannot_connect)?;
-    state.shared.lock().record_round_trip(started_at.elapsed());
+    worker.local.lock().record_round_trip(started_at.elapsed());
     Ok(link)
 }
 
@@ -190,13 +166,13 @@ async fn start(
     client: &mut Client,
     login: Login,
     packet: Vec<u8>,
-    state: &State,
+    worker: &Worker,
 ) -> Result<(Relay, Link), Failure> {
-    let (owner, client) = (client.owner, &mut client.stream);
-    let (mut relay, mut link) = (Relay::new(login), connect(state).await?);
+    let (state, owner, client) = (&*worker.state, client.owner, &mut client.stream);
+    let (mut relay, mut link) = (Relay::new(login), connect(worker).await?);
     let greeting = greet(&mut link.stream, &packet).await?;
     let offer = startup::offer(&greeting);
-    // Under `ident`, the server has asked this machine for the user of the proxy's socket.
+    // Under `ident`, the server has queried this machine for the user of the proxy's socket.
     let is_too_long = offer.is_none() && greeting.len() >= MAX_INSPECTED_BYTES;
     if (offer == Some(Offer::Unchallenged) || is_too_long) && !owner.is_own(state.address).await {
         return Err(Failure::Refused(
@@ -204,7 +180,7 @@ async fn start(
             NEEDS_PASSWORD.to_owned(),
         ));
     }
-    relay.receive_from_server(&greeting, state.context());
+    worker.with_context(|it| relay.receive_from_server(&greeting, it));
     if offer != Some(Offer::ScramWithBinding) {
         return Ok((relay, link));
     }
@@ -214,11 +190,11 @@ async fn start(
     if startup::announces_binding(&response) {
         link = restart_without_tls(link, &packet, state).await?;
     }
-    relay.receive_from_client(&response, state.context());
+    worker.with_context(|it| relay.receive_from_client(&response, it));
     Ok((relay, link))
 }
 
-/// Replaces `link` with a connection without TLS, on which the server has asked for SCRAM too.
+/// Replaces `link` with a connection without TLS, on which the server has requested SCRAM too.
 async fn restart_without_tls(
     mut link: Link,
     packet: &[u8],

@@ -41,9 +41,12 @@ pub(super) fn export(state: &Arc<State>, registry: &Registry) {
             return false;
         };
         connections.set(state.sessions.count() as f64);
-        let shared = state.shared.lock();
         for (outcome, counter) in &statements {
-            counter.absolute(shared.totals.get(outcome).copied().unwrap_or_default());
+            let totals = state
+                .locals
+                .iter()
+                .map(|it| it.lock().totals[*outcome as usize]);
+            counter.absolute(totals.sum());
         }
         true
     });

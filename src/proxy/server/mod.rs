@@ -30,8 +30,8 @@ use crate::net::{Cores, open_file_limit};
 use crate::origin::Upstream;
 use crate::proxy::client::commands::{Lookup, Reply};
 use crate::proxy::client::pool::{Cache, CacheOptions};
-use crate::proxy::policy::shared::Shared;
-use crate::proxy::session::relay::Context;
+use crate::proxy::policy::local::Local;
+use crate::proxy::policy::{Context, Shared};
 use crate::shutdown::Shutdown;
 
 /// What a proxy is started with.
@@ -64,9 +64,10 @@ struct State {
     session_permits: Semaphore,
     upstream: Upstream,
     cache: Arc<CacheOptions>,
-    is_verifying: bool,
     started_at: Instant,
-    shared: Mutex<Shared>,
+    shared: Shared,
+    /// The costs and usage of each worker.
+    locals: Vec<Arc<Mutex<Local>>>,
     sessions: Sessions,
     metrics: Metrics,
     cache_problem: Mutex<Option<String>>,
@@ -74,14 +75,6 @@ struct State {
 }
 
 impl State {
-    fn context(&self) -> Context<'_> {
-        Context {
-            shared: &self.shared,
-            now: self.started_at.elapsed(),
-            is_verifying: self.is_verifying,
-        }
-    }
-
     fn readiness(&self) -> Readiness {
         let mut readiness = Readiness::default();
         let is_open = !self.sessions.is_draining();
@@ -117,12 +110,22 @@ impl State {
 /// One thread, with its clients and its connections to gcache.
 struct Worker {
     state: Arc<State>,
+    local: Arc<Mutex<Local>>,
     cache: Cache,
     shutdown: Shutdown,
     clients: TaskTracker,
 }
 
 impl Worker {
+    /// Handles one event of a connection. It locks only this worker's own state.
+    fn with_context<T>(&self, handle: impl FnOnce(&mut Context<'_>) -> T) -> T {
+        handle(&mut Context {
+            shared: &self.state.shared,
+            local: &mut self.local.lock(),
+            now: self.state.started_at.elapsed(),
+        })
+    }
+
     /// Runs a task on this thread until it ends, or the process stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.shutdown.spawn(task);
@@ -135,7 +138,8 @@ impl Worker {
         state.metrics.lookup_time.record(started_at.elapsed());
         if let Err(error) = &result {
             tracing::debug!(%error, "a lookup has failed");
-            state.shared.lock().note_failure(state.context().now);
+            let now = state.started_at.elapsed();
+            state.shared.availability.update(|it| it.note_failure(now));
         }
         result.ok().flatten()
     }
@@ -165,32 +169,35 @@ pub(crate) fn spawn(context: ProxyContext) -> Proxy {
         session_permits: Semaphore::new(limits.sessions),
         upstream: context.upstream,
         cache: Arc::clone(&context.cache),
-        is_verifying: context.is_verifying,
         started_at: Instant::now(),
-        shared: Mutex::new(Shared::new(context.threshold)),
+        shared: Shared {
+            threshold: context.threshold,
+            is_verifying: context.is_verifying,
+            ..Shared::default()
+        },
+        locals: context.cores.iter().map(|_| Arc::default()).collect(),
         sessions: Sessions::default(),
         metrics: Metrics::new(&context.registry),
         cache_problem: Mutex::new(Some("not yet contacted".to_owned())),
         upstream_problem: Mutex::default(),
     });
     metrics::export(&state, &context.registry);
-    let worker = |shutdown| {
+    let worker = |shutdown, local| {
         Arc::new(Worker {
             state: Arc::clone(&state),
+            local,
             cache: Cache::new(Arc::clone(&context.cache)).limited_to(limits.lookups),
             shutdown,
             clients: TaskTracker::new(),
         })
     };
     let shutdown = &context.shutdown;
-    let workers: Vec<_> = context
-        .cores
-        .iter()
-        .map(|it| worker(it.of(&shutdown.apart())))
+    let workers: Vec<_> = (context.cores.iter().zip(&state.locals))
+        .map(|(core, local)| worker(core.of(&shutdown.apart()), Arc::clone(local)))
         .collect();
     shutdown.spawn_critical_loop(
         "gcache watcher",
-        background::watch(worker(shutdown.clone())),
+        background::watch(worker(shutdown.clone(), Arc::default())),
     );
     let accept = listener::accept(context.listener, context.socket, workers.clone(), limits);
     shutdown.spawn_critical_loop("PostgreSQL port", accept);

@@ -1,4 +1,4 @@
-//! Forwards one connection's messages, and keeps their replies in order. Pure.
+//! Frames and forwards one connection's messages, and keeps their replies in order. Pure.
 
 pub(crate) mod relay;
-pub(crate) mod tracker;
+mod tracker;
