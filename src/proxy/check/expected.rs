@@ -173,6 +173,17 @@ impl Expected {
     }
 }
 
+#[cfg(test)]
+impl Expected {
+    /// A session with default settings, on a server that started at the epoch of binary timestamps.
+    pub(crate) fn example() -> Self {
+        let json = br#"{"database_oid": 5, "server_started_us": "946684800000000", "schemas": "{public}",
+            "max_staleness_ms": 10000, "max_wait_ms": 1000, "max_argument_bytes": 1000, "settings": {},
+            "comparison": {"role": "gcache", "digests": {}}}"#;
+        Self::parse(json).expect("it is valid")
+    }
+}
+
 /// Parses a value such as `1500ms`. `None` if the timeout is disabled.
 fn timeout(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);

@@ -8,6 +8,8 @@ mod cost;
 pub(crate) mod local;
 pub(crate) mod presumed;
 pub(crate) mod shapes;
+#[cfg(test)]
+mod tests;
 pub(crate) mod usage;
 
 use std::sync::Arc;

@@ -5,6 +5,8 @@
 mod ddl;
 mod machine;
 mod observe;
+#[cfg(test)]
+mod tests;
 pub(crate) mod verify;
 
 use std::sync::Arc;
