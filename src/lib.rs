@@ -54,9 +54,9 @@
 //
 // ## A read through the proxy
 //
-// 1. `src/proxy/session/relay.rs` forwards a connection's messages, and holds a read that is costly.
-// 2. `src/proxy/read/machine.rs` has PostgreSQL check the session and the privileges, sends `GCACHE.QUERY`, and
-//    answers the client or releases the read.
+// 1. `src/proxy/session/relay.rs` forwards a connection's messages, and passes each statement to the read machine.
+// 2. `src/proxy/read/machine.rs` decides: it holds a read that `src/proxy/policy/` finds costly, has `src/proxy/check/`
+//    test the session and the privileges, requests `GCACHE.QUERY`, and then answers the read or forwards it.
 //
 // ## A WAL change (groups with `follow`)
 //
