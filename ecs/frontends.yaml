@@ -5,7 +5,7 @@ Parameters:
   Env: {Type: String, Description: "Environment name, used in resource names"}
   Image: {Type: String, Description: "gcache image, as REPOSITORY@sha256:DIGEST. Set by deploy"}
   Scheme: {Type: String, Default: internet-facing, AllowedValues: [internet-facing, internal], Description: "ALB scheme. Cannot be changed later"}
-  Access: {Type: String, Default: all, AllowedValues: [all, delete, open], Description: "Requests that require the client token. Without all, whoever reaches a load balancer can read every cached row. An internet-facing ALB requires all"}
+  Access: {Type: String, Default: all, AllowedValues: [all, delete, open], Description: "Requests that require the client token. Without all, anyone who reaches a load balancer can read every cached row. An internet-facing ALB requires all"}
   FrontendCpu: {Type: String, Default: "512", AllowedValues: ["256", "512", "1024", "2048", "4096"], Description: "CPU units per frontend (1024 is one vCPU)"}
   FrontendMemory: {Type: String, Default: "1024", Description: "Memory per frontend in MiB"}
   FrontendsMin: {Type: Number, Default: 2, MinValue: 2, Description: "Minimum number of frontends. Three put one in every zone"}
