@@ -43,15 +43,12 @@ use crate::admin::{Probe, Readiness, export_readiness, with_checks};
 use crate::clock::Clock;
 use crate::config::{RuntimeConfig, Seed};
 use crate::discovery::Discovery;
-use crate::ids::{Epoch, as_millis};
+use crate::ids::Epoch;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
 use crate::overload::permits::PermitLimits;
-use crate::ownership::loan_cache::LoanBudget;
 use crate::rpc::control_proto::Process;
 use crate::rpc::near_cache::lease::NearCache;
-use crate::rpc::near_cache::loans::LoanSettings;
-use crate::rpc::pipeline::Settings;
 use crate::rpc::pipeline::local::LocalNode;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
@@ -184,6 +181,7 @@ pub fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
     let (watcher, view) = views.take(caller.clone(), &registry, &shutdown);
     let stages = Stages::new(&shutdown);
     let near_cache = Arc::new(NearCache::new(&config.hot, clock, &registry));
+    export_memory(&near_cache, &registry);
     let process = nodes::LocalProcess {
         caller: caller.clone(),
         zone: config.process.zone().to_owned(),
@@ -193,7 +191,7 @@ pub fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
     let routings = nodes::start(
         view,
         process,
-        pipelines(config, &near_cache, &registry),
+        (&config.pipeline).into(),
         registry.clone(),
         (cores.clone(), stages.pipelines.clone()),
     );
@@ -249,26 +247,17 @@ fn start_watcher(
     seeds
 }
 
-/// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.
-fn pipelines(config: &RuntimeConfig, near_cache: &Arc<NearCache>, registry: &Registry) -> Settings {
+/// Exports the memory of the near cache for as long as it exists.
+fn export_memory(near_cache: &Arc<NearCache>, registry: &Registry) {
     let near_cache = Arc::downgrade(near_cache);
-    let loan_budget = LoanBudget::new(config.hot.memory.0);
     let gauge = registry.gauge("gcache_frontend_hot_bytes", &[]);
-    let borrows = LoanSettings {
-        borrow_ms: u32::try_from(as_millis(config.hot.max_age)).unwrap_or(u32::MAX),
-        room: loan_budget.clone(),
-    };
     registry.on_scrape(move || {
         let Some(near_cache) = near_cache.upgrade() else {
             return false;
         };
-        gauge.set((near_cache.bytes() + loan_budget.bytes()) as f64);
+        gauge.set(near_cache.bytes() as f64);
         true
     });
-    Settings {
-        borrows,
-        ..(&config.pipeline).into()
-    }
 }
 
 /// Builds the router with the configured limits.

@@ -274,10 +274,7 @@ impl Router {
         let mut fill_mode = FillMode::None;
         if self.uses_near_cache(mode, group) {
             let key = near_cache_key(group, key, hash);
-            let loan = |fill_mode| {
-                self.read_loan((mode, &self.routing.borrow()), &key, started_at, fill_mode)
-            };
-            match self.read_locally(mode, &key, started_at).or_else(loan) {
+            match self.read_locally(mode, &key, started_at) {
                 Ok(routed) => {
                     self.count_local_hits(1);
                     return Ok(routed);
@@ -432,7 +429,9 @@ impl Router {
                         continue;
                     }
                     if let Some(fill) = fill {
-                        fill.finish(pipeline, &near_cache_key(group, key, hash), &reply);
+                        pipeline
+                            .lessee()
+                            .finish(fill, &near_cache_key(group, key, hash), &reply);
                     }
                     return Ok(Routed::new(reply, sent_role));
                 }

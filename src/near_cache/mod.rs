@@ -12,6 +12,7 @@
 //!   and an invalidation waits only for the confirmation or for the end of the lease granted before it.
 //! - A new view recalls all keys that it can affect (`Recall`), and the node reports that view as applied only
 //!   afterwards. A grant lasts at most half of the node's own lease, so it expires before a failover.
+//! - A restarted node has no record of earlier leases. It waits for [`MAX_TERM_MS`] before it reports its first view.
 //! - A read with a token also needs an announced position, which travels behind its recalls.
 
 mod covered;
@@ -33,6 +34,16 @@ pub use self::store::{Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
+
+/// The maximum lease term, which limits how long a delete waits for an unresponsive frontend.
+pub const MAX_TERM_MS: u64 = 500;
+
+/// Returns the time on the node's clock by which a lease granted at `now` has expired at the frontend, which counts the
+/// term from before it sent the renewal. The margin covers 1% drift and millisecond truncation on both clocks.
+#[must_use]
+pub fn term_end(now: Millis, term_ms: u64) -> Millis {
+    now.plus(term_ms + term_ms / 32 + 2)
+}
 
 /// A request to renew a stream's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,12 +3,11 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 
-use super::{Grant, Recall, Renewal, Update};
+use super::{Grant, MAX_TERM_MS, Recall, Renewal, Update, term_end};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::overload::permits::NumberHasher;
 use crate::ownership::LeaseState;
-use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 
 /// Maximum number of unsent or unconfirmed recalls. Beyond it, one reset replaces them.
 pub(super) const OUTSTANDING_MAX: usize = 16_384;
@@ -200,17 +199,17 @@ impl Tracker {
         // Use half, so that the node can report a view as applied in time even if a frontend is unresponsive.
         let half_lease_ms = validity.lease.until.since(now) / 2;
         let requested_ms = renewal.term_ms.min(validity.max_term_ms);
-        let term_ms = requested_ms.min(LOAN_MAX_MS).min(half_lease_ms);
+        let term_ms = requested_ms.min(MAX_TERM_MS).min(half_lease_ms);
         if validity.epoch != self.epoch || term_ms == 0 {
             return;
         }
         let groups = validity.groups.iter().filter_map(|(group, until)| {
             let remaining_ms = until.since(now);
-            let drift_ms = over_at(Millis(0), remaining_ms).0 - remaining_ms;
+            let drift_ms = term_end(Millis(0), remaining_ms).0 - remaining_ms;
             let group_term_ms = remaining_ms.saturating_sub(drift_ms);
             (group_term_ms < term_ms).then_some((*group, group_term_ms))
         });
-        self.leased_until = self.leased_until.max(over_at(now, term_ms));
+        self.leased_until = self.leased_until.max(term_end(now, term_ms));
         self.unsent.grant = Some(Grant {
             sent_at: renewal.sent_at,
             term_ms,

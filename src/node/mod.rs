@@ -29,7 +29,6 @@ use self::control_state::ControlState;
 use self::diagnostics::{explain, inspect, metrics, probe, targets};
 use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
 use self::port::{Services, Stages, serve};
-use self::request::near_cache::trackers;
 use self::request::startup::StartupGate;
 use self::request::{fencing, loader, near_cache, read, service};
 use self::settings::{
@@ -206,14 +205,13 @@ fn data_plane(
     let (gate, spawner) = (control_state.gate.clone(), (cores, shutdown));
     sweep(&control_state, (&cache, clock), config, recorders, spawner);
     let epoch = view.borrow().epoch();
-    let near_cache =
-        near_cache::NearCacheState::new(near_cache_settings(config), epoch, clock, registry);
-    let caches = (cache.clone(), near_cache.clone());
+    let trackers = near_cache::Trackers::new(near_cache_settings(config), epoch, clock, registry);
+    let caches = (cache.clone(), trackers.clone());
     let explainer = explain::Explainer::new(me.clone(), caches.clone(), view.clone(), clock);
     let state = read::NodeState {
         me,
         node_lease: control_state.node_lease.clone(),
-        near_cache,
+        trackers,
         changes: tracker.clone(),
     };
     let settings = read_settings(config);
@@ -247,10 +245,10 @@ fn lease_service(
     path: &read::ReadPath,
     changes: change_tracker::ChangeTracker,
     stages: &Stages,
-) -> trackers::LeaseService {
+) -> near_cache::LeaseService {
     let trackers = path.trackers().clone();
-    let validity = trackers::ValiditySource::new(trackers.clone(), control_state, changes);
-    trackers::LeaseService::new(
+    let validity = near_cache::ValiditySource::new(trackers.clone(), control_state, changes);
+    near_cache::LeaseService::new(
         control_state.gate.clone(),
         trackers,
         validity,
@@ -353,7 +351,7 @@ fn sweep(
 fn watch_views(
     control_state: ControlState,
     moves: Option<moves::Moves>,
-    caches: (Cache, near_cache::NearCacheState),
+    caches: (Cache, near_cache::Trackers),
     (cores, shutdown): (&Cores, &Shutdown),
 ) {
     let runtimes = cores.everywhere(shutdown);

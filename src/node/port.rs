@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::request::near_cache::trackers;
+use super::request::near_cache;
 use super::request::service;
 use super::settings::max_message;
 use super::{changes, control};
@@ -29,7 +29,7 @@ pub(super) struct Services {
     pub(super) cache: service::Service,
     pub(super) control: Option<control::Service>,
     pub(super) changes: changes::Service,
-    pub(super) leases: trackers::LeaseService,
+    pub(super) leases: near_cache::LeaseService,
 }
 
 pub(super) fn serve(

@@ -1,6 +1,6 @@
 //! Derives the settings of each part of a node from the configuration.
 
-use super::request::near_cache::trackers;
+use super::request::near_cache;
 use super::request::{loader, read, service};
 use crate::cache::Limits;
 use crate::config::RuntimeConfig;
@@ -34,8 +34,8 @@ pub(super) fn cache_limits(config: &RuntimeConfig) -> Limits {
     }
 }
 
-pub(super) fn near_cache_settings(config: &RuntimeConfig) -> trackers::Settings {
-    trackers::Settings {
+pub(super) fn near_cache_settings(config: &RuntimeConfig) -> near_cache::Settings {
+    near_cache::Settings {
         max_age: config.hot.max_age,
         tracking_bytes: config.near_cache.tracking_memory.0,
     }

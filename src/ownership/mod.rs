@@ -11,12 +11,9 @@
 //! - `timelines`: whether a database server is the current primary.
 //! - `identity`: whether a session is on the cluster's database.
 //! - `streams`: the transfer and copy streams that a member sends and accepts.
-//! - `loans`, `loan_cache`: the legacy per-key near-cache protocol.
 
 pub mod authority;
 pub(crate) mod identity;
-pub mod loan_cache;
-pub mod loans;
 pub mod read_action;
 pub mod replica_fences;
 pub mod settle;

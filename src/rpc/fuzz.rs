@@ -20,9 +20,8 @@ use crate::cache::{Entry, EntryParts, History, Invalidation, InvalidationKind, I
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Millis, Partition, Tenure};
 use crate::membership::bootstrap::Report;
-use crate::near_cache::{Grant, Renewal, Tracker, Update, Validity};
+use crate::near_cache::{Grant, MAX_TERM_MS, Renewal, Tracker, Update, Validity, term_end};
 use crate::ownership::LeaseState;
-use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 use crate::property::{Property, take, texts};
 
 pub(crate) const PROPERTIES: &[Property] = &[
@@ -380,7 +379,7 @@ fn lease_request(input: &[u8]) {
     if let Some(renewal) = request.renewal() {
         tracker.renew(renewal, &validity, now);
     }
-    assert!(tracker.leased_until() <= over_at(now, LOAN_MAX_MS));
+    assert!(tracker.leased_until() <= term_end(now, MAX_TERM_MS));
     let must_wait = tracker
         .recall(hash, now)
         .is_some_and(|revocation| !tracker.is_finished(revocation, now));

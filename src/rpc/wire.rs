@@ -102,7 +102,6 @@ impl Frame for PipelineRequest {
             calls,
             keys: keys.freeze(),
             traces,
-            returned: control.returned,
         }
     }
 }
@@ -155,8 +154,6 @@ impl Frame for PipelineReply {
             draining: control.draining,
             answers: items.into_iter().map(|item| item.answer).collect(),
             values,
-            recall: control.recall.number,
-            recalled: control.recall.hash,
         }
     }
 }

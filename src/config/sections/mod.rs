@@ -45,7 +45,7 @@ use super::loader::schema::{Key, Schema, Section};
 use super::loader::settings::Settings;
 use super::syntax::rule::{Count, DurationRange, Either, FloatRange, Rule, Size, Switch};
 use super::syntax::value::ByteSize;
-use crate::ownership::loans::LOAN_MAX_MS;
+use crate::near_cache::MAX_TERM_MS;
 
 /// Declares [`RuntimeConfig`] and its sections: `/// doc` `section: Struct { /// doc` `key: Type = rule; … }`.
 macro_rules! sections {
@@ -409,7 +409,7 @@ sections! {
     /// The frontend's near cache.
     hot: HotConfig {
         /// How long a frontend may serve a frequently read key without contacting its owner; 0 disables this.
-        max_age: Duration = range_ms(0, LOAN_MAX_MS);
+        max_age: Duration = range_ms(0, MAX_TERM_MS);
         /// The memory budget of the near cache.
         memory: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(1) };
     }

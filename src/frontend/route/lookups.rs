@@ -269,13 +269,7 @@ impl<'a> Lookups<'a> {
             class.remaining -= 1;
             if router.uses_near_cache(class.mode, &class.group) {
                 let key = near_cache_key(&class.group, &keys[read.key.clone()], read.hash);
-                let loan = |fill_mode| {
-                    router.read_loan((class.mode, routing), &key, started_at, fill_mode)
-                };
-                match router
-                    .read_locally(class.mode, &key, started_at)
-                    .or_else(loan)
-                {
+                match router.read_locally(class.mode, &key, started_at) {
                     Ok(routed) => {
                         hits += 1;
                         self.finished.push((read.tag, Ok(routed)));
@@ -309,7 +303,7 @@ impl<'a> Lookups<'a> {
             let owner = routing.view.route(read.hash).owner;
             self.outgoing.push(Outgoing {
                 class: *class_index,
-                owner: owner.filter(|_| read.fill_mode != FillMode::Loan),
+                owner,
                 index,
             });
         }

@@ -1,18 +1,14 @@
 //! Serves reads from the near cache, and requests fills from owners.
 
 use super::{Routed, Router};
-use crate::frontend::nodes::Routing;
 use crate::frontend::payoff::Advice;
 use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::near_cache::{Covered, Key, LookupResult, Prefetch};
-use crate::ownership::loan_cache::{self, LoanLookup};
 use crate::rpc::near_cache::lease::{Fill, LocalHit, Stored};
-use crate::rpc::near_cache::loans;
 use crate::rpc::pipeline::Pipeline;
 use crate::rpc::proto::{Call, Role};
-use crate::rpc::wire::Reply;
 use crate::topology::model::follow::Consistency;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
@@ -23,24 +19,6 @@ pub(super) enum FillMode {
     None,
     /// An entry under the stream's lease.
     Lease,
-    /// A per-key loan, from a node of an older release.
-    Loan,
-}
-
-/// The fill requested by a call in flight.
-pub(super) enum PendingFill {
-    Lease(Fill),
-    Loan(loans::PendingLoan),
-}
-
-impl PendingFill {
-    /// Stores the call's reply, if the node has lent it.
-    pub(super) fn finish(self, pipeline: &Pipeline, key: &Key<'_>, reply: &Reply) {
-        match self {
-            Self::Lease(fill) => pipeline.lessee().finish(fill, key, reply),
-            Self::Loan(loan) => pipeline.borrowing().keep(loan, &loan_key(key), reply),
-        }
-    }
 }
 
 impl From<LocalHit> for Routed {
@@ -181,30 +159,6 @@ impl Router {
         }
     }
 
-    /// After a near-cache miss, checks the per-key loans if the owner runs an older release. They satisfy no token.
-    #[inline]
-    pub(super) fn read_loan(
-        &self,
-        (mode, routing): (ReadMode, &Routing),
-        key: &Key<'_>,
-        now: Millis,
-        fill_mode: FillMode,
-    ) -> Result<Routed, FillMode> {
-        if !self.near_cache.covers_all_groups() || mode.token().is_some() {
-            return Err(fill_mode);
-        }
-        let owner = routing.view.route(key.hash).owner;
-        let pipeline = owner.and_then(|owner| routing.reachable(owner));
-        let Some(pipeline) = pipeline.filter(|pipeline| pipeline.lessee().is_per_key()) else {
-            return Err(fill_mode);
-        };
-        match pipeline.borrowing().look(&loan_key(key), now) {
-            LoanLookup::Borrowed(reply) => Ok(Routed::new(reply, Role::Owner)),
-            LoanLookup::Hot => Err(FillMode::Loan),
-            LoanLookup::Cold => Err(FillMode::None),
-        }
-    }
-
     /// Requests a fill in a call that is about to be sent to the key's owner.
     #[inline]
     pub(super) fn begin_fill(
@@ -214,18 +168,12 @@ impl Router {
         call: &mut Call,
         group: &CacheGroup,
         hash: KeyHash,
-    ) -> Option<PendingFill> {
+    ) -> Option<Fill> {
         match fill_mode {
             FillMode::None => None,
             FillMode::Lease => {
                 let now = self.clock.now();
-                let fill = pipeline.lessee().fills().begin(call, group, hash, now);
-                fill.map(PendingFill::Lease)
-            }
-            FillMode::Loan => {
-                let loan = pipeline.borrowing().wish(self.clock.now());
-                call.borrow_ms = loan.borrow_ms;
-                Some(PendingFill::Loan(loan))
+                pipeline.lessee().fills().begin(call, group, hash, now)
             }
         }
     }
@@ -242,8 +190,4 @@ impl Router {
 pub(super) fn near_cache_key<'a>(group: &CacheGroup, key: &'a [u8], hash: KeyHash) -> Key<'a> {
     let group = group.id;
     Key { group, key, hash }
-}
-
-fn loan_key<'a>(&Key { group, key, hash }: &Key<'a>) -> loan_cache::Key<'a> {
-    loan_cache::Key { group, key, hash }
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::ids::Epoch;
 use crate::ownership::LeaseState;
-use crate::ownership::loans::over_at;
 
 const GROUP: GroupId = GroupId(1);
 const EPOCH: Epoch = Epoch(7);
@@ -173,7 +172,7 @@ fn every_invalidation_waits_for_the_confirmation_or_the_earlier_lease() {
     link.fill(1, 0);
     assert_eq!(link.recall(2), None);
     let revocation = link.recall(1).unwrap();
-    assert_eq!(revocation.until, over_at(START, TERM_MS));
+    assert_eq!(revocation.until, term_end(START, TERM_MS));
 
     link.now = START.plus(400);
     link.request_renewal();
@@ -200,7 +199,7 @@ fn a_recall_after_the_lease_needs_no_wait_and_precedes_the_next_grant() {
     let mut link = Link::new(1 << 20);
     link.fill(1, 0);
     link.fill(2, 0);
-    link.now = over_at(START, TERM_MS);
+    link.now = term_end(START, TERM_MS);
     assert_eq!(link.recall(1), None);
     assert!(!link.tracker.is_update_due());
     link.renew();

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
 use crate::node::local_id::LocalId;
-use crate::node::request::near_cache::NearCacheState;
+use crate::node::request::near_cache::Trackers;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,
 };
@@ -23,7 +23,7 @@ use crate::topology::view::{Role as ViewRole, View};
 pub(in crate::node) struct Explainer {
     me: LocalId,
     pub(in crate::node) cache: Cache,
-    near_cache: NearCacheState,
+    trackers: Trackers,
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) clock: Clock,
 }
@@ -32,14 +32,14 @@ impl Explainer {
     /// Creates an explainer for the cache and near-cache state of member `me`.
     pub(in crate::node) fn new(
         me: LocalId,
-        (cache, near_cache): (Cache, NearCacheState),
+        (cache, trackers): (Cache, Trackers),
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
     ) -> Self {
         Self {
             me,
             cache,
-            near_cache,
+            trackers,
             view,
             clock,
         }
@@ -76,7 +76,7 @@ impl Explainer {
             }
             Some(cached)
         });
-        let loans = self.near_cache.loans().count(hash) + self.near_cache.trackers().count(hash);
+        let loans = self.trackers.count(hash);
         Ok(ExplainReply {
             epoch: view.epoch().0,
             node: me.0,

@@ -13,7 +13,7 @@ use crate::ids::Generation;
 use crate::near_cache::Recall;
 use crate::node::control_state::ControlState;
 use crate::node::moves;
-use crate::node::request::near_cache::NearCacheState;
+use crate::node::request::near_cache::Trackers;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
 use crate::task::spawn_blocking;
@@ -61,7 +61,7 @@ fn oldest_retained(view: &View, group: &CacheGroup) -> Generation {
 pub(in crate::node) async fn watch_views(
     control_state: ControlState,
     moves: Option<moves::Moves>,
-    (cache, near_cache): (Cache, NearCacheState),
+    (cache, trackers): (Cache, Trackers),
     (runtimes, shutdown): (Arc<[Shutdown]>, Shutdown),
 ) {
     let ControlState {
@@ -86,9 +86,9 @@ pub(in crate::node) async fn watch_views(
     shutdown.spawn(reclaimer.clone().run(scan, shutdown.clone()));
     let mut before = Arc::clone(&views.borrow_and_update());
     list_groups(&cache, &before);
-    if near_cache.trackers().epoch() != before.epoch() {
+    if trackers.epoch() != before.epoch() {
         // The view changed after the near-cache state was created.
-        near_cache.apply_view(before.epoch(), Recall::All).await;
+        trackers.apply_view(before.epoch(), &Recall::All).await;
     }
     loop {
         tokio::select! {
@@ -113,7 +113,7 @@ pub(in crate::node) async fn watch_views(
             moves.apply_view(&before, &view);
         }
         let recall = Recall::between(&before, &view);
-        near_cache.apply_view(view.epoch(), recall).await;
+        trackers.apply_view(view.epoch(), &recall).await;
         if let Some(renewer) = &renewer {
             tokio::select! {
                 biased;

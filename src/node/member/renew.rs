@@ -15,9 +15,9 @@ use super::{ActiveMember, MemberContext};
 use crate::clock::Clock;
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::metrics::Registry;
+use crate::near_cache::{MAX_TERM_MS, term_end};
 use crate::node::leader::handle::LeaderHandle;
 use crate::node::lease::SharedLease;
-use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 use crate::rpc::control::leader::named_leader;
 use crate::rpc::control::{CachedClient, to_wire};
 use crate::rpc::control_proto::renew_reply::Outcome;
@@ -157,7 +157,7 @@ impl Renewer {
     pub(in crate::node) fn begin(&self, member: NodeId, incarnation: Incarnation) {
         let mut inner = self.inner.lock();
         if incarnation > Incarnation(1) {
-            inner.earlier_leases_end = over_at(self.clock.now(), LOAN_MAX_MS);
+            inner.earlier_leases_end = term_end(self.clock.now(), MAX_TERM_MS);
         }
         let mut lease = Lease::new(member, incarnation);
         let (epoch, since) = inner.applied;

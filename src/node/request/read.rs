@@ -34,8 +34,7 @@ use self::lookup::{Lookup, Policy};
 use self::reload::ReloadWait;
 use self::trace::record_response;
 use super::loader::Loader;
-use super::near_cache::NearCacheState;
-use super::near_cache::trackers::Trackers;
+use super::near_cache::Trackers;
 use super::responses::{self, Provenance, refusal};
 use crate::cache::{Cache, Entry, LoadPermit, Waiter};
 use crate::changes::entry_plan::Requirement;
@@ -69,7 +68,7 @@ pub(in crate::node) struct Settings {
 pub(in crate::node) struct NodeState {
     pub(in crate::node) me: LocalId,
     pub(in crate::node) node_lease: SharedLease,
-    pub(in crate::node) near_cache: NearCacheState,
+    pub(in crate::node) trackers: Trackers,
     pub(in crate::node) changes: ChangeTracker,
 }
 
@@ -151,7 +150,7 @@ impl ReadPath {
         let context = ReadContext {
             me: state.me,
             node_lease: state.node_lease,
-            near_cache: state.near_cache,
+            trackers: state.trackers,
             changes: state.changes,
             cache,
             view,
@@ -183,7 +182,7 @@ impl ReadPath {
 
     /// The node's lease streams.
     pub(in crate::node) fn trackers(&self) -> &Trackers {
-        self.context().near_cache.trackers()
+        &self.context().trackers
     }
 
     /// Subscribes to view changes.

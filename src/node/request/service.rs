@@ -14,8 +14,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::session::PipelineSession;
 use super::cluster_check::ExpectedCluster;
-use super::near_cache::Borrower;
-use super::near_cache::trackers::PipelineLease;
+use super::near_cache::PipelineLease;
 use super::read::{Caller, Dispatch, ReadPath};
 use super::startup::StartupGate;
 use crate::hash::KeyHash;
@@ -131,7 +130,6 @@ impl Service {
             caller: features.caller,
             supports_behind: features.supports_behind,
             service: self.clone(),
-            borrower: Borrower::new(outbox.clone()),
             lease: PipelineLease::new(self.path.trackers()),
             outbox,
             waiting: TaskTracker::new(),

@@ -1,20 +1,19 @@
 //! Batches of changed keys from the reader, and their acknowledgments.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 
-use super::{GROUP, TestNode, key_where, test_node, view};
+use super::{GROUP, ME, TestNode, key_where, members, test_node, view};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::metrics::Registry;
 use crate::node::request::invalidate::Invalidator;
-use crate::node::request::near_cache::Borrower;
 use crate::rpc::changes::{Acknowledge, ChangedKey};
-use crate::rpc::pipeline::outbox::{BatchLimits, QueuePolicy, SendMetrics, outbox};
-use crate::rpc::pipeline::unsent::Unsent;
-use crate::topology::Role;
+use crate::topology::model::group::CacheGroup;
+use crate::topology::view::View;
+use crate::topology::{Role, place};
 
 fn keys(keys: &[&str]) -> Vec<ChangedKey> {
     let changed = |key: &&str| ChangedKey {
@@ -57,29 +56,32 @@ async fn keys_of_other_owners_and_unknown_groups_fail_and_uncacheable_ones_do_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_that_waits_for_a_frontend_delays_no_other() {
-    let node = super::node_with_max_age(Duration::from_millis(500), (1, 10), |_| ());
-    let limits = BatchLimits {
-        items: 10,
-        bytes: 1 << 20,
+async fn a_key_that_waits_for_its_partition_delays_no_other() {
+    let node = test_node(3, 10);
+    let before = node.path.view();
+    // The third member leaves, and this one inherits some of its partitions.
+    let first = place(&members(3), None, Epoch(1));
+    let table = place(&members(2), Some(&first), Epoch(2));
+    let groups = before.cache_groups().map(|group| CacheGroup::clone(group));
+    let after = View::build("test", Epoch(2), members(2), &table, groups.collect()).unwrap();
+    let key_owned_since = |epoch| {
+        let is_match = |key: &String| {
+            let partition = KeyHash::of(GROUP, key.as_bytes()).partition();
+            after.is_owner(ME, partition) && after.route_of(partition).since == Epoch(epoch)
+        };
+        let mut keys = (0..10_000).map(|key| key.to_string());
+        keys.find(is_match).unwrap()
     };
-    let accounting = QueuePolicy::Count {
-        unsent: Unsent::new(1 << 20),
-        in_parts: false,
-    };
-    let (outbox, _unread) = outbox(limits, SendMetrics::unseen(), accounting);
-    let (hash, lent_at) = (KeyHash::of(GROUP, b"lent"), node.clock.now());
-    assert!(
-        node.near_cache
-            .loans()
-            .record_loan(hash, &Borrower::new(outbox), 500, lent_at)
-    );
+    let (kept, inherited) = (key_owned_since(1), key_owned_since(2));
+    node.views.send_replace(Arc::new(after));
+    node.node_lease.set(Millis(u64::MAX), Epoch(1));
 
-    let mut stream = invalidator(&node).invalidate(7, keys(&["a", "lent", "b"]));
-    assert_eq!(stream.next().await, Some(acknowledge(&[], &[1])));
-    assert_eq!(node.clock.now(), lent_at);
+    let mut stream = invalidator(&node).invalidate(7, keys(&[&kept, &inherited, &kept]));
+    let immediate = stream.next().now_or_never().flatten();
+    assert_eq!(immediate, Some(acknowledge(&[], &[1])));
+    assert_eq!(stream.next().now_or_never(), None);
+    node.node_lease.set(Millis(u64::MAX), Epoch(2));
     assert_eq!(stream.next().await, Some(acknowledge(&[], &[])));
-    assert!(node.clock.now().since(lent_at) >= 500);
     assert_eq!(stream.next().await, None);
 }
 

@@ -202,7 +202,7 @@ async fn cluster_recovery_discards_all_entries() {
     shutdown.spawn(watch_views(
         control_state,
         None,
-        (node.cache.clone(), node.near_cache.clone()),
+        (node.cache.clone(), node.trackers.clone()),
         (runtimes, shutdown.clone()),
     ));
     tokio::task::yield_now().await;

@@ -6,7 +6,6 @@ mod hits;
 mod inspect;
 mod leases;
 mod loads;
-mod loans;
 mod near_cache;
 mod reads;
 mod reloads;
@@ -32,8 +31,7 @@ use crate::near_cache::Tracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::request::fencing::Fencing;
 use crate::node::request::loader::{self, Loader};
-use crate::node::request::near_cache::NearCacheState;
-use crate::node::request::near_cache::trackers;
+use crate::node::request::near_cache::{Settings, Trackers};
 use crate::node::request::read::{self, Caller, Dispatch, ReadPath};
 use crate::origin::{Backend, BoxFuture, Row, RowCallback};
 use crate::rpc::pipeline::unsent::Unsent;
@@ -166,7 +164,7 @@ struct TestNode {
     origin: Arc<MockOrigin>,
     views: watch::Sender<Arc<View>>,
     node_lease: SharedLease,
-    near_cache: NearCacheState,
+    trackers: Trackers,
     changes: ChangeTracker,
     clock: Clock,
     registry: Registry,
@@ -268,8 +266,8 @@ fn node_with_max_age(
         barrier_wait: Duration::from_millis(100),
     };
     let metrics = ReadMetrics::register(&registry);
-    let near_cache = NearCacheState::new(
-        trackers::Settings {
+    let trackers = Trackers::new(
+        Settings {
             max_age,
             tracking_bytes: (MAX_TRACKED_KEYS * Tracker::BYTES_PER_KEY) as u64,
         },
@@ -282,7 +280,7 @@ fn node_with_max_age(
         read::NodeState {
             me: ME.into(),
             node_lease: node_lease.clone(),
-            near_cache: near_cache.clone(),
+            trackers: trackers.clone(),
             changes: changes.clone(),
         },
         cache.clone(),
@@ -298,7 +296,7 @@ fn node_with_max_age(
         origin,
         views,
         node_lease,
-        near_cache,
+        trackers,
         changes,
         clock,
         registry,

@@ -17,18 +17,18 @@ use crate::config::{SourceFile, parse_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Generation, Incarnation, Millis};
 use crate::metrics::Registry;
-use crate::near_cache::{Grant, Renewal, Update};
+use crate::near_cache::{Grant, Recall, Renewal, Update};
 use crate::net::Gate;
 use crate::node::control_state::ControlState;
 use crate::node::member::Renewer;
 use crate::node::request::invalidate::Invalidator;
-use crate::node::request::near_cache::trackers::{LeaseService, PipelineLease, ValiditySource};
+use crate::node::request::near_cache::{LeaseService, PipelineLease, ValiditySource};
 use crate::node::request::read::{Dispatch, mark_lent};
 use crate::node::topology_source::cover_fixed_view;
 use crate::rpc::changes::{ChangedKey, MAX_BATCH_KEYS};
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{FILL, RELEASED};
-use crate::rpc::proto::{Call, Op, Role, Status};
+use crate::rpc::proto::{Call, Op, Role, Status, Via};
 use crate::shutdown::Shutdown;
 use crate::topology::model::changes::{ChangesState, GroupProgress, Started};
 use crate::topology::model::group::CacheGroup;
@@ -171,7 +171,7 @@ impl Node {
             ..call(Op::Cached, Role::Owner)
         };
         let (path, key) = (&self.test_node.path, Bytes::copy_from_slice(key.as_bytes()));
-        let term_ms = path.track(
+        let is_tracked = path.track(
             &call,
             &key,
             &path.view(),
@@ -180,7 +180,9 @@ impl Node {
         let Dispatch::Now(mut item) = path.begin(call, key, &path.view(), Span::default()) else {
             return false;
         };
-        mark_lent(&mut item, term_ms);
+        if is_tracked {
+            mark_lent(&mut item);
+        }
         item.answer.lent_ms != 0
     }
 
@@ -199,9 +201,7 @@ impl Node {
     fn apply(&self, view: Arc<View>) -> impl Future<Output = ()> {
         let epoch = view.epoch();
         self.test_node.views.send_replace(view);
-        self.test_node
-            .near_cache
-            .apply_view(epoch, crate::near_cache::Recall::All)
+        self.test_node.trackers.apply_view(epoch, &Recall::All)
     }
 
     fn invalidator(&self) -> Invalidator {
@@ -276,6 +276,22 @@ async fn deletes_wait_one_term_for_a_frontend_that_renews_but_never_confirms() {
         is_one_term(first) && is_one_term(second),
         "{first}, {second}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_reimported_while_a_delete_waits_for_a_frontend_is_dropped_too() {
+    let node = Node::new(ENABLED).await;
+    let (_frontend, test_node) = (node.holder().await, &node.test_node);
+    let older = test_node.get("Tom").await.value.unwrap();
+    // Other members may still act for the key and transfer their entry.
+    test_node.node_lease.set(Millis(u64::MAX), Epoch(0));
+    let reimport = async {
+        sleep(Duration::from_millis(100)).await;
+        assert!(test_node.cache.put(&older));
+        test_node.node_lease.set(Millis(u64::MAX), Epoch(1));
+    };
+    tokio::join!(node.delete("Tom"), reimport);
+    assert_eq!(test_node.get("Tom").await.answer.via(), Via::Miss);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,6 @@
 //! The `NearCache` service: its messages, and the metadata that ties a lease stream to its pipeline.
 
 pub(crate) mod lease;
-pub(crate) mod loans;
 
 #[expect(
     unreachable_pub,
@@ -21,7 +20,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis};
 use crate::near_cache::{Covered, Grant, Renewal, Update};
 
-/// The `borrow_ms` value that requests a near-cache fill. Send it only to a node that has made an [`Offer`].
+/// The `borrow_ms` value that requests a near-cache fill.
 pub(crate) const FILL: u32 = u32::MAX;
 
 /// The `confirmed` value that releases the lease: the frontend has dropped its holder, so invalidations need not wait.
@@ -68,7 +67,7 @@ impl Offer {
         metadata.insert(MAX_AGE_HEADER, self.max_age_ms.into());
     }
 
-    /// Parses the offer. Returns `None` if the node runs an older release.
+    /// Parses the offer. Returns `None` if it is missing or malformed.
     pub(crate) fn read(metadata: &MetadataMap) -> Option<Self> {
         Some(Self {
             id: LeaseId::read(metadata)?,
@@ -167,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offer_survives_the_round_trip_and_an_older_node_makes_none() {
+    fn an_offer_survives_the_round_trip() {
         let mut metadata = MetadataMap::new();
         assert_eq!(Offer::read(&metadata), None);
         for id in [LeaseId(7), LeaseId::random()] {

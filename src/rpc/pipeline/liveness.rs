@@ -142,7 +142,6 @@ impl FailureDetector {
 mod tests {
     use super::*;
     use crate::overload::permits::PermitLimits;
-    use crate::rpc::near_cache::loans::LoanSettings;
 
     fn settings() -> Settings {
         Settings {
@@ -157,7 +156,6 @@ mod tests {
             },
             max_batch: 1,
             max_message_bytes: 1 << 20,
-            borrows: LoanSettings::default(),
         }
     }
 

@@ -43,7 +43,6 @@ pub use self::stream::Metrics;
 use self::stream::PipelineState;
 pub use super::connect::Target;
 use super::near_cache::lease::{Lessee, NearCache};
-use super::near_cache::loans::PipelineLoans;
 use super::proto::Call;
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, SpanContext};
@@ -89,7 +88,6 @@ impl Pipeline {
     ) -> Self {
         let shared = Arc::new(PipelineState {
             pending: Arc::new(Pending::new(settings.max_in_flight)),
-            borrowing: PipelineLoans::new(&settings.borrows),
             lessee: Lessee::new(extras.near_cache),
             local: extras.local,
             flusher: extras.flusher,
@@ -127,12 +125,6 @@ impl Pipeline {
     /// Returns the node's error message if it refuses this pipeline because of its connection limit.
     pub(crate) fn refusal(&self) -> Option<Arc<str>> {
         self.shared.refusal.lock().clone()
-    }
-
-    /// The pipeline's per-key loans, which are valid only while the node is reachable.
-    #[must_use]
-    pub fn borrowing(&self) -> &PipelineLoans {
-        &self.shared.borrowing
     }
 
     /// The pipeline's near-cache lease state.

@@ -5,9 +5,8 @@ use std::time::Duration;
 use super::outbox::BatchLimits;
 use crate::config;
 use crate::overload::permits::PermitLimits;
-use crate::rpc::near_cache::loans::LoanSettings;
 
-/// Pipeline limits and timeouts. All fields except `borrows` come from `[pipeline]`.
+/// Pipeline limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Interval between pings while calls are pending.
@@ -26,8 +25,6 @@ pub struct Settings {
     pub max_batch: usize,
     /// Maximum message size in either direction.
     pub max_message_bytes: usize,
-    /// Settings for per-key loans, which are disabled by default.
-    pub borrows: LoanSettings,
 }
 
 impl From<&config::PipelineConfig> for Settings {
@@ -41,7 +38,6 @@ impl From<&config::PipelineConfig> for Settings {
             max_in_flight: section.into(),
             max_batch: section.max_batch,
             max_message_bytes: usize::try_from(section.max_message.0).unwrap_or(usize::MAX),
-            borrows: LoanSettings::default(),
         }
     }
 }

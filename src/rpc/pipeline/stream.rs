@@ -34,7 +34,6 @@ use crate::net::{Expiry, chain, jittered};
 use crate::rpc::connect::{Activity, Target, connect, is_unresponsive};
 use crate::rpc::near_cache::Offer;
 use crate::rpc::near_cache::lease::{Lessee, Session, Ticket};
-use crate::rpc::near_cache::loans::PipelineLoans;
 use crate::rpc::proto::PipelineRequest;
 use crate::rpc::server::cluster_header::set_cluster_id;
 use crate::rpc::server::connection_limit::{is_refusal, mark_replacement};
@@ -91,8 +90,6 @@ pub(in crate::rpc) struct PipelineState {
     pub(in crate::rpc) cluster: Arc<str>,
     pub(in crate::rpc) settings: Settings,
     pub(in crate::rpc) pending: Arc<Pending>,
-    /// Per-key loans, used if the node does not support stream leases.
-    pub(in crate::rpc) borrowing: PipelineLoans,
     pub(in crate::rpc) lessee: Lessee,
     /// The node, if it runs in this process.
     pub(in crate::rpc) local: Option<Arc<dyn LocalService>>,
@@ -188,7 +185,6 @@ fn close(shared: &PipelineState, failed: &Counter) -> bool {
     let was_reachable = shared.gauges.set_reachable(false);
     shared.gauges.set_in_flight(0);
     let closed = shared.pending.close();
-    shared.borrowing.invalidate(None);
     shared.lessee.reset();
     failed.increment(closed.failed as u64);
     was_reachable
@@ -357,8 +353,7 @@ impl Drop for OutboxGuard {
 struct Inbound {
     replies: Replies,
     activity: Activity,
-    /// `None` for a node of an older release.
-    lease: Option<Ticket>,
+    lease: Ticket,
 }
 
 /// An open stream that carries no calls yet.
@@ -432,10 +427,10 @@ async fn open_stream(
     }
     let (metadata, replies) = result.map_err(|status| status.to_string())?;
     let is_crowded = is_crowded(&metadata);
-    let lease = Offer::read(&metadata).map(|offer| Ticket {
+    let lease = Ticket {
         connection: channel,
-        offer,
-    });
+        offer: Offer::read(&metadata).ok_or("the node did not offer a near-cache lease")?,
+    };
     Ok((
         (
             guard,

@@ -11,4 +11,3 @@ mod large_values;
 mod limits;
 mod partitions;
 mod topology;
-mod upgrade;

@@ -51,8 +51,6 @@ bugs! {
         CopyOfOldTermCopy: continuing_from_a_copy_of_an_old_terms_copy_is_caught,
         /// A token is compared by its LSN alone.
         TokenWithoutTimeline: a_token_without_a_timeline_is_caught,
-        /// A per-key loan outlasts the staleness bound.
-        LongLoan: a_loan_beyond_the_bound_is_caught,
         /// A stream lease is granted regardless of the barriers.
         GrantIgnoresCoverage: a_grant_that_ignores_coverage_is_caught,
         /// A stream lease rests on the coverage of a view for which the stream has not been reset.

@@ -31,13 +31,12 @@ use crate::queue::MILLISECOND;
 const HISTORIES: u64 = 300;
 
 /// What a batch of histories must contain to prove anything.
-const EXPECTED: [&str; 20] = [
+const EXPECTED: [&str; 19] = [
     "plain hit",
     "token hit",
     "hit after barrier",
     "behind",
     "retained hit",
-    "loan hit",
     "near-cache hit",
     "near-cache token hit",
     "renewed near-cache hit",

@@ -11,10 +11,11 @@ use std::rc::Rc;
 use gcache::changes::{After, PartitionSet, Position};
 use gcache::hash::{KeyHash, PARTITIONS};
 use gcache::ids::{Epoch, GroupId, Millis, Partition};
-use gcache::near_cache::{self, Holder, Loan, LookupResult, Renewal, Store, Tracker, Validity};
-use gcache::near_cache::{Announcements, Covered};
+use gcache::near_cache::{
+    self, Announcements, Covered, Holder, Loan, LookupResult, MAX_TERM_MS, Renewal, Store, Tracker,
+    Validity,
+};
 use gcache::ownership::LeaseState;
-use gcache::ownership::loans::LOAN_MAX_MS;
 
 use super::bugs::Bug;
 use super::database::ROWS;
@@ -25,7 +26,7 @@ use super::world::{ACCOUNTS, LOAD_ENDS, NODES, ORDERS, World};
 use crate::dice::Dice;
 use crate::queue::{MILLISECOND, Micros};
 
-const RENEWAL_INTERVAL: Micros = LOAN_MAX_MS / 4 * MILLISECOND;
+const RENEWAL_INTERVAL: Micros = MAX_TERM_MS / 4 * MILLISECOND;
 
 /// Longer than a history.
 const TTL_MS: u64 = 60_000;
@@ -152,7 +153,7 @@ impl World {
             });
             if let LookupResult::Hit(Some((Payload::Row(value), age_ms))) = found {
                 world.count("near-cache hit");
-                if age_ms > LOAN_MAX_MS {
+                if age_ms > MAX_TERM_MS {
                     world.count("renewed near-cache hit");
                 }
                 if after.is_some() {
@@ -272,7 +273,7 @@ impl World {
         }
         let renewal = Renewal {
             sent_at: self.frontend_clock(),
-            term_ms: LOAN_MAX_MS,
+            term_ms: MAX_TERM_MS,
         };
         let delay = self.near.delay(300);
         self.on_node(node, delay, move |world| world.grant_lease(node, renewal));
@@ -344,7 +345,7 @@ impl World {
                 until: Millis(u64::MAX),
                 settled: applied.view.epoch(),
             },
-            max_term_ms: LOAN_MAX_MS,
+            max_term_ms: MAX_TERM_MS,
             groups: [ACCOUNTS, ORDERS].map(current_until).into(),
         };
         match self.bug {

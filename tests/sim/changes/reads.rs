@@ -24,9 +24,6 @@ use crate::queue::{MILLISECOND, Micros};
 /// `changes.wait`.
 const BARRIER_WAIT: Micros = 100 * MILLISECOND;
 
-/// The longest per-key loan.
-const LOAN: Micros = 500 * MILLISECOND;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     pub(super) group: GroupId,
@@ -109,8 +106,6 @@ struct Flight {
 #[derive(Default)]
 pub(super) struct Cache {
     entries: BTreeMap<Key, (Generation, Value)>,
-    /// An older frontend's per-key loans, with the end of each. Only invalidations revoke them.
-    loans: BTreeMap<Key, (Micros, Value)>,
     flights: BTreeMap<u64, Flight>,
     /// The flight that a read of the key joins, and whose result is stored.
     open: BTreeMap<Key, u64>,
@@ -120,7 +115,6 @@ pub(super) struct Cache {
 impl Cache {
     pub(super) fn invalidate(&mut self, key: Key) {
         self.entries.remove(&key);
-        self.loans.remove(&key);
         self.open.remove(&key);
     }
 
@@ -162,14 +156,6 @@ impl World {
         }
         if !is_strict {
             self.read_near_cache(key, after, expected);
-        }
-        if let Some(&(until, value)) = self.cache.loans.get(&key)
-            && now < until
-            && expected.rows_until.is_none()
-            && self.dice.chance(500)
-        {
-            self.count("loan hit");
-            return self.oracle.check(value, expected, false);
         }
         let node = if self.dice.chance(950) {
             self.head.owner(key.partition())
@@ -314,7 +300,6 @@ impl World {
                 self.oracle.check(value, client.expected, client.is_behind);
                 if !client.is_behind {
                     self.count(hit);
-                    self.lend(node, key, value);
                     self.fill_near_cache(node, key, Payload::Row(value));
                 }
             }
@@ -330,18 +315,6 @@ impl World {
             }
             _ => self.load(node, key, vec![client], true),
         }
-    }
-
-    fn lend(&mut self, node: usize, key: Key, value: Value) {
-        let scope = self.scope(node, key.group, key.partition());
-        let until = self.nodes[node].coverage.current_until(&scope);
-        let mut duration = until.map_or(0, |it| it.since(self.clock(node)) * MILLISECOND);
-        if duration > LOAN || self.has(Bug::LongLoan) {
-            duration = LOAN;
-        }
-        // The frontend's clock may be slow.
-        let until = self.now() + duration * 101 / 100;
-        self.cache.loans.insert(key, (until, value));
     }
 
     /// Queries the primary. A shared load joins the key's open flight, or opens one.

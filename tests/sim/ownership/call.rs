@@ -2,11 +2,10 @@
 
 use gcache::cache::{Receipt, Role};
 use gcache::ids::Epoch;
-use gcache::ownership::loan_cache::LoanRequest;
+use gcache::near_cache::Revocation;
 use gcache::ownership::read_action::may_answer;
 use gcache::topology::view::Route;
 
-use super::loans::Recalled;
 use super::near_cache::FillRequest;
 use super::world::{Happening, World};
 use crate::queue::{MILLISECOND, Micros};
@@ -29,8 +28,6 @@ pub(super) struct Call {
     pub(super) role: Role,
     pub(super) epoch: Epoch,
     tries: u32,
-    /// The start of the per-key loan that it requests, if any.
-    pub(super) wish: Option<LoanRequest>,
     /// Set if it asks for a fill under a stream lease.
     pub(super) fill: Option<FillRequest>,
     /// What a delete waits for, once it does.
@@ -46,7 +43,7 @@ pub(super) enum WaitsFor {
     Arrival(Route),
     /// For the delete's recipients to apply it, and for frontends to confirm their recalls. The epoch is the
     /// partition's `since` when the value was dropped.
-    Receipts(Vec<Receipt>, Recalled, Epoch),
+    Receipts(Vec<Receipt>, Vec<(usize, Revocation)>, Epoch),
 }
 
 impl Call {
@@ -60,7 +57,6 @@ impl Call {
             role: Role::Owner,
             epoch: Epoch(0),
             tries: 0,
-            wish: None,
             fill: None,
             waits_for: None,
             until: None,

@@ -11,7 +11,7 @@ use gcache::topology::view::PartitionRole;
 use super::call::{Call, LOOK_EVERY, WaitsFor};
 use super::member::Member;
 use super::slips::Slip;
-use super::world::{Happening, Protocols, World, key_of};
+use super::world::{Happening, NearCacheUse, World, key_of};
 use crate::queue::{MILLISECOND, Micros};
 
 /// The delay before a delete is retried.
@@ -28,7 +28,7 @@ impl World {
         self.fence_in_time(call.to, call.key);
         let member = &self.members[&call.to];
         let voided = member.cache.delete(self.group(), &key_of(call.key), hash);
-        let recalled = self.recall(call.to, Some(hash));
+        let recalled = self.revoke(call.to, Some(hash));
         let member = &self.members[&call.to];
         let duty = match (self.slip, member.duty(Role::Owner, &route, now)) {
             (Some(Slip::ActsAtOnce), Authority::TakesOver) => Authority::Acts,
@@ -96,7 +96,7 @@ impl World {
             return self.queue.push(after, Happening::Told(id, start, call));
         }
         if let Some(WaitsFor::Receipts(_, recalled, _)) = &call.waits_for
-            && !self.are_returned(id, recalled)
+            && !self.are_revoked(recalled)
         {
             let again = Happening::Told(id, start, call);
             return self.queue.push(LOOK_EVERY, again);
@@ -117,7 +117,7 @@ impl World {
                 // A partition that has moved away and back can bring the old entry with it. Its echo removes that entry, but
                 // recalls no copy that was lent in between.
                 let has_returned =
-                    self.protocols != Protocols::None && standing.route.since != *since;
+                    self.near_cache_use != NearCacheUse::None && standing.route.since != *since;
                 let after = settle::after_receipts(heard, is_done && !has_returned, is_over);
                 (heard == AckStatus::Waits, after)
             }

@@ -13,7 +13,6 @@ use gcache::topology::moves::MoveReport;
 use gcache::topology::view::{PartitionRole, Route, View};
 
 use super::copies::FOR_EVER;
-use super::loans::Lending;
 use super::reads::Waiting;
 use super::replicas::{Connections, FENCED_KEYS};
 use super::slips::Slip;
@@ -55,7 +54,8 @@ pub(super) struct Member {
     /// A query for the primary's WAL position is pending.
     pub(super) is_asking: bool,
     pub(super) connections: Connections,
-    pub(super) lending: Lending,
+    /// The time on its clock when the near-cache leases of earlier starts have expired.
+    pub(super) earlier_leases_end: Option<Millis>,
 }
 
 impl Member {
@@ -91,7 +91,7 @@ impl Member {
             fences: Fences::new(FENCED_KEYS),
             is_asking: false,
             connections: Connections::default(),
-            lending: Lending::default(),
+            earlier_leases_end: None,
         }
     }
 

@@ -4,9 +4,9 @@
 //! The ownership rules, caches, feeds, leases and bookkeeping are the production code. The log is a list, because Raft
 //! has its own simulator. Messages, clocks and the origin are simulated. `world` is one history; `member`, `call`,
 //! `reads` and `deletes` are a node; `stream`, `carry` and `peek` are the traffic between nodes; `copies` is
-//! replication to standbys; `near_cache` is the frontends' stream leases and `loans` the per-key loans of older
-//! releases; `replicas` is the database, `office` the leader, `times` the operators that set the lease timing, and
-//! `oracle` the guarantees. `slips` shows that the oracle detects each bug that the protocol is there to prevent.
+//! replication to standbys; `near_cache` is the frontends' stream leases; `replicas` is the database, `office` the
+//! leader, `times` the operators that set the lease timing, and `oracle` the guarantees. `slips` shows that the oracle
+//! detects each bug that the protocol is there to prevent.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
@@ -15,7 +15,6 @@ mod carry;
 mod copies;
 mod deletes;
 mod faults;
-mod loans;
 mod member;
 mod near_cache;
 mod office;
@@ -72,8 +71,6 @@ pub(super) struct Seen {
     pub(super) lowered: u64,
     pub(super) replicas: u64,
     pub(super) promoted: u64,
-    pub(super) borrowed: u64,
-    pub(super) recalled: u64,
     pub(super) near_hits: u64,
     pub(super) renewed_hits: u64,
     pub(super) cancelled_fills: u64,
@@ -87,7 +84,7 @@ impl Seen {
         pairs.for_each(|(sum, (_, more))| *sum += more);
     }
 
-    fn all_mut(&mut self) -> [&mut u64; 36] {
+    fn all_mut(&mut self) -> [&mut u64; 34] {
         [
             &mut self.reads,
             &mut self.hits,
@@ -118,8 +115,6 @@ impl Seen {
             &mut self.lowered,
             &mut self.replicas,
             &mut self.promoted,
-            &mut self.borrowed,
-            &mut self.recalled,
             &mut self.near_hits,
             &mut self.renewed_hits,
             &mut self.cancelled_fills,
@@ -128,7 +123,7 @@ impl Seen {
         ]
     }
 
-    fn all(&self) -> [(&'static str, u64); 36] {
+    fn all(&self) -> [(&'static str, u64); 34] {
         [
             ("reads", self.reads),
             ("hits", self.hits),
@@ -159,8 +154,6 @@ impl Seen {
             ("lowered", self.lowered),
             ("replicas", self.replicas),
             ("promoted", self.promoted),
-            ("borrowed", self.borrowed),
-            ("recalled", self.recalled),
             ("near_hits", self.near_hits),
             ("renewed_hits", self.renewed_hits),
             ("cancelled_fills", self.cancelled_fills),

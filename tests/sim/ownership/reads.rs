@@ -46,14 +46,12 @@ impl World {
                 return;
             }
         };
-        let term_ms = self.lend(&call, role, &route);
         let is_tracked = self.track(&call, role, duty);
         let request = self.request(&self.members[&call.to], call.key, &bytes, role);
         self.seen.took_over += u64::from(duty == Authority::TakesOver);
         match cache.get_or_join(&request) {
             LookupResult::Fresh(entry) | LookupResult::Stale { entry, .. } => {
                 self.seen.hits += 1;
-                self.lent(&call, &entry, term_ms);
                 self.respond_to_fill(&call, &entry, is_tracked);
                 self.answer(&call, &entry, detail);
             }

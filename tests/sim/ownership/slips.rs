@@ -68,16 +68,6 @@ pub(super) enum Slip {
     LeaseRaisedAlone,
     /// The leader uses the default down timeout, even while longer leases are valid.
     DownByTheDefault,
-    /// A delete is acknowledged although frontends may have the key on loan.
-    LoanForgotten,
-    /// A frontend stores a loan that it requested before a recall.
-    KeptAfterRecall,
-    /// A missed recall drops no entries.
-    RecallMissed,
-    /// A member reports a view while loans from an earlier one are outstanding.
-    ReportedWithLoans,
-    /// A restarted member does not wait for the loans of its previous start.
-    StartedAtOnce,
     /// A transferred entry's age is clamped to the receiver's uptime.
     AgeClamped,
     /// A delete recalls its key, but does not wait.
@@ -114,18 +104,6 @@ impl Slip {
         matches!(
             self,
             Self::LoweredAtOnce | Self::LeaseRaisedAlone | Self::DownByTheDefault
-        )
-    }
-
-    /// Whether it needs frontends that use per-key loans.
-    pub(super) fn is_about_loans(self) -> bool {
-        matches!(
-            self,
-            Self::LoanForgotten
-                | Self::KeptAfterRecall
-                | Self::RecallMissed
-                | Self::ReportedWithLoans
-                | Self::StartedAtOnce
         )
     }
 
@@ -232,11 +210,6 @@ slips! {
     a_down_timeout_lowered_too_early_is_caught: LoweredAtOnce,
     raising_the_lease_without_the_down_timeout_is_caught: LeaseRaisedAlone,
     ignoring_the_configured_down_timeout_is_caught: DownByTheDefault,
-    a_delete_that_forgets_a_loan_is_caught: LoanForgotten,
-    a_loan_that_comes_after_its_recall_is_caught: KeptAfterRecall,
-    a_recall_that_was_missed_is_caught: RecallMissed,
-    a_view_that_is_reported_while_loans_run_is_caught: ReportedWithLoans,
-    a_restart_that_does_not_wait_for_loans_is_caught: StartedAtOnce,
     an_age_that_is_clamped_to_the_uptime_is_caught: AgeClamped,
     a_delete_that_does_not_wait_for_its_recall_is_caught: DeleteDoesNotWait,
     a_second_delete_that_does_not_wait_is_caught: SecondDeleteDoesNotWait,

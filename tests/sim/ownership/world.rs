@@ -16,7 +16,6 @@ use super::Seen;
 use super::call::Call;
 use super::carry::Carried;
 use super::faults::Fault;
-use super::loans::{Borrower, Said};
 use super::member::Member;
 use super::near_cache::{self, NearCaches};
 use super::office::Office;
@@ -74,8 +73,8 @@ pub(super) enum Happening {
     Round(gcache::topology::leader::interface::LeadershipCheck),
     /// A message between members.
     Carried(Carried),
-    /// An event of per-key loans.
-    Said(Said),
+    /// A member polls whether it may report a view.
+    Report(near_cache::Report),
     /// Something happens on the lease stream with this ID.
     NearCache(usize, near_cache::Event),
     /// The database replicas replay WAL.
@@ -90,23 +89,20 @@ pub(super) enum Happening {
     Mend(Fault),
 }
 
-/// Which near-cache protocols the frontends use.
+/// Which frontends have a near cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocols {
+pub(super) enum NearCacheUse {
     None,
-    PerKeyLoans,
-    StreamLeases,
-    /// The first frontend is of an older release and uses per-key loans.
-    Mixed,
+    AllButFirst,
+    All,
 }
 
-impl Protocols {
+impl NearCacheUse {
     fn of(seed: u64, slip: Option<Slip>) -> Self {
         match slip {
-            Some(slip) if slip.is_about_loans() => Self::PerKeyLoans,
-            Some(slip) if slip.is_about_stream_leases() => Self::StreamLeases,
+            Some(slip) if slip.is_about_stream_leases() => Self::All,
             Some(_) => Self::None,
-            None => [Self::Mixed, Self::None, Self::StreamLeases][(seed % 3) as usize],
+            None => [Self::AllButFirst, Self::None, Self::All][(seed % 3) as usize],
         }
     }
 }
@@ -144,10 +140,8 @@ pub(super) struct World {
     pub(super) frontends: BTreeMap<u64, usize>,
     /// Until when each frontend receives no new epoch.
     pub(super) stuck_until: BTreeMap<u64, Micros>,
-    pub(super) protocols: Protocols,
+    pub(super) near_cache_use: NearCacheUse,
     pub(super) near: NearCaches,
-    /// By frontend and member.
-    pub(super) borrowers: BTreeMap<(u64, u64), Borrower>,
     pub(super) seed: u64,
     pub(super) office: Office,
     /// Whether partitions that get another owner are handed over warm.
@@ -187,7 +181,7 @@ impl World {
         let voters = Self::odd_voters(&mut state);
         let view = Arc::new(state.view().expect("a valid topology"));
         let is_warm = slip.is_some() || !seed.is_multiple_of(COLD_ONE_OF);
-        let protocols = Protocols::of(seed, slip);
+        let near_cache_use = NearCacheUse::of(seed, slip);
         let mut world = Self {
             queue: Queue::new(),
             slip,
@@ -198,9 +192,8 @@ impl World {
             frontends: (0..FRONTENDS).map(|number| (number, 0)).collect(),
             stuck_until: (0..FRONTENDS).map(|number| (number, 0)).collect(),
             is_warm,
-            protocols,
-            near: NearCaches::new(seed, protocols == Protocols::StreamLeases),
-            borrowers: BTreeMap::new(),
+            near_cache_use,
+            near: NearCaches::new(seed, near_cache_use == NearCacheUse::All),
             seed,
             office: Office::new(1, 1, (voters, is_warm), slip),
             streams: BTreeMap::new(),
@@ -326,7 +319,7 @@ impl World {
             Happening::Office => self.preside(),
             Happening::Round(question) => self.round_ended(question),
             Happening::Carried(carried) => self.carried(carried),
-            Happening::Said(said) => self.said(said),
+            Happening::Report(report) => self.poll_report(report),
             Happening::NearCache(id, event) => self.near_cache_event(id, event),
             Happening::Replay => self.replay(),
             Happening::Position(member, start, number) => self.position(member, start, number),
@@ -397,9 +390,8 @@ impl World {
         let key = self.dice.within(0..KEYS as u64) as usize;
         self.seen.reads += 1;
         let mut call = Call::read(self.number(), key, self.now());
-        let is_local = match (self.protocols, call.number % FRONTENDS) {
-            (Protocols::None, _) => false,
-            (Protocols::PerKeyLoans, _) | (Protocols::Mixed, 0) => self.answers_itself(&mut call),
+        let is_local = match (self.near_cache_use, call.number % FRONTENDS) {
+            (NearCacheUse::None, _) | (NearCacheUse::AllButFirst, 0) => false,
             _ => self.read_near_cache(&mut call),
         };
         if !is_local {

@@ -40,7 +40,7 @@ pub(super) struct Read<'a> {
 
 /// Why a read left its batch.
 pub(super) enum FallbackCause {
-    /// The key has no reachable owner, or needs a per-key loan.
+    /// The key has no reachable owner.
     Unsent,
     /// The owner became unreachable.
     Lost { owner: MemberIndex },

@@ -5,7 +5,6 @@ mod reroute;
 
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
-use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
@@ -78,7 +77,7 @@ impl ReceivedCall {
 /// failed.
 struct Node {
     index: usize,
-    offers_leases: bool,
+    serves_leases: bool,
     calls: Mutex<Option<mpsc::UnboundedSender<ReceivedCall>>>,
 }
 
@@ -92,7 +91,7 @@ impl Cache for Node {
         request: Request<Streaming<PipelineRequest>>,
     ) -> Rpc<Self::PipelineStream> {
         let calls = self.calls.lock().take().ok_or_else(unsupported)?;
-        *self.calls.lock() = self.offers_leases.then(|| calls.clone());
+        *self.calls.lock() = self.serves_leases.then(|| calls.clone());
         let (node, mut requests) = (self.index, request.into_inner());
         let (replies, stream) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -113,10 +112,8 @@ impl Cache for Node {
             }
         });
         let mut response = Response::new(UnboundedReceiverStream::new(stream).boxed());
-        if self.offers_leases {
-            let (id, max_age_ms) = (LeaseId::random(), 0);
-            Offer { id, max_age_ms }.write(response.metadata_mut());
-        }
+        let (id, max_age_ms) = (LeaseId::random(), 0);
+        Offer { id, max_age_ms }.write(response.metadata_mut());
         Ok(response)
     }
 
@@ -157,7 +154,7 @@ impl Cluster {
         Self::start_with(settings, None).await
     }
 
-    /// With `leases`, the nodes offer lease streams and the first group has `near_cache`.
+    /// With `leases`, the nodes serve lease streams and the first group has `near_cache`.
     async fn start_with(
         settings: &[&str],
         leases: Option<mpsc::UnboundedSender<near::Lease>>,
@@ -185,7 +182,7 @@ impl Cluster {
             });
             let node = CacheServer::new(Node {
                 index,
-                offers_leases: leases.is_some(),
+                serves_leases: leases.is_some(),
                 calls: Mutex::new(Some(sender.clone())),
             });
             let server = tonic::transport::Server::builder()
@@ -209,7 +206,7 @@ impl Cluster {
                 node: None,
                 near_cache: Arc::clone(&near_cache),
             },
-            crate::frontend::pipelines(&config, &near_cache, &registry),
+            (&config.pipeline).into(),
             registry.clone(),
             (Cores::default(), shutdown.clone()),
         );

@@ -11,9 +11,9 @@ use tokio::time::timeout_at;
 use super::StatementRead;
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::RouteError;
-use crate::frontend::route::near_cache::PendingFill;
 use crate::frontend::route::{FillMode, Routed, call, near_cache_key};
 use crate::hash::KeyHash;
+use crate::rpc::near_cache::lease::Fill;
 use crate::rpc::pipeline::inbox::{Delivery, Inbox};
 use crate::rpc::pipeline::{Batch, MAX_BATCH_CALLS, Pipeline};
 use crate::rpc::proto::{Role, Status};
@@ -28,7 +28,7 @@ struct Remote<'a> {
     owner: MemberIndex,
     pipeline: &'a Pipeline,
     fill_mode: FillMode,
-    fill: Option<PendingFill>,
+    fill: Option<Fill>,
 }
 
 impl StatementRead<'_> {
@@ -99,7 +99,7 @@ impl StatementRead<'_> {
                 let (read, tag) = (&mut remote[tag as usize], tag as usize);
                 if let Some(fill) = read.fill.take() {
                     let key = near_cache_key(self.group, &keys[read.index], read.hash);
-                    fill.finish(read.pipeline, &key, &routed.reply);
+                    read.pipeline.lessee().finish(fill, &key, &routed.reply);
                 }
                 let (first_tag, batch) = &batches[batches.partition_point(|it| it.0 <= tag) - 1];
                 batch.record_latency(tag - first_tag);

@@ -1,6 +1,6 @@
 //! Invalidates batches of changed keys for the reader, and reloads the hot ones.
 //!
-//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Near-cache recalls are
+//! Each key is an ordinary delete, so its acknowledgment covers moves, copies and replicas. Near-cache recalls are
 //! issued per batch before the acknowledgment, but not awaited: a lease ends within `max_staleness` of the barrier that
 //! it rests on, and a token needs a position that follows the recalls. A frozen frontend therefore delays no barrier.
 
@@ -255,11 +255,7 @@ impl InvalidatorState {
     }
 
     fn should_reload(&self, view: &View, group: &CacheGroup, hash: KeyHash) -> bool {
-        let context = self.path.context();
-        // Frontends request a per-key loan only for frequently read keys, and the cache does not see those reads.
-        is_refresh_enabled(view, group.id)
-            && (context.cache.is_frequently_used(hash)
-                || context.near_cache.loans().count(hash) > 0)
+        is_refresh_enabled(view, group.id) && self.path.context().cache.is_frequently_used(hash)
     }
 
     /// Reloads the recalled keys that a frontend has reported as hot in its confirmation.

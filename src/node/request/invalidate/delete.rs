@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::cache::{AckStatus, InvalidationResult, Receipt, Role};
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::loader::Loader;
-use crate::node::request::near_cache::trackers::Revocations;
+use crate::node::request::near_cache::Revocations;
 use crate::node::request::read::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
@@ -140,9 +140,8 @@ impl ReadContext {
         // Fence first, before the key can be reloaded.
         self.fencing.fence_key(validated.hash);
         let invalidated = self.drop_value(call, key, validated);
-        let recalled = self.near_cache.loans().recall(validated.hash);
         let authority = (self.node_lease.state()).duty(Role::Owner, &route, self.clock.now());
-        let trackers = self.near_cache.trackers();
+        let trackers = &self.trackers;
         let (is_latest, may_be_held) = {
             let latest = self.view.borrow();
             (
@@ -155,14 +154,12 @@ impl ReadContext {
         } else {
             Revocations::default()
         };
-        let has_remote_copies =
-            !invalidated.receipts.is_empty() || !recalled.is_empty() || !revocations.is_empty();
+        let has_remote_copies = !invalidated.receipts.is_empty() || !revocations.is_empty();
         match settle::after_drop(authority, has_remote_copies, is_latest) {
             AfterDrop::Acknowledge => AfterWait::Acknowledge,
             AfterDrop::WaitForReceipts(wait) => {
                 let deadline = deadline_after(wait);
-                // These waits ignore the caller's deadline, because loans and leases are short.
-                recalled.wait().await;
+                // This wait ignores the caller's deadline, because leases are short.
                 trackers.wait(revocations).await;
                 let receipt_status = receipt_status(invalidated.receipts, deadline).await;
                 if let AckStatus::Ended(_) = receipt_status {

@@ -16,7 +16,7 @@ use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
 use crate::node::request::fencing::Fencing;
-use crate::node::request::near_cache::NearCacheState;
+use crate::node::request::near_cache::Trackers;
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::read_action::may_answer;
 use crate::rpc::proto::{self, Call, Status};
@@ -32,7 +32,7 @@ pub(in crate::node::request) const ISOLATED: &str =
 pub(in crate::node::request) struct ReadContext {
     pub(in crate::node::request) me: LocalId,
     pub(in crate::node::request) node_lease: SharedLease,
-    pub(in crate::node::request) near_cache: NearCacheState,
+    pub(in crate::node::request) trackers: Trackers,
     pub(in crate::node::request) changes: ChangeTracker,
     pub(in crate::node::request) cache: Cache,
     pub(in crate::node::request) view: watch::Receiver<Arc<View>>,

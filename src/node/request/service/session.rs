@@ -14,8 +14,7 @@ use crate::ids::GroupId;
 use crate::net::PipelineGuard;
 use crate::node::request::calls::{Calls, Incoming};
 use crate::node::request::cluster_check::ExpectedCluster;
-use crate::node::request::near_cache::Borrower;
-use crate::node::request::near_cache::trackers::PipelineLease;
+use crate::node::request::near_cache::PipelineLease;
 use crate::node::request::read::{Caller, Deferred, Dispatch, mark_lent};
 use crate::overload::permits::{Full, Gate, Permit};
 use crate::rpc::near_cache::FILL;
@@ -37,7 +36,6 @@ pub(super) struct PipelineSession {
     /// Whether the frontend supports the `behind` mark.
     pub(super) supports_behind: bool,
     pub(super) service: Service,
-    pub(super) borrower: Borrower,
     pub(super) lease: PipelineLease,
     pub(super) outbox: Outbox<PipelineReply>,
     /// The tasks of calls that wait for loads.
@@ -111,9 +109,6 @@ impl PipelineSession {
             if message.ping != 0 {
                 self.outbox.ping(message.ping);
             }
-            if message.returned != 0 {
-                self.borrower.confirm_recalls(message.returned);
-            }
             match Calls::new(&message) {
                 Ok(calls) => {
                     let view = self.service.path.view();
@@ -139,11 +134,8 @@ impl PipelineSession {
         let mut barrier = None;
         for incoming in calls {
             let Incoming { call, key, .. } = incoming;
-            let term_ms = match call.borrow_ms {
-                0 => 0,
-                FILL => path.track(&call, key, view, self.lease.stream().map(Arc::as_ref)),
-                _ => path.grant_loan(&call, key, view, &self.borrower),
-            };
+            let is_tracked = call.borrow_ms == FILL
+                && path.track(&call, key, view, self.lease.stream().map(Arc::as_ref));
             let hit = if incoming.trace.is_none() {
                 hits.serve(&call, key)
             } else {
@@ -159,8 +151,8 @@ impl PipelineSession {
             }
             // Modify in place, because moving a response costs more than these updates.
             let item = ready.last_mut().expect("a response was pushed");
-            if term_ms > 0 {
-                mark_lent(item, term_ms);
+            if is_tracked {
+                mark_lent(item);
             }
             incoming.validator.apply(item);
         }

@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -62,7 +61,6 @@ pub(crate) struct Lessee {
     pub(super) state: Mutex<State>,
     /// Wakes the session: to open the lease stream, and then to start renewing.
     pub(super) demand: Notify,
-    pub(super) is_per_key: AtomicBool,
 }
 
 impl Lessee {
@@ -78,13 +76,7 @@ impl Lessee {
             cache,
             state: Mutex::new(state),
             demand: Notify::new(),
-            is_per_key: AtomicBool::new(false),
         }
-    }
-
-    /// Whether the node runs an older release, which supports only [per-key loans](crate::rpc::near_cache::loans).
-    pub(crate) fn is_per_key(&self) -> bool {
-        self.is_per_key.load(Ordering::Relaxed)
     }
 
     /// Locks the state to begin any number of fills. Drop the result before sending the calls.

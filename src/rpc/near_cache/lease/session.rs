@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
@@ -17,9 +16,8 @@ use super::entries::NearCache;
 use super::lessee::{Lessee, Phase};
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
-use crate::near_cache::{Holder, Renewal};
+use crate::near_cache::{Holder, MAX_TERM_MS, Renewal};
 use crate::net::Connection;
-use crate::ownership::loans::LOAN_MAX_MS;
 use crate::rpc::near_cache::wire::near_cache_client::NearCacheClient;
 use crate::rpc::near_cache::wire::{Covered, LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{MAX_HOT_KEYS, Offer, RELEASED};
@@ -43,23 +41,18 @@ pub(in crate::rpc) struct Ticket {
 /// Ties a lessee to one pipeline stream. Dropping it discards that stream's entries and notifies the node.
 pub(in crate::rpc) struct Session<'a> {
     lessee: &'a Lessee,
-    ticket: Option<Ticket>,
+    ticket: Ticket,
     shutdown: &'a Shutdown,
     stream: Option<(Requests, Streaming<LeaseUpdate>)>,
 }
 
 impl<'a> Session<'a> {
-    /// Creates the session of a new pipeline stream. `ticket` is `None` if the node runs an older release.
+    /// Creates the session of a new pipeline stream.
     ///
     /// Calls must already be routed to the new stream, or the node could track this session's fills on the previous
     /// stream. The previous session must have been dropped.
-    pub(in crate::rpc) fn new(
-        lessee: &'a Lessee,
-        ticket: Option<Ticket>,
-        shutdown: &'a Shutdown,
-    ) -> Self {
-        lessee.is_per_key.store(ticket.is_none(), Ordering::Relaxed);
-        if let (Some(ticket), Some(cache)) = (&ticket, &lessee.cache) {
+    pub(in crate::rpc) fn new(lessee: &'a Lessee, ticket: Ticket, shutdown: &'a Shutdown) -> Self {
+        if let Some(cache) = &lessee.cache {
             let mut state = lessee.state.lock();
             state.stream = state.stream.saturating_add(1);
             state.phase = Phase::Offered;
@@ -77,25 +70,25 @@ impl<'a> Session<'a> {
     /// Returns when the lease stream ends. A node accepts one lease stream per pipeline stream, so the caller must then
     /// replace the pipeline stream.
     pub(in crate::rpc) async fn run(mut self) -> Status {
-        let (Some(ticket), Some(cache)) = (self.ticket.take(), &self.lessee.cache) else {
+        let Some(cache) = &self.lessee.cache else {
             return pending().await;
         };
-        let Err(status) = self.lease(ticket, cache).await;
+        let Err(status) = self.lease(cache).await;
         status
     }
 
-    async fn lease(&mut self, ticket: Ticket, cache: &NearCache) -> Result<Infallible, Status> {
+    async fn lease(&mut self, cache: &NearCache) -> Result<Infallible, Status> {
         let lessee = self.lessee;
         // The previous session may have left a notification.
         while matches!(lessee.state.lock().phase, Phase::Offered) {
             lessee.demand.notified().await;
         }
-        let limits = [cache.max_age_ms, ticket.offer.max_age_ms].into_iter();
-        let term_ms = limits.filter(|ms| *ms > 0).fold(LOAN_MAX_MS, u64::min);
+        let limits = [cache.max_age_ms, self.ticket.offer.max_age_ms].into_iter();
+        let term_ms = limits.filter(|ms| *ms > 0).fold(MAX_TERM_MS, u64::min);
         let interval = Duration::from_millis(term_ms / RENEWALS_PER_TERM).max(MIN_RENEWAL_INTERVAL);
 
         let (requests, outbound) = Requests::channel(cache.id);
-        let updates = open(ticket, outbound).await?;
+        let updates = open(&self.ticket, outbound).await?;
         let (requests, updates) = self.stream.insert((requests, updates));
         lessee.state.lock().phase = Phase::Open(Holder::default());
 
@@ -131,18 +124,18 @@ impl Drop for Session<'_> {
         // confirmation is useless once the lease has expired, hence the timeout.
         let draining = async move { while let Ok(Some(_)) = updates.message().await {} };
         self.shutdown.spawn(async move {
-            let _timed_out = timeout(Duration::from_millis(LOAN_MAX_MS), draining).await;
+            let _timed_out = timeout(Duration::from_millis(MAX_TERM_MS), draining).await;
         });
     }
 }
 
 async fn open(
-    ticket: Ticket,
+    ticket: &Ticket,
     outbound: impl Stream<Item = LeaseRequest> + Send + 'static,
 ) -> Result<Streaming<LeaseUpdate>, Status> {
     let mut request = tonic::Request::new(outbound);
     ticket.offer.id.write(request.metadata_mut());
-    let mut client = NearCacheClient::new(ticket.connection);
+    let mut client = NearCacheClient::new(ticket.connection.clone());
     match timeout(OPEN_TIMEOUT, client.lease(request)).await {
         Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("timed out opening the stream")),

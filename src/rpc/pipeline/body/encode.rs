@@ -85,7 +85,6 @@ impl Encode for CallEncoder {
         let has_validators = self.has_validators.load(Ordering::Relaxed);
         let mut fields = PipelineRequest {
             ping: control.ping,
-            returned: control.returned,
             ..PipelineRequest::default()
         };
         let calls = items.make_contiguous();
@@ -131,8 +130,6 @@ impl Encode for ResponseEncoder {
         let fields = PipelineReply {
             pong: control.ping,
             draining: control.draining,
-            recall: control.recall.number,
-            recalled: control.recall.hash,
             ..PipelineReply::default()
         };
         let answers = items.make_contiguous();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::encode::Encode;
 use super::*;
 use crate::cache::{Entry, EntryParts, Kind};
-use crate::hash::{KeyHash, content_hash};
+use crate::hash::content_hash;
 use crate::ids::{Generation, GroupId, Millis, Partition, SpanContext, Tenure};
 use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::pipeline::outbox::{BatchLimits, Frame, Outbox, QueuePolicy, SendMetrics, outbox};
@@ -102,7 +102,6 @@ proptest! {
         let fill = |outbox: &Outbox<PipelineReply>| {
             outbox.ping(9);
             outbox.drain();
-            outbox.recall(KeyHash(4));
             outbox.push_all(items.clone());
         };
         let expected: Vec<_> = filled(fill).collect().now_or_never().unwrap();

@@ -26,7 +26,6 @@ use tokio::time::{Instant, timeout};
 
 pub use self::sending::OutboxStream;
 use super::unsent::Unsent;
-use crate::hash::KeyHash;
 use crate::metrics::Histogram;
 use crate::metrics::catalogue::Kind;
 
@@ -56,19 +55,6 @@ pub struct ControlFields {
     pub draining: bool,
     /// Forces a message as a heartbeat, even if it is otherwise empty.
     pub alive: bool,
-    /// The recall of a per-key loan.
-    pub recall: Recall,
-    /// The sequence number of the last recall that the sender has applied; 0 if none.
-    pub returned: u64,
-}
-
-/// The recall of a per-key loan.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recall {
-    /// The sequence number within the stream, starting at 1; 0 if none.
-    pub number: u64,
-    /// The hash of the key.
-    pub hash: u64,
 }
 
 /// Limits of one message.
@@ -147,8 +133,6 @@ struct State<T> {
     /// Start of the current backlog; `None` if the last message emptied the queue.
     backlog_since: Option<Instant>,
     control: ControlFields,
-    /// Total number of recalls issued.
-    recalls: u64,
     closed: bool,
     sender: Option<Waker>,
     /// Producers waiting for `waiting_bytes` to fall.
@@ -212,7 +196,6 @@ pub fn outbox<F: Frame>(
         review_at: MIN_REVIEW_LEN,
         backlog_since: None,
         control: ControlFields::default(),
-        recalls: 0,
         closed: false,
         sender: None,
         drained: Vec::new(),
@@ -300,25 +283,6 @@ impl<F: Frame> Outbox<F> {
     pub fn show_life(&self) {
         let mut state = self.state.lock();
         state.control.alive = true;
-        wake(state);
-    }
-
-    /// Recalls the key's loan with the next message, and returns the recall's sequence number. A later recall replaces
-    /// an unsent one; the peer detects the gap and drops all its loans.
-    pub fn recall(&self, hash: KeyHash) -> u64 {
-        let mut state = self.state.lock();
-        state.recalls += 1;
-        let number = state.recalls;
-        let hash = hash.0;
-        state.control.recall = Recall { number, hash };
-        wake(state);
-        number
-    }
-
-    /// Confirms all recalls up to `number`.
-    pub(in crate::rpc) fn returned(&self, number: u64) {
-        let mut state = self.state.lock();
-        state.control.returned = number;
         wake(state);
     }
 

@@ -143,17 +143,6 @@ async fn pings_and_shutdown_notices_bypass_queued_items() {
 }
 
 #[tokio::test]
-async fn a_recall_is_sent_at_once_and_replaces_a_pending_one() {
-    let (outbox, mut sending) = pair(1, 100);
-    let numbers = [7, 8].map(|hash| outbox.recall(KeyHash(hash)));
-    assert_eq!(numbers, [1, 2]);
-    let recall = Recall { number: 2, hash: 8 };
-    assert_eq!(outbox.state.lock().control.recall, recall);
-    assert_eq!(sending.next().await, Some(Message(0, vec![])));
-    assert_eq!(sending.next().now_or_never(), None);
-}
-
-#[tokio::test]
 async fn large_items_are_sent_sequentially_in_parts_interleaved_with_small_ones() {
     let (outbox, mut sending) = with_budget((10, 100), MAX, true);
     outbox.push_all([525, 1, 220, 99, 2, 200]);

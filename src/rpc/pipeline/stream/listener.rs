@@ -8,8 +8,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::{PipelineState, fail, open, when_woken};
-use crate::hash::KeyHash;
-use crate::ownership::loan_cache::Recalls;
 use crate::rpc::connect::Activity;
 use crate::rpc::pipeline::body::{Received, Replies};
 use crate::rpc::pipeline::liveness::{FailureDetector, Verdict};
@@ -27,8 +25,6 @@ pub(super) struct Listener<'a> {
     /// The node is shutting down: it completes pending calls, but is sent no new ones.
     is_draining: bool,
     reassembler: Reassembler,
-    /// Tracks the sequence of recalls on this stream.
-    recalls: Recalls,
     outbox: Outbox<PipelineRequest>,
 }
 
@@ -65,7 +61,6 @@ impl<'a> Listener<'a> {
             activity,
             is_draining: false,
             reassembler: Reassembler::new(shared.settings.max_message_bytes),
-            recalls: Recalls::default(),
             outbox,
         }
     }
@@ -128,12 +123,6 @@ impl<'a> Listener<'a> {
         }
         if !self.is_draining {
             open(self.shared);
-        }
-        if message.recall != 0 {
-            let hash = KeyHash(message.recalled);
-            let hash = self.recalls.come(message.recall, hash);
-            self.shared.borrowing.invalidate(hash);
-            self.outbox.returned(message.recall);
         }
         let bytes = received.weight();
         self.shared.metrics.received_bytes.increment(bytes as u64);

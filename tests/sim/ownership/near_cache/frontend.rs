@@ -1,8 +1,7 @@
 //! The frontend's end of the lease streams: local hits, fills, renewals and confirmations.
 
 use gcache::ids::{Epoch, Millis};
-use gcache::near_cache::{Holder, Key, Loan, LookupResult, Renewal, Update};
-use gcache::ownership::loans::LOAN_MAX_MS;
+use gcache::near_cache::{Holder, Key, Loan, LookupResult, MAX_TERM_MS, Renewal, Update};
 
 use super::{CORES, Endpoints, Event, FillRequest, Message, Response, Stream};
 use crate::ownership::call::Call;
@@ -22,7 +21,7 @@ impl World {
         match store.get(&key, now, |entry, age_ms| (*entry.value(), age_ms)) {
             LookupResult::Hit((version, age_ms)) => {
                 self.seen.near_hits += 1;
-                self.seen.renewed_hits += u64::from(age_ms > LOAN_MAX_MS);
+                self.seen.renewed_hits += u64::from(age_ms > MAX_TERM_MS);
                 let (key, began) = (call.key, call.began);
                 self.tell(|| format!("frontend {frontend}: key {key} is {version} locally"));
                 self.oracle.answered(key, version, began, Detail::Owner);

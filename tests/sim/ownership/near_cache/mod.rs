@@ -5,13 +5,14 @@
 
 mod frontend;
 mod node;
+mod report;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use gcache::ids::Epoch;
-use gcache::near_cache::{Fill, Grant, Holder, Renewal, Store, Tracker, Update};
-use gcache::ownership::loans::LOAN_MAX_MS;
+use gcache::near_cache::{Fill, Grant, Holder, MAX_TERM_MS, Renewal, Store, Tracker, Update};
 
+pub(super) use self::report::Report;
 use super::slips::Slip;
 use super::world::{FRONTENDS, Happening, World};
 use crate::dice::Dice;
@@ -134,7 +135,7 @@ impl NearCaches {
         let store_bytes = if dice.chance(150) { 400 } else { 1 << 16 };
         Self {
             is_calm: is_used && dice.chance(500),
-            term_ms: if dice.chance(200) { 100 } else { LOAN_MAX_MS },
+            term_ms: if dice.chance(200) { 100 } else { MAX_TERM_MS },
             max_keys: if dice.chance(300) { 1 } else { 100 },
             stores: (0..FRONTENDS).map(|_| Store::new(store_bytes, 0)).collect(),
             streams: Vec::new(),

@@ -3,9 +3,8 @@
 use gcache::cache::{Entry, Role};
 use gcache::hash::KeyHash;
 use gcache::ids::{Epoch, Millis};
-use gcache::near_cache::{Renewal, Revocation, Tracker, Validity};
+use gcache::near_cache::{MAX_TERM_MS, Renewal, Revocation, Tracker, Validity, term_end};
 use gcache::ownership::Authority;
-use gcache::ownership::loans::{LOAN_MAX_MS, over_at};
 
 use super::{Event, FillRequest, Message, Response};
 use crate::ownership::call::Call;
@@ -131,7 +130,7 @@ impl World {
         let mut validity = Validity {
             epoch: self.lending_epoch(id),
             lease: self.members[&self.near.streams[id].endpoints.member].lease_state(),
-            max_term_ms: LOAN_MAX_MS,
+            max_term_ms: MAX_TERM_MS,
             groups: Vec::new(),
         };
         if self.has_slip(Slip::GrantBeyondNodeLease) {
@@ -180,7 +179,7 @@ impl World {
             if self.near.streams[id].endpoints.member == member
                 && let Some(revocation) = self.revoke_on(id, hash)
             {
-                let longest = over_at(self.node_clock(id), LOAN_MAX_MS);
+                let longest = term_end(self.node_clock(id), MAX_TERM_MS);
                 assert!(revocation.until <= longest, "the wait exceeds a lease");
                 self.send_update(id);
                 revocations.push((id, revocation));

@@ -278,35 +278,3 @@ async fn a_stopping_node_loses_its_entries_and_a_stopping_frontend_releases_its_
     leased.cluster.shutdown.begin();
     lease.request(|request| request.confirmed == RELEASED).await;
 }
-
-#[tokio::test]
-async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
-    let cluster = Cluster::start(&["hot.max_age=500ms"]).await;
-    let mut lookups = Lookups::new(&cluster.router);
-    let key = cluster.keys_owned_by(0).next().unwrap();
-    let started_at = Instant::now();
-    // Retry, because the loan can expire while the test machine is stalled.
-    loop {
-        assert!(
-            started_at.elapsed() < TIMEOUT,
-            "the key was never served locally"
-        );
-        cluster.read(&mut lookups, (0..10).map(|tag| (tag, key.clone())), TIMEOUT);
-        let local = lookups.poll(&mut Context::from_waker(Waker::noop()), |_, outcome| {
-            assert_eq!(outcome.unwrap().reply.answer.detail(), Detail::Hot);
-        });
-        if local > 0 {
-            assert_eq!((local, cluster.router.gate.permits_in_use()), (10, 0));
-            return;
-        }
-        for received in cluster.received(&mut lookups, 10).await {
-            let lent_ms = received.call.borrow_ms;
-            received.reply(Answer {
-                status: Status::Ok.into(),
-                lent_ms,
-                ..Answer::default()
-            });
-        }
-        assert_eq!(results(&mut lookups, 10).await.len(), 10);
-    }
-}

@@ -8,12 +8,11 @@ use tokio::sync::watch;
 use super::Trackers;
 use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};
-use crate::near_cache::Validity;
+use crate::near_cache::{MAX_TERM_MS, Validity};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::control_state::ControlState;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
-use crate::ownership::loans::LOAN_MAX_MS;
 use crate::topology::view::View;
 
 /// How long per-group limits are cached. Computing them can scan all partitions, and stale limits are only stricter.
@@ -60,7 +59,7 @@ impl ValiditySource {
             epoch: view.epoch(),
             lease: self.node_lease.state(),
             max_term_ms: if max_age_ms == 0 {
-                LOAN_MAX_MS
+                MAX_TERM_MS
             } else {
                 max_age_ms
             },
