@@ -48,15 +48,10 @@ pub fn faults(dashboards: &[(String, Dashboard)], rules: &str) -> Vec<String> {
             }
         }
     }
-    let unseen = current().filter(|name| !drawn.contains(name));
+    let names = catalogue::all().map(|metric| metric.name);
+    let unseen = names.filter(|name| !drawn.contains(name));
     faults.extend(unseen.map(|name| format!("{name} is in no panel and in no rule")));
     faults
-}
-
-/// The names of all metrics but the deprecated aliases, which dashboards should not use.
-fn current() -> impl Iterator<Item = &'static str> {
-    let current = catalogue::all().filter(|metric| !metric.meaning.starts_with("deprecated:"));
-    current.map(|metric| metric.name)
 }
 
 /// The problem with a selector, if any.
@@ -122,6 +117,6 @@ mod tests {
             }
         }
         let unseen = faults(&[], "");
-        assert_eq!(unseen.len(), current().count());
+        assert_eq!(unseen.len(), catalogue::all().count());
     }
 }

@@ -94,16 +94,6 @@ pub(super) const PART: Part = Part {
              `gcache_cache_removed_entries_total`",
         ),
         counter(
-            "gcache_cache_evicted_entries_total",
-            &[],
-            "deprecated: evicted entries; use `gcache_cache_removed_entries_total` with cause `evicted`",
-        ),
-        counter(
-            "gcache_cache_expired_entries_total",
-            &[],
-            "deprecated: expired entries; use `gcache_cache_removed_entries_total` with cause `expired`",
-        ),
-        counter(
             "gcache_cache_compacted_bytes_total",
             &[],
             "Bytes of cache entries relocated by memory defragmentation after value sizes changed",

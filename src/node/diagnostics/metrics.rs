@@ -224,9 +224,6 @@ pub(in crate::node) struct CacheMetrics {
     not_stored: Counter,
     /// By cause, in the order of [`CAUSES`].
     removed: [Counter; CAUSES.len()],
-    /// Deprecated aliases of two causes.
-    evicted: Counter,
-    expired: Counter,
     evicted_ages: Histogram,
     groups: ByGroup<GroupGauges>,
 }
@@ -252,8 +249,6 @@ impl CacheMetrics {
             stored: registry.counter("gcache_cache_stored_entries_total", &[]),
             not_stored: registry.counter("gcache_cache_unstored_fills_total", &[]),
             removed: CAUSES.map(removed),
-            evicted: registry.counter("gcache_cache_evicted_entries_total", &[]),
-            expired: registry.counter("gcache_cache_expired_entries_total", &[]),
             evicted_ages: registry.histogram("gcache_cache_evicted_age_seconds", &[]),
             groups: ByGroup::default(),
         }
@@ -270,8 +265,6 @@ impl CacheMetrics {
         let counts = &stats.counts;
         self.stored.absolute(counts.stored);
         self.not_stored.absolute(counts.rejected);
-        self.evicted.absolute(counts.evicted);
-        self.expired.absolute(counts.expired);
         let removed = [
             counts.evicted,
             counts.expired,

@@ -44,7 +44,7 @@ async fn multi_get_returns_json_in_both_fields_and_counts_it_once() {
 }
 
 #[tokio::test]
-async fn deprecated_cache_counters_equal_their_replacements() {
+async fn removed_entries_are_counted_by_cause() {
     let select = "SELECT k, repeat('x', 2000) FROM unnest($1) k";
     let group = |name| query(name, "text", select) + "max_value_bytes = '4KiB'\n";
     let groups = group("kept") + &group("brief").replace("'60s'", "'500ms'");
@@ -52,12 +52,11 @@ async fn deprecated_cache_counters_equal_their_replacements() {
     let keys: Vec<_> = (0..900).map(|key| key.to_string()).collect();
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
     for (group, count, cause) in [("brief", 100, "expired"), ("kept", 900, "evicted")] {
-        until("the counters grow and agree", async || {
+        until("the counter grows", async || {
             fronted.get_many(group, &keys[..count]).await;
             let (admin, label) = (fronted.dev.admin, format!("cause=\"{cause}\""));
-            let old = sum(admin, &format!("gcache_cache_{cause}_entries_total"), &[]).await;
-            let new = sum(admin, "gcache_cache_removed_entries_total", &[&label]).await;
-            (old > 0.0 && old == new).then_some(()).ok_or((old, new))
+            let removed = sum(admin, "gcache_cache_removed_entries_total", &[&label]).await;
+            (removed > 0.0).then_some(()).ok_or(removed)
         })
         .await;
     }
