@@ -511,7 +511,7 @@ mod tests {
                 "groups.a.near_cache is true in a strict group",
             ),
             ("near_cache='500ms'", "expected true or false"),
-            ("nearcache=true", "did you mean near_cache?"),
+            ("nearcache=true", "unknown field \"nearcache\""),
         ] {
             let error = group(&format!("{option}\n{strict}"))
                 .unwrap_err()

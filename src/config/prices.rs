@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::loader::report::{paste_artifact, quote};
+use super::loader::report::{lookalike, quote};
 
 /// The built-in price file.
 const BUILT_IN: &str = include_str!("../../grafana/prometheus/prices.yml");
@@ -52,10 +52,10 @@ impl Prices {
     /// # Errors
     /// Returns the parse error, or a list of all missing prices.
     pub fn read(text: &str) -> Result<Self, String> {
-        // YAML parses a line with a paste artifact as a string, so the parser reports a different position.
+        // YAML parses a line with a lookalike character as a string, so the parser reports a different position.
         Self::parse(text).map_err(|error| {
             let mut lines = (1..).zip(text.lines());
-            match lines.find_map(|(number, line)| Some((number, paste_artifact(line)?))) {
+            match lines.find_map(|(number, line)| Some((number, lookalike(line)?))) {
                 Some((number, (problem, remedy))) => {
                     format!("{error} (line {number} has {problem}; {remedy})")
                 }

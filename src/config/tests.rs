@@ -203,25 +203,27 @@ fn errors_of_all_layers_are_reported_at_once() {
             value: "http".to_owned(),
         }],
     };
-    assert_eq!(
-        report(&layers),
+    let sections = "process, cluster, tls, node, raft, transfer, origin, changes, frontend, resp, pipeline, hot, \
+                    near_cache, trace";
+    let node = SCHEMA.section_named("node").unwrap().keys.iter();
+    let node = node.map(|key| key.name).collect::<Vec<_>>().join(", ");
+    let expected = format!(
         "10 configuration errors:\n  \
-         gcache.toml:2:1: unknown setting \"node.memroy\"; did you mean memory?\n  \
+         gcache.toml:2:1: unknown setting \"node.memroy\"; expected one of {node}\n  \
          gcache.toml:3:13: node.grpc_port is 70000; expected an integer from 0 to 65535\n  \
-         environment GCACHE__MEMORY: invalid variable name; \
-         did you mean GCACHE__NODE__MEMORY or GCACHE__HOT__MEMORY?\n  \
-         environment GCACHE__NODES__MEMORY: unknown section \"nodes\"; did you mean node?\n  \
+         environment GCACHE__MEMORY: invalid variable name; expected GCACHE__SECTION__KEY\n  \
+         environment GCACHE__NODES__MEMORY: unknown section \"nodes\"; expected one of {sections}\n  \
          environment GCACHE__NODE__MEMORY: node.memory is \"64 parsecs\"; \
          unknown unit \"parsecs\": use B, KiB, MiB, GiB or TiB (powers of 1024), \
          or kB, MB, GB or TB (powers of 1000)\n  \
          environment GCACHE__NODE__memory: the variable name contains lowercase letters; \
          expected GCACHE__NODE__MEMORY\n  \
-         --set node.port: unknown setting \"node.port\"; did you mean frontend.port or resp.port?\n  \
+         --set node.port: unknown setting \"node.port\"; expected one of {node}\n  \
          --set: invalid argument \"whatever\"; expected section.key=value\n  \
-         --set \"a\\nb.c\": unknown section \"a\\nb\"; \
-         expected one of process, cluster, tls, node, raft, transfer, origin, changes, frontend, resp, pipeline, hot, near_cache, trace\n  \
+         --set \"a\\nb.c\": unknown section \"a\\nb\"; expected one of {sections}\n  \
          --port: frontend.port is \"http\"; expected an integer from 0 to 65535"
     );
+    assert_eq!(report(&layers), expected);
 }
 
 #[test]

@@ -299,7 +299,7 @@ mod tests {
                 "consistency = 'strict'",
                 "consistency is set without follow",
             ),
-            ("folow = true", "did you mean"),
+            ("folow = true", "unknown field \"folow\""),
         ] {
             let error = read(QUERY_GROUP, options).unwrap_err();
             assert!(error.contains(expected), "{options}: {error}");

@@ -9,8 +9,7 @@ use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::location::{Lines, Location, SourceFile};
-use super::report::{ErrorList, paste_artifact, quote};
-use super::suggest::suggest_name;
+use super::report::{ErrorList, expected_one_of, lookalike, quote};
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 
@@ -44,8 +43,7 @@ pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         };
         let lines = Lines::new(SourceFile { name: "", text });
         match error.span().map(|span| lines.location(span.start)) {
-            Some(Location::File { line, column, .. }) => match paste_artifact(lines.text(line - 1))
-            {
+            Some(Location::File { line, column, .. }) => match lookalike(lines.text(line - 1)) {
                 Some((problem, remedy)) => format!("line {line} has {problem}; {remedy}"),
                 None => format!("line {line}, column {column}: {message}"),
             },
@@ -112,7 +110,7 @@ impl<'a> Document<'a> {
             are_headers_valid &=
                 error.message() == DUPLICATE || !lines.text(line).trim_start().starts_with('[');
             errors.push_with(|| {
-                let (problem, remedy) = match paste_artifact(lines.text(line)) {
+                let (problem, remedy) = match lookalike(lines.text(line)) {
                     Some((problem, remedy)) => (format!("the line has {problem}"), remedy),
                     None => explain(error.message()),
                 };
@@ -358,7 +356,9 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Reports unknown fields. Call it after all valid fields are read or registered.
-    pub(in crate::config) fn finish(self, errors: &mut ErrorList) {
+    pub(in crate::config) fn finish(mut self, errors: &mut ErrorList) {
+        self.known.sort_unstable();
+        self.known.dedup();
         for key in self
             .table
             .keys()
@@ -371,7 +371,7 @@ impl<'d, 'a> Fields<'d, 'a> {
                     self.name,
                     quote(key.get_ref())
                 );
-                let remedy = suggest_name(key.get_ref(), self.known.iter().copied());
+                let remedy = expected_one_of(self.known.iter().copied());
                 errors.push(self.document.location(offset), problem, remedy);
             }
         }

@@ -10,8 +10,6 @@ use super::document::{Document, MAX_CONFIG_BYTES, describe};
 use super::location::{Location, SourceFile};
 use super::report::{ErrorList, quote};
 use super::settings::Settings;
-use super::suggest::suggest_name;
-use super::variables::suggestion;
 use crate::config::redact::HIDDEN;
 use crate::config::sections::SCHEMA;
 use crate::config::syntax::value::{RawValue, without_line_ending};
@@ -132,7 +130,7 @@ fn apply_document(
     }
 }
 
-/// Returns the problem and a suggestion for a top-level key that is not a known section.
+/// Returns the problem and the remedy for a top-level key that is not a known section.
 fn section_error(name: &str, value: &DeValue<'_>) -> (String, String) {
     if value.is_table() {
         return SCHEMA.unknown(name, "");
@@ -141,18 +139,8 @@ fn section_error(name: &str, value: &DeValue<'_>) -> (String, String) {
         let problem = format!("{name} is {}", describe(value));
         return (problem, format!("expected a section [{name}]"));
     }
-    let owner = SCHEMA
-        .sections
-        .iter()
-        .find(|section| section.keys.iter().any(|key| key.name == name));
     let problem = format!("{} is outside any section", quote(name));
-    match owner {
-        Some(section) => (problem, format!("did you mean {}.{name}?", section.name)),
-        None => (
-            problem,
-            suggest_name(name, SCHEMA.sections.iter().map(|section| section.name)),
-        ),
-    }
+    (problem, "expected a [section] line above it".to_owned())
 }
 
 /// Applies gcache's environment variables, sorted by name because the environment's order is arbitrary.
@@ -185,10 +173,7 @@ fn apply_environment(
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once(SEPARATOR));
         let Some((section, key)) = parts else {
-            let remedy = match suggestion(&name) {
-                Some(intended) => format!("did you mean {intended}?"),
-                None => format!("expected {PREFIX}SECTION{SEPARATOR}KEY"),
-            };
+            let remedy = format!("expected {PREFIX}SECTION{SEPARATOR}KEY");
             errors.push(location, "invalid variable name", remedy);
             continue;
         };

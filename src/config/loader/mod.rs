@@ -7,5 +7,4 @@ pub(super) mod print;
 pub(super) mod report;
 pub(super) mod schema;
 pub(super) mod settings;
-pub(super) mod suggest;
 pub(super) mod variables;

@@ -122,16 +122,20 @@ pub(in crate::config) fn quote(text: &str) -> String {
     format!("{truncated:?}")
 }
 
-/// Detects characters pasted from a web page or a word processor. Returns their description and the remedy.
-pub(in crate::config) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)> {
+/// The remedy for an unknown name.
+pub(in crate::config) fn expected_one_of<'k>(known: impl Iterator<Item = &'k str>) -> String {
+    format!("expected one of {}", known.collect::<Vec<_>>().join(", "))
+}
+
+/// Finds characters that look like valid syntax, so that a parser's error would not reveal the cause. Returns their
+/// description and the remedy.
+pub(in crate::config) fn lookalike(line: &str) -> Option<(&'static str, &'static str)> {
     // These characters are harmless in strings and comments, so only the text before the first quote or `#` is checked.
     let syntax = line.split(['"', '\'', '#']).next().unwrap_or(line);
     let is_invisible = |c: char| {
         !c.is_ascii() && c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}')
     };
-    if syntax.trim_start().starts_with("```") {
-        Some(("a Markdown code fence", "remove the line"))
-    } else if syntax.contains(is_invisible) {
+    if syntax.contains(is_invisible) {
         Some((
             "a no-break space or an invisible character",
             "retype the line",
@@ -170,11 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn paste_artifacts_are_named_in_toml_and_yaml() {
+    fn lookalike_characters_are_named_in_toml_and_yaml() {
         use crate::config::{Prices, SourceFile, from_toml, parse_groups};
 
         for (text, cause) in [
-            ("```toml\n[groups.a]\n```\n", "Markdown code fence"),
             ("[groups.a]\nttl =\u{a0}\"1s\"\n", "no-break space"),
             ("[groups.a]\n\u{200b}ttl = \"1s\"\n", "invisible character"),
             ("[groups.a]\nttl = “1s”\n", "typographic quotes"),
@@ -186,7 +189,7 @@ mod tests {
         }
         let error = Prices::read("groups:\n  - name:\u{a0}a\n    rules: []\n").unwrap_err();
         assert!(error.contains("line 2 has a no-break space"), "{error}");
-        assert_eq!(paste_artifact("a = \"“b”\u{a0}\" c"), None);
+        assert_eq!(lookalike("a = \"“b”\u{a0}\" c"), None);
     }
 
     #[test]

@@ -1,14 +1,9 @@
-//! Finds `GCACHE_*` environment variables that have no effect, and suggests the intended name. Pure.
-
-#[cfg(test)]
-mod tests;
+//! Finds `GCACHE_*` environment variables that have no effect. Pure.
 
 use std::ffi::OsString;
 
 use super::layers::{NAME_VARIABLE, PREFIX, SEEDS_VARIABLE};
 use super::report::quote;
-use super::suggest::nearest;
-use crate::config::sections::SCHEMA;
 
 const PRODUCT: &str = "GCACHE";
 
@@ -62,24 +57,13 @@ pub(crate) struct Environment<'a> {
 impl Environment<'_> {
     /// Returns a warning for each variable that a command with settings ignores.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let warn = |name: String| match suggestion(&name) {
-            Some(intended) => misspelled(&name, &intended),
-            None => format!(
+        let warn = |name: String| {
+            format!(
                 "unknown environment variable {} is ignored; settings are named {PREFIX}SECTION__KEY",
                 quote(&name)
-            ),
+            )
         };
         self.unused().into_iter().map(warn).collect()
-    }
-
-    /// Returns the warnings for a command that loads no settings. Such a command may share its environment with an
-    /// application, so only misspellings of [`COMMAND_VARIABLES`] are reported.
-    pub(crate) fn command_warnings(&self) -> Vec<String> {
-        let warn = |name: String| {
-            let intended = closest(&name, &COMMAND_VARIABLES.map(str::to_owned))?;
-            Some(misspelled(&name, &intended))
-        };
-        self.unused().into_iter().filter_map(warn).collect()
     }
 
     /// Returns the sorted names of the unused variables that start with `GCACHE`, ignoring case.
@@ -107,11 +91,6 @@ impl Environment<'_> {
         names.sort();
         names
     }
-}
-
-fn misspelled(name: &str, intended: &str) -> String {
-    let name = quote(name);
-    format!("unknown environment variable {name} is ignored; did you mean {intended}?")
 }
 
 /// Names with the `GCACHE__` prefix count as known, because `load` rejects invalid settings. `GCACHE` itself is also
@@ -143,44 +122,69 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || words.windows(3).any(is_port)
 }
 
-/// Returns the variable that `name` probably stands for, or several joined by "or".
-pub(in crate::config) fn suggestion(name: &str) -> Option<String> {
-    let settings = SCHEMA.sections.iter().flat_map(|section| {
-        section.keys.iter().map(|key| {
-            let variable = format!("{PREFIX}{}__{}", section.name, key.name);
-            (key.name, variable.to_uppercase())
-        })
-    });
-    let (keys, mut known): (Vec<_>, Vec<_>) = settings.unzip();
-    // The section may be missing, as in `GCACHE_MEMORY`.
-    let with_key = |key: &str| {
-        let matching = keys
-            .iter()
-            .zip(&known)
-            .filter(|(candidate, _)| stem(candidate) == key);
-        let variables: Vec<_> = matching.map(|(_, variable)| variable.as_str()).collect();
-        (!variables.is_empty()).then(|| variables.join(" or "))
-    };
-    let name_stem = stem(name);
-    let is_complete = known.iter().any(|variable| stem(variable) == name_stem);
-    let exact_key = with_key(&name_stem).filter(|_| !is_complete);
-    let stems: Vec<_> = keys.iter().map(|key| stem(key)).collect();
-    let near_key = nearest(&name_stem, stems.iter().map(String::as_str)).and_then(with_key);
-    known.extend(COMMAND_VARIABLES.map(str::to_owned));
-    exact_key.or_else(|| closest(name, &known)).or(near_key)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The nearest of `known`, ignoring case, underscores and the common prefix.
-fn closest(name: &str, known: &[String]) -> Option<String> {
-    let stems: Vec<_> = known.iter().map(|name| stem(name)).collect();
-    let matched = nearest(&stem(name), stems.iter().map(String::as_str))?;
-    let index = stems.iter().position(|stem| stem == matched)?;
-    Some(known[index].clone())
-}
+    fn warnings(variables: &[(&str, &str)], text: &str) -> Vec<String> {
+        let variables = variables.iter();
+        let variables: Vec<_> = variables
+            .map(|(name, value)| (OsString::from(name), OsString::from(value)))
+            .collect();
+        let environment = Environment {
+            variables: &variables,
+            texts: &[text.to_owned()],
+        };
+        environment.warnings()
+    }
 
-/// Returns `NODEMEMORY` for `GCACHE__NODE__MEMORY`.
-fn stem(name: &str) -> String {
-    let name = name.to_uppercase();
-    let rest = name.strip_prefix(PRODUCT).unwrap_or(&name);
-    rest.chars().filter(|c| c.is_alphanumeric()).collect()
+    #[test]
+    fn a_variable_without_effect_causes_a_warning() {
+        for name in [
+            "GCACHE_NODE_MEMORY",
+            "GCACHE_FRONTEND__ACCESS",
+            "gcache__node__memory",
+            "GCACHE_PORT",
+            "GCACHE_SEED",
+        ] {
+            let expected = format!(
+                "unknown environment variable {name:?} is ignored; settings are named GCACHE__SECTION__KEY"
+            );
+            assert_eq!(warnings(&[(name, "1")], ""), [expected]);
+        }
+    }
+
+    #[test]
+    fn variables_that_are_in_use_cause_no_warning() {
+        let variables = [
+            ("PATH", "/bin"),
+            ("GCACHE", "./gcache"),
+            ("GCACHE__NODE__MEMORY", "1GiB"),
+            ("GCACHE_SEEDS", "a"),
+            ("GCACHE_TEST_POSTGRES", "18"),
+            ("GCACHE_TLS_BUNDLE", "env:GCACHE_SECRET"),
+            ("GCACHE_SECRET", "x"),
+            ("GCACHE_TOKENS", "x"),
+            ("GCACHE_SERVICE_HOST", "10.0.0.1"),
+            ("GCACHE_SERVICE_PORT", "9999"),
+            ("GCACHE_SERVICE_PORT_HTTP", "9999"),
+            ("GCACHE_PORT", "tcp://10.0.0.1:9999"),
+            ("GCACHE_FRONTEND_PORT", "tcp://10.0.0.1:9999"),
+            ("GCACHE_PORT_9999_TCP", "tcp://10.0.0.1:9999"),
+            ("GCACHE_NODE_PORT_8001_TCP_ADDR", "10.0.0.1"),
+        ];
+        let warnings = warnings(&variables, "env = \"GCACHE_TOKENS\"");
+        assert_eq!(warnings, Vec::<String>::new());
+    }
+
+    #[test]
+    fn the_variables_in_the_command_reference_are_known() {
+        let reference = include_str!("../../../docs/reference/cli.md");
+        let words = reference.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let names: Vec<_> = words.filter(|word| word.starts_with("GCACHE_")).collect();
+        assert!(names.contains(&"GCACHE_TOKEN"));
+        for name in names {
+            assert!(is_known(name), "add {name} to COMMAND_VARIABLES");
+        }
+    }
 }

@@ -4,23 +4,10 @@
 //! misspelled level would therefore turn logging off.
 
 use crate::config::loader::report::quote_part;
-use crate::config::loader::suggest::nearest;
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-
-/// The levels of other logging libraries, each with the closest `tracing` level.
-const FOREIGN_LEVELS: [(&str, &str); 8] = [
-    ("none", "off"),
-    ("fatal", "error"),
-    ("critical", "error"),
-    ("err", "error"),
-    ("notice", "info"),
-    ("information", "info"),
-    ("verbose", "debug"),
-    ("all", "trace"),
-];
 
 /// Name prefixes of the crates that log.
 const CRATES: [&str; 15] = [
@@ -127,14 +114,8 @@ fn normalize(filter: &str) -> Result<String, String> {
 }
 
 fn unknown_level(filter: &str, word: &str) -> String {
-    let mut foreign = FOREIGN_LEVELS.into_iter();
-    let foreign = foreign.find(|(name, _)| word.eq_ignore_ascii_case(name));
-    let intended = foreign.map(|(_, level)| level);
-    let remedy = match intended.or_else(|| nearest(word, LEVELS.into_iter())) {
-        Some(level) => format!("did you mean {level}?"),
-        None => format!("use one of {}", LEVELS.join(", ")),
-    };
-    format!("unknown log level {}: {remedy}", quote_part(filter, word))
+    let (word, levels) = (quote_part(filter, word), LEVELS.join(", "));
+    format!("unknown log level {word}: use one of {levels}")
 }
 
 #[cfg(test)]
@@ -175,11 +156,11 @@ mod tests {
     #[test]
     fn a_filter_that_would_silence_the_log_is_refused() {
         for (filter, cause) in [
-            ("verbose", "\"verbose\": did you mean debug?"),
-            ("trac", "did you mean trace?"),
-            ("inof", "did you mean info?"),
+            ("verbose", "\"verbose\": use one of off, error"),
+            ("trac", "unknown log level \"trac\""),
+            ("inof", "unknown log level \"inof\""),
             ("h2=warn,degub", "use one of off, error"),
-            ("info,gcache=debgu", "did you mean debug?"),
+            ("info,gcache=debgu", "unknown log level \"debgu\""),
             ("gcahce=debug", "unknown module \"gcahce\""),
             ("level=info", "unknown module \"level\""),
         ] {

@@ -111,9 +111,7 @@ mod tests {
             ("resp.port=true", range),
             ("resp.port=localhost:9379", range),
             ("resp.deadline=0s", "expected a duration from \"10ms\""),
-            ("resp.prot=1", "did you mean port?"),
-            ("resp.tokens=x", "did you mean frontend.tokens?"),
-            ("frontend.resp_port=1", "did you mean resp.port?"),
+            ("resp.prot=1", "unknown setting \"resp.prot\""),
             (
                 "resp.port=9999",
                 "resp.port and frontend.port are both 9999",

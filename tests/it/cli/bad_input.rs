@@ -68,7 +68,7 @@ async fn every_error_of_every_layer_is_listed_with_its_location() {
         &ended,
         &[
             "7 configuration errors",
-            "gcache.toml:2:1: unknown setting \"node.memroy\"; did you mean memory?",
+            "gcache.toml:2:1: unknown setting \"node.memroy\"; expected one of ",
             "gcache.toml:4:11: origin.timeout is 5; expected a duration",
             "GCACHE__FRONTEND__PROT",
             "GCACHE__PROCESS__HOST",
@@ -118,7 +118,7 @@ async fn files_that_are_missing_or_wrong_are_named() {
             "cannot read gone.toml: No such file",
         ),
         ("dev --groups empty.toml", "empty.toml: no groups"),
-        ("dev --groups nottl.toml", "did you mean ttl?"),
+        ("dev --groups nottl.toml", "unknown field"),
         (
             "dev --groups large.toml",
             "groups.scores.max_value_bytes is 67108864",

@@ -76,7 +76,7 @@ async fn a_misspelled_value_is_not_reported_as_out_of_range() {
         ("cluster status --seeds a;b", "separate seeds with commas"),
         (
             "node --set process.log=verbose --print-config",
-            "did you mean debug?",
+            "unknown log level \"verbose\"",
         ),
     ] {
         let ended = run_in(files.path(), &[], command).await;
@@ -132,7 +132,7 @@ async fn a_misspelled_variable_causes_a_warning() {
     ];
     let env = [&quiet[..], &[("GCACHE_FRONTEND__ACCESS", "all")]].concat();
     let warning = "gcache: warning: unknown environment variable \"GCACHE_FRONTEND__ACCESS\" is ignored; \
-                   did you mean GCACHE__FRONTEND__ACCESS?\n";
+                   settings are named GCACHE__SECTION__KEY\n";
     let ended = run_in(files.path(), &env, "frontend --print-config").await;
     assert_printed(&ended, &["access = \"auto\""]);
     assert_eq!(ended.stderr, warning);
@@ -145,8 +145,7 @@ async fn a_misspelled_variable_causes_a_warning() {
 
     let env = [("GCACHE_SEED", "a"), ("GCACHE_URL", "of the application")];
     let ended = run_in(files.path(), &env, "metrics").await;
-    assert_eq!((ended.code, ended.stderr.lines().count()), (Some(0), 1));
-    assert!(ended.stderr.contains("did you mean GCACHE_SEEDS?"));
+    assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
 }
 
 #[tokio::test]

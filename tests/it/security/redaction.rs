@@ -54,7 +54,7 @@ const CASES: &[&str] = &[
     "GCACHE__ORIGIN__REPLICAS=app:{password}@{host}|database|origin.replicas",
     "GCACHE__ORIGIN__PASSWORD_FILE={password}|database|origin.password_file",
     "GCACHE__ORIGIN__PASSWORD_COMMAND=vault read -k {password}|database|origin.password_command",
-    "GCACHE__ORIGIN__PASWORD={password}|dev|did you mean password",
+    "GCACHE__ORIGIN__PASWORD={password}|dev|unknown setting",
     "GCACHE__TRACE__ENDPOINT=https://{password}@{host}/?api-key={password}|dev|trace.endpoint",
     "|dev|--set|origin.password:{password}|origin.password:***",
     "|dev|--set|origin.password {password}=|section.key=value",
