@@ -191,6 +191,12 @@ soak MINUTES="10" SEED="0": tested
     GCACHE_TESTED="{{ tested_executable }}" GCACHE_SOAK_SECONDS="$(($1 * 60))" GCACHE_SOAK_SEED="$2" \
         cargo test --locked --features simulation --test it -- under_mixed_load_and_faults --nocapture
 
+# Run the soak test of followed groups, with MINUTES of load between its faults and migrations; SEED orders the migrations
+[group("more tests")]
+soak-follow MINUTES="10" SEED="0": tested
+    GCACHE_TESTED="{{ tested_executable }}" GCACHE_SOAK_SECONDS="$(($1 * 60))" GCACHE_SOAK_SEED="$2" \
+        cargo test --locked --features simulation --test it -- faults::soak::follow:: --nocapture
+
 # Fuzz the parsers for 300 seconds per target: [SECONDS] [http keys wire state url settings pgoutput resp proxy]
 [group("more tests")]
 fuzz *ARGS:

@@ -6,6 +6,7 @@
 pub(crate) mod address;
 pub(crate) mod asked;
 pub(crate) mod builder;
+pub(crate) mod changes;
 pub(crate) mod cloud_map;
 pub(crate) mod cluster;
 pub(crate) mod disk;

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use tokio::time::Instant;
 
-use super::testbed::{Database, Options, find_reader, start_cluster, until_stable};
+use super::testbed::{Database, Options, start_cluster, until_stable};
 use crate::print;
 use crate::testkit::processes::name;
 
@@ -15,12 +15,12 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
         "\n## Reader failover\n\n| Killed reader | Also Raft leader | Until another node streams, s |\n|---|---|---|\n",
     );
     for _ in 0..rounds {
-        let reader = find_reader(&cluster).await;
+        let reader = cluster.streaming_node().await;
         let status = cluster.json(&["cluster", "status"]).await;
         let is_leader = status["leader"] == name(reader).as_str();
         let began = Instant::now();
         cluster.kill(&[reader]);
-        find_reader(&cluster).await;
+        cluster.streaming_node().await;
         print(&format!(
             "| {} | {} | {:.2} |\n",
             name(reader),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::time::{Instant, sleep};
 
-use super::testbed::{Database, Options, ROWS, connect, find_reader, read, start_cluster};
+use super::testbed::{Database, Options, ROWS, connect, read, start_cluster};
 use crate::print;
 use crate::testkit::http::Connection;
 use crate::testkit::metrics::sum;
@@ -34,7 +34,7 @@ async fn insert(rows: usize) -> anyhow::Result<()> {
     let client = connect(database.server.url()).await?;
     let mut frontend = Connection::open(cluster.http(0)).await?;
     let (reader, generation) = (
-        find_reader(&cluster).await,
+        cluster.streaming_node().await,
         cluster.generation("accounts").await,
     );
     let peak = || peak_bytes(cluster.process(reader).id()).unwrap_or(0) as f64;

@@ -9,7 +9,6 @@ mod offload;
 mod rate;
 mod resets;
 mod schemas;
-mod soak;
 mod testbed;
 mod valkey;
 mod workload;
@@ -24,12 +23,6 @@ use crate::print;
 pub(crate) struct Args {
     /// Parts to run [default: all]
     parts: Vec<Part>,
-    /// Reads in the soak test, of table groups and of statements each
-    #[arg(long, default_value_t = 1_000_000)]
-    reads: u64,
-    /// Seed of the soak test's database administrator
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
     /// Rounds of the offload, rate and failover measurements
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -54,8 +47,6 @@ enum Part {
     LargeTransaction,
     /// Time to replace a killed reader
     Failover,
-    /// Stale reads through moves, reader failures, a promotion and database administration
-    Soak,
     /// Stale reads and database queries, compared with Valkey
     CacheAside,
 }
@@ -81,7 +72,6 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
                 Part::Rate => rate::measure(args.rounds).await?,
                 Part::LargeTransaction => large_transaction::measure().await?,
                 Part::Failover => failover::measure(args.rounds).await?,
-                Part::Soak => soak::measure(args.reads, args.seed).await?,
                 Part::CacheAside => cache_aside::measure().await?,
             }
         }

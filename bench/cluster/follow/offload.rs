@@ -81,7 +81,6 @@ pub(super) async fn measure(rounds: u32) -> anyhow::Result<()> {
     let options = Options {
         group: JOINED_GROUP,
         settings: vec![resp::ENABLE.to_owned()],
-        ..Options::default()
     };
     let cluster = start_cluster(followed.server.url(), options).await;
     let direct = (&plain, Target::Direct);

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::testbed::{Database, GROUP, Options, find_reader, start_cluster};
+use super::testbed::{Database, GROUP, Options, start_cluster};
 use super::workload::write_steadily;
 use crate::print;
 use crate::testkit::processes::Processes;
@@ -84,7 +84,7 @@ async fn run(name: &str, tables: &[String], statements: &[String]) -> anyhow::Re
             .generation(tables.last().map_or("accounts", String::as_str))
             .await
     };
-    let (reader, before) = (find_reader(&cluster).await, generations(&cluster).await);
+    let (reader, before) = (cluster.streaming_node().await, generations(&cluster).await);
     let began = Instant::now();
     cluster.kill(&[reader]);
     until_following(&cluster, tables.len() + 1, term).await;

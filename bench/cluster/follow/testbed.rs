@@ -1,28 +1,25 @@
 //! Three nodes and a frontend that follow the table `accounts` of a new PostgreSQL server.
 
 use std::io;
-use std::time::Duration;
 
 use anyhow::ensure;
-use gcache::topology::state::State;
 use tempfile::TempDir;
 use tokio::time::Instant;
 use tokio_postgres::{Client, NoTls};
 
 use crate::testkit::builder::Builder;
-use crate::testkit::http::{Answer, Connection, request, try_ask};
-use crate::testkit::metrics::sum;
+use crate::testkit::http::{Answer, Connection, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::proc::used_by_family;
 use crate::testkit::processes::Processes;
-use crate::testkit::wait::{in_time, until, until_every};
+use crate::testkit::wait::in_time;
 
 pub(super) const NODES: usize = 3;
 
 /// The rows of `accounts` have the IDs below this.
 pub(super) const ROWS: usize = 20_000;
 
-pub(super) const SERVER_SETTINGS: [&str; 4] = [
+const SERVER_SETTINGS: [&str; 4] = [
     "wal_level=logical",
     "synchronous_commit=on",
     "max_connections=200",
@@ -31,9 +28,6 @@ pub(super) const SERVER_SETTINGS: [&str; 4] = [
 
 pub(super) const GROUP: &str = "[groups.accounts]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
     ttl = '1h'\nnegative_ttl = '5m'\nfollow = true\n";
-
-/// The interval of polls that run a command or scrape every node.
-const SLOW_POLL: Duration = Duration::from_millis(200);
 
 /// A primary with two equal tables: gcache follows `accounts`, and `pg_recvlogical` follows `control`.
 pub(super) struct Database {
@@ -114,16 +108,11 @@ pub(super) struct Options {
     pub(super) group: &'static str,
     /// `section.key=value` for every process.
     pub(super) settings: Vec<String>,
-    /// The processes' `/etc/hosts`, if not the machine's.
-    pub(super) hosts: Option<String>,
 }
 
 /// Returns once the group is current and the spare is ready.
 pub(super) async fn start_cluster(origin: &str, options: Options) -> Processes {
-    let mut builder = Builder::new(NODES).frontends(1).zones(NODES);
-    if let Some(hosts) = &options.hosts {
-        builder = builder.file("hosts", hosts);
-    }
+    let builder = Builder::new(NODES).frontends(1).zones(NODES);
     let processes = builder.origin(origin).set(&options.settings).start().await;
     processes.until_balanced().await;
     processes.apply(&format!("{GROUP}{}", options.group)).await;
@@ -131,62 +120,7 @@ pub(super) async fn start_cluster(origin: &str, options: Options) -> Processes {
     processes
 }
 
-/// Waits until a running node streams, and returns it.
-pub(super) async fn find_reader(cluster: &Processes) -> usize {
-    until_every(SLOW_POLL / 4, "a node streams", async || {
-        for node in cluster.running() {
-            if sum(
-                &cluster.node_metrics(node).await,
-                "gcache_changes_stream_up",
-                &[],
-            ) > 0.0
-            {
-                return Ok(node);
-            }
-        }
-        Err(())
-    })
-    .await
-}
-
-/// Waits until the running nodes share the partitions evenly, the spare is ready and no node is behind.
+/// Waits until the partitions are balanced, the spare is ready and no node is behind.
 pub(super) async fn until_stable(cluster: &Processes) {
-    let has_voters = |state: &State| {
-        let voters = state.quorum().voters.len();
-        (voters == NODES).then_some(()).ok_or(voters.to_string())
-    };
-    cluster.until_state("three nodes vote", has_voters).await;
-    cluster.until_balanced().await;
-    until_every(SLOW_POLL, "the group is current", async || {
-        let (mut spares, mut lag) = (0.0, 0.0_f64);
-        for node in cluster.running() {
-            let metrics = cluster.node_metrics(node).await;
-            spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
-            for group in [
-                "group=\"accounts\"",
-                "group=\"strict\"",
-                "group=\"statements\"",
-            ] {
-                lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[group]));
-            }
-        }
-        let is_stable = spares > 0.0 && lag < 1.0;
-        is_stable.then_some(()).ok_or((spares, lag))
-    })
-    .await;
-    until("the frontend serves the group", async || {
-        match try_ask(cluster.http(0), "GET", "/v1/accounts/0").await {
-            Ok(it)
-                if it.status == 200
-                    && !it
-                        .cache_status()
-                        .replace("detail=hot", "")
-                        .contains("detail") =>
-            {
-                Ok(())
-            }
-            other => Err(other),
-        }
-    })
-    .await;
+    cluster.until_following(&["accounts"]).await;
 }

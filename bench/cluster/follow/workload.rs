@@ -23,14 +23,6 @@ pub(super) fn draw_id(random: &mut fastrand::Rng) -> usize {
     random.usize(..rows)
 }
 
-/// [`draw_id`] and [`UPDATE`] as a pgbench script.
-pub(super) fn pgbench_script() -> String {
-    format!(
-        "\\set id random(0, case when random(0, 1) = 0 then {HOT_ROWS} else {ROWS} end - 1)\n{};\n",
-        UPDATE.replace("$1", ":id")
-    )
-}
-
 /// The schedule of one of `clients` clients that share `rate` operations per second.
 pub(super) fn schedule(rate: u32, clients: u32, index: u32) -> Interval {
     let spacing = Duration::from_secs(1) / rate;

@@ -2,12 +2,14 @@
 //!
 //! `GCACHE_SOAK_SEED` selects the [`plan`], and `GCACHE_SOAK_SECONDS` the duration. The [`oracle`] checks every
 //! response, and [`resources`] checks the processes. The test collects violations and fails at the end.
+//! [`follow`] and [`learning`] have their own clusters, for groups that are invalidated from the WAL.
 
 mod client;
 mod clock;
 mod cluster;
 mod database;
 mod faults;
+mod follow;
 mod groups;
 mod learning;
 mod limits;

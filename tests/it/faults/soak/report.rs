@@ -30,6 +30,10 @@ pub(super) enum Kind {
     StaleAfterDelete,
     StaleAfterExpire,
     StaleAfterReset,
+    /// A read of a followed group misses a commit that it must reflect.
+    StaleAfterCommit,
+    /// PostgreSQL has rejected a statement of the application.
+    FailedWrite,
     BeyondTtl,
     AgeUnderstated,
     WrongValue,

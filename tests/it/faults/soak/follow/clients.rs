@@ -1,7 +1,6 @@
-//! The soak test's clients, which compare every response with versions read from the primary.
+//! The clients of the followed groups, which compare every response with versions read from the primary.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt::Write;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,16 +10,26 @@ use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::reader::{Frontend, Outcome, Protocol, Reader};
-use crate::follow::testbed::{ROWS, connect};
-use crate::follow::workload::{UPDATE, draw_id};
+use super::super::client::Frontend;
+use super::super::report::{self, Report, Violation};
+use super::reader::{Outcome, Protocol, Reader};
+use super::{MAX_STALENESS, ROWS, connect};
 use crate::testkit::wait::until;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
-/// Limits the writes of the clients that read their own.
-const WRITE_PAUSE: Duration = Duration::from_millis(10);
+/// The pause of a client between two writes, or two plain reads.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Clients that only write, so that rows also change while the others wait for gcache.
+const WRITERS: usize = 4;
+
+/// Half of all operations go to this many rows, where reads race with writes. The other rows change so rarely that a
+/// lost invalidation is not hidden by the next one.
+const HOT_ROWS: usize = 100;
+
+const UPDATE: &str = "update accounts set version = version + 1 where id = $1 returning version";
 
 /// The details that exempt a plain read from the staleness bound.
 const MARKS: [&str; 4] = ["behind", "standby", "last-resort", "isolated"];
@@ -31,10 +40,8 @@ const TOKEN: &str =
 /// Values that each kind of read must return. Statements need as many hits, and plain reads as many local ones.
 const SERVED_MIN: u64 = 100;
 
-/// The resolution of [`Clients::take_null_time`].
-const NULL_INTERVAL: Duration = Duration::from_millis(100);
-
-const KEPT_VIOLATIONS: usize = 20;
+/// The reads of table groups, and those of statements, that show a recovery.
+const RECOVERY_READS: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mode {
@@ -73,50 +80,36 @@ impl Kind {
     }
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Counts {
     served: u64,
     hits: u64,
     /// The hits that the near cache served.
     local: u64,
-    marked: u64,
-    null: u64,
-    failed: u64,
+    unavailable: u64,
     /// Older than required and marked, which the guarantee allows for plain reads.
     excused: u64,
-    violations: u64,
 }
 
 pub(super) struct Clients {
     frontend: Frontend,
     /// The URL of the application's database. Each write holds the read lock until it has been read back.
     pub(super) primary: RwLock<String>,
-    max_staleness: Duration,
     /// For each row, a version that was committed more than `max_staleness` ago.
     floors: Mutex<Vec<i64>>,
     counts: Mutex<BTreeMap<Kind, Counts>>,
-    violations: Mutex<Vec<String>>,
-    started_at: Instant,
-    /// The intervals since `started_at` that had a null reply.
-    null_intervals: Mutex<BTreeSet<u128>>,
+    pub(super) report: Report,
 }
 
 impl Clients {
     /// The clients run, and reconnect after any error, until the tasks are dropped.
-    pub(super) fn start(
-        frontend: Frontend,
-        primary: &str,
-        max_staleness: Duration,
-    ) -> (Arc<Self>, JoinSet<()>) {
+    pub(super) fn start(frontend: Frontend, primary: &str) -> (Arc<Self>, JoinSet<()>) {
         let clients = Arc::new(Self {
             frontend,
             primary: RwLock::new(primary.to_owned()),
-            max_staleness,
             floors: Mutex::new(vec![0; ROWS]),
             counts: Mutex::default(),
-            violations: Mutex::default(),
-            started_at: Instant::now(),
-            null_intervals: Mutex::default(),
+            report: Report::new(),
         });
         let mut tasks = JoinSet::new();
         let sampler = Arc::clone(&clients);
@@ -128,7 +121,8 @@ impl Clients {
         });
         let kinds = KINDS
             .into_iter()
-            .flat_map(|kind| std::iter::repeat_n(kind, kind.clients()));
+            .flat_map(|kind| std::iter::repeat_n(Some(kind), kind.clients()))
+            .chain([None; WRITERS]);
         for (seed, kind) in (0..).zip(kinds) {
             let clients = Arc::clone(&clients);
             tasks.spawn(async move {
@@ -143,7 +137,7 @@ impl Clients {
     }
 
     /// Reads that returned a value so far: those of table groups or those of statements, whichever are fewer.
-    pub(super) fn reads(&self) -> u64 {
+    fn reads(&self) -> u64 {
         let mut served = [0; 2];
         for (kind, counts) in self.counts.lock().iter() {
             served[usize::from(kind.protocol.is_statement())] += counts.served;
@@ -151,65 +145,29 @@ impl Clients {
         served[0].min(served[1])
     }
 
-    /// Waits for this many [`reads`](Self::reads), as long as they progress.
-    pub(super) async fn wait_for(&self, reads: u64) {
-        while self.reads() < reads {
-            let next = reads.min(self.reads() + 10_000);
-            until("reads succeed", async || {
-                (self.reads() >= next).then_some(()).ok_or(self.reads())
-            })
-            .await;
+    /// Waits until table groups and statements have served further reads.
+    pub(super) async fn await_recovery(&self) {
+        let wanted = self.reads() + RECOVERY_READS;
+        until("reads succeed", async || {
+            (self.reads() >= wanted).then_some(()).ok_or(self.reads())
+        })
+        .await;
+    }
+
+    /// Logs the counts, and reports the kinds of read that returned too few values for the run to count.
+    pub(super) fn check_coverage(&self) {
+        let mut counts = self.counts.lock();
+        for kind in KINDS {
+            let counts = counts.entry(kind).or_default();
+            let line = format!("{kind:?}: {counts:?}");
+            self.report.log(&line);
+            if counts.served < SERVED_MIN
+                || (kind.mode == Mode::Plain && counts.local < SERVED_MIN)
+                || (kind.protocol.is_statement() && counts.hits < SERVED_MIN)
+            {
+                self.violation(report::Kind::Coverage, line);
+            }
         }
-    }
-
-    /// For how long there were null replies since the last call. Their count would exaggerate an outage, because a
-    /// null is faster than a load and the clients do not pause.
-    pub(super) fn take_null_time(&self) -> Duration {
-        let intervals = std::mem::take(&mut *self.null_intervals.lock());
-        NULL_INTERVAL.mul_f64(intervals.len() as f64)
-    }
-
-    pub(super) fn violations(&self) -> Vec<String> {
-        self.violations.lock().clone()
-    }
-
-    /// Describes the kinds of read that returned too few values for the run to count.
-    pub(super) fn gaps(&self) -> Vec<String> {
-        let counts = self.counts.lock();
-        let gap = |kind: &Kind| {
-            let (served, hits, local) = counts
-                .get(kind)
-                .map_or((0, 0, 0), |it| (it.served, it.hits, it.local));
-            let is_rare = served < SERVED_MIN
-                || (kind.mode == Mode::Plain && local < SERVED_MIN)
-                || (kind.protocol.is_statement() && hits < SERVED_MIN);
-            is_rare.then(|| {
-                format!("{kind:?}: {served} values, {hits} hits, {local} from the near cache")
-            })
-        };
-        KINDS.iter().filter_map(gap).collect()
-    }
-
-    pub(super) fn report(&self) -> String {
-        let mut text = String::from(
-            "\n| Read | Protocol | Served | Hits | Local hits | Marked | Null | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|---|---|---|\n",
-        );
-        for (Kind { mode, protocol }, it) in self.counts.lock().iter() {
-            let _infallible = writeln!(
-                text,
-                "| {mode:?} | {protocol:?} | {} | {} | {} | {} | {} | {} | {} | {} |",
-                it.served,
-                it.hits,
-                it.local,
-                it.marked,
-                it.null,
-                it.failed,
-                it.excused,
-                it.violations
-            );
-        }
-        let writes: i64 = self.floors.lock().iter().sum();
-        format!("{text}\nWrites: {writes}.\n")
     }
 
     /// Raises the floors to each sample of the table once it is older than the bound.
@@ -226,41 +184,51 @@ impl Clients {
             samples.push_back((Instant::now(), versions));
             sleep(SAMPLE_INTERVAL).await;
             while let Some((_, versions)) =
-                samples.pop_front_if(|(at, _)| at.elapsed() > self.max_staleness)
+                samples.pop_front_if(|(at, _)| at.elapsed() > MAX_STALENESS)
             {
                 *self.floors.lock() = versions;
             }
         }
     }
 
-    async fn run(&self, kind: Kind, random: &mut fastrand::Rng) -> anyhow::Result<()> {
-        let mut reader = Reader::open(self.frontend, kind.protocol).await?;
-        if kind.mode == Mode::Plain {
+    /// Runs one client. Without a `kind`, it only writes.
+    async fn run(&self, kind: Option<Kind>, random: &mut fastrand::Rng) -> anyhow::Result<()> {
+        let mut reading = match kind {
+            Some(kind) => Some((kind, Reader::open(self.frontend, kind.protocol).await?)),
+            None => None,
+        };
+        if let Some((kind, reader)) = &mut reading
+            && kind.mode == Mode::Plain
+        {
             loop {
                 let id = draw_id(random);
                 let floor = self.floors.lock()[id];
                 let response = reader.read(id, None).await?;
-                self.check(kind, id, floor, response);
+                self.check(*kind, id, floor, response);
+                sleep(PAUSE).await;
             }
         }
         let url = self.primary.read().await.clone();
         let client = connect(&url).await?;
+        let update = client.prepare(UPDATE).await?;
         loop {
             let current = self.primary.read().await;
             ensure!(*current == url, "the database has moved");
             let id = draw_id(random);
-            let version = client.query_one(UPDATE, &[&(id as i64)]).await?.get(0);
-            let after: String = match kind.mode {
-                Mode::Token => client.query_one(TOKEN, &[]).await?.get(0),
-                Mode::Plain | Mode::Now => "now".into(),
-            };
-            // The second read can be a hit.
-            for _ in 0..2 {
-                let response = reader.read(id, Some(&after)).await?;
-                self.check(kind, id, version, response);
+            let version = client.query_one(&update, &[&(id as i64)]).await?.get(0);
+            if let Some((kind, reader)) = &mut reading {
+                let after: String = match kind.mode {
+                    Mode::Token => client.query_one(TOKEN, &[]).await?.get(0),
+                    Mode::Plain | Mode::Now => "now".into(),
+                };
+                // The second read can be a hit.
+                for _ in 0..2 {
+                    let response = reader.read(id, Some(&after)).await?;
+                    self.check(*kind, id, version, response);
+                }
             }
             drop(current);
-            sleep(WRITE_PAUSE).await;
+            sleep(PAUSE).await;
         }
     }
 
@@ -269,49 +237,38 @@ impl Clients {
         let error = error.downcast_ref::<tokio_postgres::Error>();
         let error = error.and_then(tokio_postgres::Error::as_db_error);
         if let Some(error) = error.filter(|error| !error.code().code().starts_with("57P")) {
-            self.record_violation(format!("a statement of the application failed: {error}"));
+            self.violation(report::Kind::FailedWrite, error.to_string());
         }
     }
 
-    fn record_violation(&self, description: String) {
-        let mut violations = self.violations.lock();
-        if violations.len() < KEPT_VIOLATIONS {
-            violations.push(description);
-        }
+    fn violation(&self, kind: report::Kind, message: String) {
+        let violation = Violation::new(kind, message);
+        self.report.violation("client", violation);
     }
 
     fn check(&self, kind: Kind, id: usize, required: i64, outcome: Outcome) {
         let mut counts = self.counts.lock();
         let counts = counts.entry(kind).or_default();
-        let response = match outcome {
-            Outcome::Served(response) => response,
-            Outcome::Null => {
-                counts.null += 1;
-                let interval = self.started_at.elapsed().as_millis() / NULL_INTERVAL.as_millis();
-                self.null_intervals.lock().insert(interval);
-                return;
-            }
-            Outcome::Unavailable => {
-                counts.failed += 1;
-                return;
-            }
+        let Outcome::Served(response) = outcome else {
+            counts.unavailable += 1;
+            return;
         };
         let status = &response.cache_status;
         let is_marked = MARKS.iter().any(|mark| status.contains(mark));
         counts.served += 1;
         counts.hits += u64::from(status.contains("; hit"));
         counts.local += u64::from(status.ends_with("detail=hot"));
-        counts.marked += u64::from(is_marked);
-        let version = response.body.parse::<i64>();
-        match version {
+        let message = || format!("{kind:?} read of {id} needs version {required}: {response:?}");
+        match response.body.parse::<i64>() {
             Ok(version) if version >= required => {}
             Ok(_) if is_marked && kind.mode == Mode::Plain => counts.excused += 1,
-            _ => {
-                counts.violations += 1;
-                self.record_violation(format!(
-                    "{kind:?} read of {id} needs version {required}: {response:?}"
-                ));
-            }
+            Ok(_) => self.violation(report::Kind::StaleAfterCommit, message()),
+            Err(_) => self.violation(report::Kind::BadResponse, message()),
         }
     }
+}
+
+fn draw_id(random: &mut fastrand::Rng) -> usize {
+    let rows = if random.bool() { HOT_ROWS } else { ROWS };
+    random.usize(..rows)
 }

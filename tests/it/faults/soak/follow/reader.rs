@@ -1,12 +1,11 @@
 //! Reads rows over HTTP or RESP, and returns the responses in one form.
 
 use std::io;
-use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use crate::follow::testbed::read;
-use crate::testkit::http::{Answer, Connection, request};
+use super::super::client::Frontend;
+use crate::testkit::http::{Connection, request};
 use crate::testkit::resp::{Client, Reply, encode};
 
 /// The RESP errors that faults explain.
@@ -31,13 +30,6 @@ impl Protocol {
     }
 }
 
-/// The addresses of the frontend.
-#[derive(Clone, Copy)]
-pub(super) struct Frontend {
-    pub(super) http: SocketAddr,
-    pub(super) resp: SocketAddr,
-}
-
 #[derive(Debug)]
 pub(super) struct Response {
     /// The value, or a description of an unexpected reply.
@@ -47,22 +39,11 @@ pub(super) struct Response {
 
 pub(super) enum Outcome {
     Served(Response),
-    /// `GCACHE.QUERY` has left the read to the database.
-    Null,
+    /// The read has failed, or `GCACHE.QUERY` has left it to the database.
     Unavailable,
 }
 
 impl Outcome {
-    fn from_http(answer: &Answer) -> Self {
-        if answer.status >= 500 {
-            return Self::Unavailable;
-        }
-        Self::Served(Response {
-            body: answer.text(),
-            cache_status: answer.cache_status().to_owned(),
-        })
-    }
-
     /// Reduces a JSON body to the field at `pointer`. Any other body becomes a description.
     fn field(mut self, pointer: &str) -> Self {
         if let Self::Served(Response { body, .. }) = &mut self {
@@ -97,13 +78,9 @@ impl Reader {
     }
 
     pub(super) async fn read(&mut self, id: usize, after: Option<&str>) -> io::Result<Outcome> {
-        let header = after.map(|after| ("gcache-after", after));
         let option = after.map_or(Vec::new(), |after| vec!["AFTER", after]);
         match self {
-            Self::Http(connection) => {
-                let answer = read(connection, id, header.as_slice()).await?;
-                Ok(Outcome::from_http(&answer))
-            }
+            Self::Http(connection) => get(connection, &format!("/v1/accounts/{id}"), after).await,
             Self::Resp(client) => {
                 let key = format!("accounts:{id}");
                 let mut command = vec!["GCACHE.GET", &key];
@@ -113,10 +90,7 @@ impl Reader {
             Self::RespStrict(client) => call(client, &["GET", &format!("strict:{id}")]).await,
             Self::HttpStatement(connection) => {
                 let path = format!("/v1/statements/account/{id}");
-                connection
-                    .send(&request("GET", &path, header.as_slice(), &[]))
-                    .await?;
-                Ok(Outcome::from_http(&connection.answer().await?).field("/0/version"))
+                Ok(get(connection, &path, after).await?.field("/0/version"))
             }
             Self::RespQuery(client) => {
                 let neighbor = id ^ 1;
@@ -132,6 +106,20 @@ impl Reader {
     }
 }
 
+async fn get(connection: &mut Connection, path: &str, after: Option<&str>) -> io::Result<Outcome> {
+    let header = after.map(|after| ("gcache-after", after));
+    let request = request("GET", path, header.as_slice(), &[]);
+    connection.send(&request).await?;
+    let answer = connection.answer().await?;
+    if answer.status >= 500 {
+        return Ok(Outcome::Unavailable);
+    }
+    Ok(Outcome::Served(Response {
+        body: answer.text(),
+        cache_status: answer.cache_status().to_owned(),
+    }))
+}
+
 async fn call(client: &mut Client, command: &[&str]) -> io::Result<Outcome> {
     client.write(&encode(command)).await?;
     let reply = client.read().await?;
@@ -139,10 +127,8 @@ async fn call(client: &mut Client, command: &[&str]) -> io::Result<Outcome> {
         Reply::Array(parts) => parts.first(),
         other => Some(other),
     };
-    if command[0] == "GCACHE.QUERY" && matches!(value, Some(Reply::Null)) {
-        return Ok(Outcome::Null);
-    }
-    if UNAVAILABLE.iter().any(|prefix| reply.is_error(prefix)) {
+    let is_declined = command[0] == "GCACHE.QUERY" && matches!(value, Some(Reply::Null));
+    if is_declined || UNAVAILABLE.iter().any(|prefix| reply.is_error(prefix)) {
         return Ok(Outcome::Unavailable);
     }
     let (body, cache_status) = match &reply {

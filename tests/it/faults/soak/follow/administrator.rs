@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use crate::follow::testbed::{ROWS, connect, until_stable};
+use super::{GROUPS, ROWS, connect};
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::until_every;
 
@@ -16,12 +16,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longer than `max_staleness`, so that a missed change becomes a violation.
 const HOLD: Duration = Duration::from_secs(5);
 
-/// Gives the nodes their own role, and makes `accounts` a table whose new partitions are not published.
+/// Creates the nodes' role, and the table `accounts`, whose new partitions are not published. Nothing follows `control`.
 pub(super) fn schema() -> String {
     format!(
-        "alter table accounts rename to accounts_0; \
+        "create table accounts_0 (id bigint primary key, version bigint not null, note text) with (fillfactor = 50); \
+         insert into accounts_0 select n, 0, repeat('.', 100) from generate_series(0, {ROWS} - 1) n; \
+         create publication gcache for table accounts_0; analyze accounts_0; \
          create table accounts (like accounts_0) partition by range (id); \
          alter table accounts attach partition accounts_0 for values from (0) to ({ROWS}); \
+         create table control as select 0 id, 0 version; \
          create role cache login replication password 'sesame'; create role analyst; \
          grant select on accounts to cache"
     )
@@ -184,7 +187,7 @@ async fn switch_schema(client: &Client, cluster: &Processes, n: usize) -> anyhow
         let is_adopted =
             |status: &Value| (status["database"]["schemas"] == format!("{{{path}}}")).then_some(());
         until_shown(cluster, ["cluster", "status"], is_adopted).await;
-        until_stable(cluster).await;
+        cluster.until_following(&GROUPS).await;
         sleep(HOLD).await;
     }
     // By itself, DROP TRIGGER locks the partitions before their parent, and can deadlock with a write.
