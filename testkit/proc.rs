@@ -15,12 +15,6 @@ pub(crate) fn used(process: u32) -> Option<Duration> {
     Some(Duration::from_millis((number(11)? + number(12)?) * TICK_MS))
 }
 
-/// The CPU time that a process and its children have used so far, excluding those that have exited.
-pub(crate) fn used_with_children(process: u32) -> Duration {
-    let all = std::iter::once(process).chain(children(process));
-    all.filter_map(used).sum()
-}
-
 /// The CPU time of a single-threaded process and its children, including those that have exited.
 pub(crate) fn used_by_family(process: u32) -> Duration {
     let read = |process: u32, file| {

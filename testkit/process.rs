@@ -13,7 +13,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
-use super::proc;
 use super::wait::{pause, until};
 
 /// The executable under test: the one that `GCACHE_TESTED` names, or else the one that Cargo has built.
@@ -217,11 +216,6 @@ impl Process {
     /// What it has written to stderr so far, as text.
     pub(crate) fn stderr(&self) -> String {
         read(&self.stderr)
-    }
-
-    /// The CPU time that the process and its current children have used so far, or zero if it has exited.
-    pub(crate) fn cpu(&self) -> Duration {
-        proc::used_with_children(self.id())
     }
 
     /// Sends it a signal.
