@@ -16,6 +16,7 @@ use gcache::topology::model::member::MemberStatus;
 use gcache::topology::state::State;
 
 use super::address::GRPC;
+use super::cluster::RPC_TIMEOUT;
 use super::processes::Processes;
 
 impl Processes {
@@ -48,12 +49,8 @@ impl Processes {
     }
 
     /// A node's own status.
-    pub(crate) async fn status(
-        &self,
-        node: usize,
-        patience: Duration,
-    ) -> Result<StatusReply, String> {
-        let answer = control::status(&self.target(node), patience).await;
+    pub(crate) async fn status(&self, node: usize) -> Result<StatusReply, String> {
+        let answer = control::status(&self.target(node), RPC_TIMEOUT).await;
         answer.map_err(|error| error.to_string())
     }
 

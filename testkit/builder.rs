@@ -5,11 +5,13 @@ use std::path::Path;
 use super::place::Place;
 use super::process::Bond;
 use super::processes::{Processes, Seeds};
+use super::rows::default_rows;
 
 /// The operator's mTLS bundle, relative to the cluster's folder.
 pub(crate) const OPERATOR_BUNDLE: &str = "certs/operator.pem";
 
-/// A cluster before its start. By default it has no frontend, every node is a seed, and the origin is `rows.jsonl`.
+/// A cluster before its start. By default it has no frontend, every node is a seed, and the origin is `rows.jsonl`
+/// with the [default rows](default_rows).
 #[must_use]
 pub(crate) struct Builder {
     processes: Processes,
@@ -24,10 +26,18 @@ impl Builder {
         Self::at(Place::loopback(), nodes, None)
     }
 
+    /// Nodes and frontends on separate hosts, in a network that can be partitioned. The calling thread, and
+    /// everything that it starts later, moves into that network.
+    pub(crate) fn apart(nodes: usize, frontends: usize) -> Self {
+        Self::at(Place::apart(nodes, frontends), nodes, None).frontends(frontends)
+    }
+
     /// `nodes` nodes at `place`. A `folder` keeps their files after the cluster is dropped.
     pub(crate) fn at(place: Place, nodes: usize, folder: Option<&Path>) -> Self {
+        let processes = Processes::new(place, nodes, folder);
+        processes.write("rows.jsonl", &default_rows());
         Self {
-            processes: Processes::new(place, nodes, folder),
+            processes,
             frontends: 0,
             bootstraps: false,
             is_combined: false,
@@ -73,6 +83,11 @@ impl Builder {
         self
     }
 
+    /// Gives the file origin these JSON lines after the default rows.
+    pub(crate) fn more_rows(self, rows: &str) -> Self {
+        self.file("rows.jsonl", &(default_rows() + rows))
+    }
+
     /// Adds `section.key=value` settings for every process.
     pub(crate) fn set(mut self, settings: &[impl ToString]) -> Self {
         self.processes
@@ -100,6 +115,13 @@ impl Builder {
     /// Sets every process's `--seeds`.
     pub(crate) fn seeds(mut self, seeds: Seeds) -> Self {
         self.processes.seeds = seeds;
+        self
+    }
+
+    /// Uses one DNS name for the seeds. It has no address before [`Processes::resolve`].
+    pub(crate) fn named_seeds(mut self) -> Self {
+        self.processes.seeds = Seeds::Name("nodes.test");
+        self.processes.resolve(&[]);
         self
     }
 

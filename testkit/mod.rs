@@ -21,4 +21,5 @@ pub(crate) mod process;
 pub(crate) mod processes;
 pub(crate) mod relay;
 pub(crate) mod resp;
+pub(crate) mod rows;
 pub(crate) mod wait;

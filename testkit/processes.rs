@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 use super::address::{ADMIN, GRPC, HTTP, RAFT, RESP};
+use super::network::Network;
 use super::place::Place;
 use super::process::{Bond, Ended, GCACHE, Process, Start};
 use super::wait::until;
@@ -338,6 +339,12 @@ impl Processes {
             Folder::Own(folder) => folder.path(),
             Folder::Given(folder) => folder,
         }
+    }
+
+    /// The network of a cluster whose processes have separate hosts.
+    pub(crate) fn network(&self) -> &Network {
+        let network = self.place.network();
+        network.expect("the cluster was created with `apart`")
     }
 
     /// The HTTP address of a frontend.

@@ -1,10 +1,11 @@
 //! `gcache get`, `del` and `healthcheck`: exit codes, and nothing but the result on stdout.
 
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::{Setup, group};
+use crate::harness::layout::Layout;
 use crate::testkit::address::Block;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::process::{Ended, Start};
+use crate::testkit::rows::group;
 
 async fn run(args: &[&str]) -> Ended {
     let folder = tempfile::tempdir().expect("a temporary folder can be created");
@@ -29,14 +30,11 @@ fn assert_failed(ended: &Ended, told: &str) {
 async fn get_prints_the_value_and_nothing_else() {
     let rows = format!("{}\n", serde_json::json!({"k": "a/b ü%", "v": "odd"}));
     let groups = group("scores", "ttl = '60s'") + &group("team-a", "ttl = '60s'");
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        rows,
-        groups,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .frontends(1)
+        .more_rows(&rows)
+        .serve_groups(&groups)
+        .await;
     let url = format!("http://{}", cluster.http(0));
     let slash = format!("{url}/");
     for (group, key, url, value) in [
@@ -68,11 +66,7 @@ async fn get_prints_the_value_and_nothing_else() {
 
 #[tokio::test]
 async fn del_deletes_silently_and_fails_without_the_owner() {
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Builder::new(3).frontends(1).serve().await;
     let url = format!("http://{}", cluster.http(0));
     get(cluster.http(0), "/v1/scores/Tom").await;
     let ended = run(&["del", "scores", "Tom", "--url", &url]).await;
@@ -85,7 +79,7 @@ async fn del_deletes_silently_and_fails_without_the_owner() {
     let ended = run(&["del", "scores", "Tom", "--expire", "--url", &url]).await;
     assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
 
-    let owner = cluster.layout.owner("scores", "Tom");
+    let owner = Layout::current(&cluster).await.owner("scores", "Tom");
     cluster.kill(&[owner]);
     cluster.reached(2).await;
     let ended = run(&["del", "scores", "Tom", "--url", &url]).await;
@@ -134,12 +128,7 @@ async fn a_command_that_prints_json_fails_in_json() {
 
 #[tokio::test]
 async fn healthcheck_distinguishes_liveness_from_readiness() {
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Builder::new(1).frontends(1).serve().await;
     let url = format!("http://{}", cluster.frontend_admin(0));
     for args in [
         &["healthcheck", "--url", &url][..],

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::process::{Ended, Start};
 use crate::testkit::wait::until;
@@ -52,7 +52,7 @@ async fn processes_report_their_commit() {
     let version = format!("{VERSION} ({COMMIT})");
     assert_eq!(stdout(&["--version"]).await, format!("gcache {version}\n"));
 
-    let grown = Grown::start(1, 1).await;
+    let grown = Builder::new(1).frontends(1).start().await;
     let admin = grown.node_admin(0);
     let labels = [
         format!("version=\"{VERSION}\""),

@@ -5,10 +5,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::load::Load;
-use crate::harness::setup::Setup;
 use crate::testkit::address::is_free;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, get, try_ask};
 use crate::testkit::wait::{in_time, until};
 
@@ -20,11 +19,7 @@ const TOM: &str = "/v1/scores/Tom";
 #[tokio::test]
 async fn a_frontend_that_is_stopped_completes_in_flight_requests_and_exits_0() {
     let set = ["origin.memory_latency=1s"];
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let mut cluster = Builder::new(3).frontends(1).set(&set).serve().await;
     let http = cluster.http(0);
     let mut idle = Connection::open(http).await.unwrap();
     assert_eq!(idle.ask("GET", "/livez").await.unwrap().status, 200);
@@ -62,11 +57,7 @@ async fn a_frontend_that_is_stopped_completes_in_flight_requests_and_exits_0() {
 
 #[tokio::test]
 async fn an_idle_process_exits_immediately() {
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Builder::new(3).frontends(1).serve().await;
     get(cluster.http(0), TOM).await;
     for process in [
         cluster.nodes[0].take().expect("the process is running"),
@@ -93,12 +84,7 @@ async fn unfinished_work_is_aborted_after_the_grace_period() {
         "origin.timeout=5m",
         "process.shutdown_grace=300ms",
     ];
-    let mut cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let mut cluster = Builder::new(1).frontends(1).set(&set).serve().await;
     let mut waiting = Connection::open(cluster.http(0)).await.unwrap();
     waiting
         .send(b"GET /v1/scores/Tom HTTP/1.1\r\nhost: localhost\r\n\r\n")
@@ -128,7 +114,7 @@ async fn unfinished_work_is_aborted_after_the_grace_period() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_a_node_under_load_fails_no_request() {
-    let mut cluster = Cluster::start(Setup::default()).await;
+    let mut cluster = Builder::new(3).frontends(2).serve().await;
     let load = Load::start(&cluster.all_http());
     load.go_on_for(2_000).await;
     let node = cluster.nodes[0].take().expect("the process is running");

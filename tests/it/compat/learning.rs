@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use crate::harness::followed::{Followed, Options};
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::learning::{Application, TOKEN, learning_group};
 use crate::testkit::address::RESP;
+use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{GCACHE, LEARNING_RELEASE, Start, release_executable};
 use crate::testkit::processes::Processes;
@@ -136,7 +136,7 @@ fn restore(release: &str, folder: &Path) -> (TempDir, Postgres) {
     (files, postgres)
 }
 
-fn serve(cluster: &mut Grown) {
+fn serve(cluster: &mut Processes) {
     let args = format!(
         "serve --config gcache.toml --groups groups.toml --host {}",
         cluster.hosts[0]
@@ -146,7 +146,7 @@ fn serve(cluster: &mut Grown) {
     cluster.nodes[0] = Some(process);
 }
 
-async fn connect(cluster: &Grown) -> Application {
+async fn connect(cluster: &Processes) -> Application {
     let token = std::fs::read_to_string(cluster.folder().join("app.token")).unwrap();
     Application::connect((cluster.hosts[0], RESP).into(), token.trim()).await
 }
@@ -154,7 +154,7 @@ async fn connect(cluster: &Grown) -> Application {
 #[tokio::test]
 async fn the_setup_of_d935b66a_keeps_serving_and_gets_the_guard_by_the_step_that_doctor_names() {
     const RELEASE: &str = "d935b66a";
-    let (workload, mut cluster) = (Workload::read(RELEASE), Grown::new(1));
+    let (workload, mut cluster) = (Workload::read(RELEASE), Builder::new(1).build());
     let (_files, postgres) = restore(RELEASE, cluster.folder());
     serve(&mut cluster);
     let report = cluster.must(&["doctor", "--wait", "60s"]).await;
@@ -187,7 +187,7 @@ async fn the_setup_of_d935b66a_keeps_serving_and_gets_the_guard_by_the_step_that
 
 #[tokio::test]
 async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
-    let (workload, mut cluster) = (Workload::read(LEARNING_RELEASE), Grown::new(1));
+    let (workload, mut cluster) = (Workload::read(LEARNING_RELEASE), Builder::new(1).build());
     let (_files, postgres) = restore(LEARNING_RELEASE, cluster.folder());
     serve(&mut cluster);
     // Before any read, so that no statement can have been learned again.

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use super::renewal::with_bundles;
 use crate::harness::control::logs;
 use crate::harness::followed::{Options, followed_table, is_hit, logical_server, origin_url};
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
 use crate::testkit::address::{ADMIN, GRPC, RAFT};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{get, try_ask};
 use crate::testkit::process::Start;
-use crate::testkit::processes::Seeds;
+use crate::testkit::processes::{Processes, Seeds};
 use crate::testkit::relay::{Mode, Relay};
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// A NAT gateway without hairpinning: it forwards ports of one address, except for the process behind each port.
@@ -38,7 +38,7 @@ impl Gateway {
     }
 
     /// Publishes the ports of every node.
-    fn publish_nodes(&mut self, cluster: &Grown) -> Vec<Published> {
+    fn publish_nodes(&mut self, cluster: &Processes) -> Vec<Published> {
         let mut nodes = Vec::new();
         for &host in &cluster.hosts {
             nodes.push(Published {
@@ -60,7 +60,7 @@ struct Published {
     admin: u16,
 }
 
-fn run_nodes(cluster: &mut Grown, nodes: &[Published]) {
+fn run_nodes(cluster: &mut Processes, nodes: &[Published]) {
     for (index, node) in nodes.iter().enumerate() {
         let flags = format!(
             "--advertise-host {} --advertise-grpc-port {} --advertise-raft-port {} --advertise-admin-port {}",
@@ -71,7 +71,7 @@ fn run_nodes(cluster: &mut Grown, nodes: &[Published]) {
 }
 
 /// Waits until `cluster members` lists exactly these addresses.
-async fn until_advertised(cluster: &Grown, nodes: &[Published]) {
+async fn until_advertised(cluster: &Processes, nodes: &[Published]) {
     let expected = |it: &Published| json!([it.host, it.grpc, it.raft, it.admin]).to_string();
     let expected: BTreeSet<_> = nodes.iter().map(expected).collect();
     until("the members have their advertised addresses", async || {
@@ -100,7 +100,7 @@ pub(super) async fn until_targets(admin: SocketAddr, expected: BTreeSet<String>)
     .await;
 }
 
-async fn until_cached(cluster: &Grown, value: &str) {
+async fn until_cached(cluster: &Processes, value: &str) {
     for node in 0..3 {
         cluster.tells(node, "changes: current").await;
     }
@@ -161,7 +161,7 @@ async fn a_cluster_with_mtls_runs_and_restarts_behind_forwarded_ports() {
     // Every stored address becomes wrong, and the seeds are the bind addresses, which lack the advertised Raft ports.
     cluster.kill(&[0, 1, 2]);
     drop(gateway);
-    let mut gateway = Gateway::new(cluster.elsewhere(0));
+    let mut gateway = Gateway::new(cluster.place.moved(0));
     let nodes = gateway.publish_nodes(&cluster);
     cluster.seeds = Seeds::All;
     run_nodes(&mut cluster, &nodes);
@@ -177,7 +177,7 @@ fn free_ports<const N: usize>(address: IpAddr) -> [u16; N] {
 
 #[tokio::test]
 async fn a_node_and_a_frontend_run_on_ipv6() {
-    let (files, host) = (Grown::new(0), IpAddr::from(Ipv6Addr::LOCALHOST));
+    let (files, host) = (Builder::new(0).build(), IpAddr::from(Ipv6Addr::LOCALHOST));
     files.write("groups.toml", &group("scores", "ttl = '60s'"));
     let [grpc, node_admin, http, frontend_admin] = free_ports(host);
     let seeds = format!("--seeds [::1]:{grpc}");

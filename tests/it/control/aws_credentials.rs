@@ -5,7 +5,7 @@
 use axum::Router;
 use axum::routing::{get, post};
 
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::cloud_map::{CloudMap, Mood};
 use crate::testkit::process::{Ended, Start};
 
@@ -63,7 +63,7 @@ async fn status(folder: &std::path::Path, endpoint: &str, env: &[(&str, &str)]) 
 
 #[tokio::test]
 async fn cloud_map_accepts_each_source_of_credentials() {
-    let grown = Grown::start(1, 0).await;
+    let grown = Builder::new(1).start().await;
     let cloud_map = CloudMap::default();
     cloud_map.register([grown.hosts[0].into()]);
     let (address, _serving) = cloud_map.serve(0).await;

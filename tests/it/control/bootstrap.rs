@@ -1,14 +1,15 @@
 //! `cluster.bootstrap_expect`: nodes with one command line and separate data directories form exactly one cluster.
 
-use crate::harness::control::Controlled;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::processes::Seeds;
 use crate::testkit::wait::until;
 
 const EXPECT: [&str; 2] = ["--bootstrap-expect", "3"];
 
 /// Returns stopped nodes with separate data directories. The first three are the seeds.
-fn separate(nodes: usize) -> Controlled {
-    let mut cluster = Controlled::new(nodes, &[]);
+fn separate(nodes: usize) -> Processes {
+    let mut cluster = Builder::new(nodes).build();
     cluster.seeds = Seeds::First(3);
     for node in 0..nodes {
         cluster.data[node] = cluster.folder().join(format!("data-{node}"));
@@ -17,15 +18,15 @@ fn separate(nodes: usize) -> Controlled {
 }
 
 /// Waits until `node` reports this problem of seed `seed`, in its readiness and in its log.
-async fn waits_for(cluster: &Controlled, node: usize, seed: usize, problem: &str) {
+async fn waits_for(cluster: &Processes, node: usize, seed: usize, problem: &str) {
     let reason = format!("seed {} {problem}", cluster.grpc(seed));
-    cluster.tells(node, &reason).await;
+    cluster.raft_tells(node, &reason).await;
     cluster.logs(node, &reason).await;
     cluster.assert_unready(node).await;
 }
 
 /// Waits until all running nodes are ready, and returns the id of their only cluster.
-async fn formed(cluster: &Controlled) -> Vec<u8> {
+async fn formed(cluster: &Processes) -> Vec<u8> {
     let mut ids = Vec::new();
     for node in cluster.running() {
         cluster.until_ready(node).await;
@@ -37,13 +38,13 @@ async fn formed(cluster: &Controlled) -> Vec<u8> {
     ids.remove(0)
 }
 
-async fn start(cluster: &mut Controlled, nodes: &[usize]) {
+async fn start(cluster: &mut Processes, nodes: &[usize]) {
     for &node in nodes {
         cluster.run_with(node, &EXPECT);
     }
     for &node in nodes {
         until("the node listens", async || {
-            let told = cluster.told(node).await;
+            let told = cluster.raft_line(node).await;
             told.contains("raft:").then_some(()).ok_or(told)
         })
         .await;
@@ -92,7 +93,7 @@ async fn initial_members_wait_until_their_settings_agree() {
     // To the others, this looks like an older release.
     cluster.run(2);
     cluster
-        .tells(2, "or --bootstrap-expect on every node")
+        .raft_tells(2, "or --bootstrap-expect on every node")
         .await;
     waits_for(&cluster, 0, 2, "runs without cluster.bootstrap_expect").await;
 
@@ -119,8 +120,8 @@ async fn initial_members_wait_until_their_settings_agree() {
 async fn stored_votes_and_state_prevent_a_second_cluster() {
     let mut cluster = separate(3);
     // The vote is for a bootstrap node that has since been replaced by a node with another name.
-    std::fs::create_dir_all(cluster.own(1)).unwrap();
-    let vote = cluster.own(1).join("VOTE");
+    std::fs::create_dir_all(cluster.own_directory(1)).unwrap();
+    let vote = cluster.own_directory(1).join("VOTE");
     std::fs::write(&vote, "n0\n").unwrap();
     // The directory belongs to a cluster, but its Raft log is gone.
     std::fs::create_dir_all(&cluster.data[2]).unwrap();
@@ -131,7 +132,7 @@ async fn stored_votes_and_state_prevent_a_second_cluster() {
 
     std::fs::remove_file(latch).unwrap();
     waits_for(&cluster, 0, 1, "has voted for node n0").await;
-    let own_vote = std::fs::read_to_string(cluster.own(0).join("VOTE"));
+    let own_vote = std::fs::read_to_string(cluster.own_directory(0).join("VOTE"));
     assert_eq!(own_vote.unwrap(), "n1\n");
     std::fs::remove_file(vote).unwrap();
     formed(&cluster).await;
@@ -139,7 +140,7 @@ async fn stored_votes_and_state_prevent_a_second_cluster() {
 
 #[tokio::test]
 async fn a_shared_data_directory_and_a_single_node_work_too() {
-    let mut shared = Controlled::new(3, &[]);
+    let mut shared = Builder::new(3).build();
     // Without the setting, these two would create the cluster.
     start(&mut shared, &[0, 1]).await;
     waits_for(&shared, 0, 2, "does not respond").await;
@@ -147,9 +148,9 @@ async fn a_shared_data_directory_and_a_single_node_work_too() {
     formed(&shared).await;
     drop(shared);
 
-    let mut single = Controlled::new(1, &["cluster.bootstrap_expect=1"]);
+    let mut single = Builder::new(1).set(&["cluster.bootstrap_expect=1"]).build();
     single.run(0);
-    single.tells(0, "member 1 of").await;
+    single.raft_tells(0, "member 1 of").await;
 }
 
 #[tokio::test]

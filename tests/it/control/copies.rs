@@ -3,28 +3,29 @@
 use nix::sys::signal::Signal;
 
 use crate::control::moves::{ask_for_all, fill, shared_out};
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
-use crate::harness::setup::{ROWS, group, value};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::ask;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::{ROWS, group, value};
 use crate::testkit::wait::until;
 
 /// Three nodes and a frontend, which serve `scores` with two copies.
-async fn serving() -> Grown {
-    let grown = Grown::start(3, 1).await;
+async fn serving() -> Processes {
+    let grown = Builder::new(3).frontends(1).start().await;
     shared_out(&grown, 3).await;
     apply(&grown, 2).await;
     grown.ready(0).await;
     grown
 }
 
-async fn apply(grown: &Grown, copies: u8) {
+async fn apply(grown: &Processes, copies: u8) {
     let more = format!("ttl = '10m'\nttl_jitter = 0.0\ncopies = {copies}");
     grown.apply(&group("scores", &more)).await;
 }
 
-async fn of(grown: &Grown, nodes: &[usize], metric: &str) -> f64 {
+async fn of(grown: &Processes, nodes: &[usize], metric: &str) -> f64 {
     let mut all = 0.0;
     for node in nodes {
         all += sum((grown.hosts[*node], 2112).into(), metric, &[]).await;
@@ -33,12 +34,12 @@ async fn of(grown: &Grown, nodes: &[usize], metric: &str) -> f64 {
 }
 
 /// The number of keys that these nodes have loaded from the origin.
-async fn loaded(grown: &Grown, nodes: &[usize]) -> f64 {
+async fn loaded(grown: &Processes, nodes: &[usize]) -> f64 {
     of(grown, nodes, "gcache_origin_loaded_keys_total").await
 }
 
 /// Waits until there is a copy of every row.
-async fn copied(grown: &Grown) {
+async fn copied(grown: &Processes) {
     until("there is a copy of every row", async || {
         let copies = of(grown, &[0, 1, 2], "gcache_cache_group_copied_entries").await;
         if copies >= ROWS as f64 {
@@ -51,7 +52,7 @@ async fn copied(grown: &Grown) {
 }
 
 /// Retries a delete until it succeeds, and returns the number of refusals.
-async fn delete(grown: &Grown, row: usize) -> u64 {
+async fn delete(grown: &Processes, row: usize) -> u64 {
     let mut refused = 0;
     let path = format!("/v1/scores/key-{row}");
     until(&format!("{path} is deleted"), async || {
@@ -163,7 +164,7 @@ async fn copies_are_kept_only_while_a_group_has_two() {
 }
 
 /// Waits until the standby of each of these rows has a valid copy.
-async fn all_copied(grown: &Grown, rows: std::ops::Range<usize>) {
+async fn all_copied(grown: &Processes, rows: std::ops::Range<usize>) {
     for row in rows {
         until(&format!("there is a copy of row {row}"), async || {
             let key = format!("key-{row}");
@@ -181,7 +182,7 @@ async fn all_copied(grown: &Grown, rows: std::ops::Range<usize>) {
 
 #[tokio::test]
 async fn a_previous_owner_that_becomes_standby_has_copies_too() {
-    let mut grown = Grown::new(2);
+    let mut grown = Builder::new(2).build();
     grown.run(0);
     grown.run(1);
     grown.front();

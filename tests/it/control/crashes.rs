@@ -7,7 +7,9 @@ use gcache::rpc::control_proto::enter_reply::Outcome;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
-use crate::harness::control::{Absent, Controlled, present};
+use crate::harness::control::{Absent, assert_kept, present};
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 
 /// An election takes one to four seconds; the rest is a margin for an overloaded machine.
 const ELECTED: Duration = Duration::from_secs(20);
@@ -27,19 +29,19 @@ fn assert_same(before: &[StatusReply], after: &[StatusReply], absent: &Absent) {
         let ids = |status| -> Vec<_> { present(status).iter().map(|member| member.id).collect() };
         assert_eq!(ids(before), ids(after));
     }
-    Controlled::assert_kept(after, absent);
+    assert_kept(after, absent);
 }
 
 #[tokio::test]
 async fn a_killed_leader_is_replaced_and_rejoins_as_a_follower() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let before = controlled.settled().await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
-    let old = controlled.leader().await;
+    let old = controlled.agreed_leader().await;
     controlled.kill(&[old]);
     let began = Instant::now();
-    let new = controlled.leader().await;
+    let new = controlled.agreed_leader().await;
     let took = began.elapsed();
     assert!(took < ELECTED, "{took:?}");
     controlled.commit(&mut absent).await;
@@ -55,12 +57,12 @@ async fn a_killed_leader_is_replaced_and_rejoins_as_a_follower() {
 
 #[tokio::test]
 async fn killed_followers_leaders_and_all_at_once_lose_nothing() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     for victims in 0..4 {
         controlled.commit(&mut absent).await;
         let before = controlled.settled().await;
-        let leader = controlled.leader().await;
+        let leader = controlled.agreed_leader().await;
         let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
         let killed: &[usize] = match victims {
             0 => &[one],
@@ -90,7 +92,7 @@ async fn killed_followers_leaders_and_all_at_once_lose_nothing() {
 }
 
 /// Asserts that one node out of three never acknowledges a commit.
-async fn assert_commits_nothing(controlled: &Controlled, alone: usize, absent: &Absent) {
+async fn assert_commits_nothing(controlled: &Processes, alone: usize, absent: &Absent) {
     let command = absent.next();
     let outcome = controlled.enter(alone, &[], command).await;
     let is_settled = matches!(outcome, Ok(Outcome::Entered(_) | Outcome::Refused(_)));
@@ -100,7 +102,7 @@ async fn assert_commits_nothing(controlled: &Controlled, alone: usize, absent: &
 
 #[tokio::test]
 async fn killing_followers_leaders_or_all_nodes_loses_nothing() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let before = controlled.settled().await;
@@ -124,11 +126,11 @@ async fn killing_followers_leaders_or_all_nodes_loses_nothing() {
 
 #[tokio::test]
 async fn a_frozen_leader_is_replaced_and_steps_down() {
-    let controlled = Controlled::start(3, &[]).await;
+    let controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let before = controlled.settled().await;
-    let old = controlled.leader().await;
+    let old = controlled.agreed_leader().await;
     let others: Vec<_> = (0..3).filter(|&node| node != old).collect();
     controlled.process(old).signal(Signal::SIGSTOP);
     let began = Instant::now();

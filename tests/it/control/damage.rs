@@ -3,18 +3,22 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::harness::control::{Absent, Controlled, logs};
+use crate::harness::control::{Absent, assert_kept, logs};
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 
 /// The node whose data is damaged.
 const VICTIM: usize = 1;
 
 /// Asserts that the others continue without the victim, which is no longer a member and reports why: its previous
 /// membership still holds its name.
-async fn assert_left_out(controlled: &mut Controlled, old: u64, absent: &mut Absent) {
+async fn assert_left_out(controlled: &mut Processes, old: u64, absent: &mut Absent) {
     controlled
-        .tells(VICTIM, "no cluster joined yet: rejected by")
+        .raft_tells(VICTIM, "no cluster joined yet: rejected by")
         .await;
-    controlled.tells(VICTIM, "the name \"n2\" is in use").await;
+    controlled
+        .raft_tells(VICTIM, "the name \"n2\" is in use")
+        .await;
     let status = controlled
         .status(VICTIM)
         .await
@@ -29,19 +33,19 @@ async fn assert_left_out(controlled: &mut Controlled, old: u64, absent: &mut Abs
 
 #[tokio::test]
 async fn a_node_without_its_directory_does_not_get_its_id_back() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let old = controlled.status(VICTIM).await.unwrap().node;
     controlled.kill(&[VICTIM]);
-    std::fs::remove_dir_all(controlled.own(VICTIM)).unwrap();
+    std::fs::remove_dir_all(controlled.own_directory(VICTIM)).unwrap();
     controlled.run(VICTIM);
     assert_left_out(&mut controlled, old, &mut absent).await;
 }
 
 /// The largest file of the Raft log whose name has this suffix.
-fn file(controlled: &Controlled, ending: &str) -> PathBuf {
-    let files = std::fs::read_dir(controlled.own(VICTIM).join("log"))
+fn file(controlled: &Processes, ending: &str) -> PathBuf {
+    let files = std::fs::read_dir(controlled.own_directory(VICTIM).join("log"))
         .expect("the test's folder is readable");
     let paths = files.filter_map(|file| Some(file.ok()?.path()));
     let ours = paths.filter(|path| path.extension().is_some_and(|found| found == ending));
@@ -57,7 +61,7 @@ fn flip(path: &Path, at: impl FnOnce(usize) -> usize) {
 }
 
 /// The reason recorded beside the quarantined Raft log.
-fn reason(controlled: &Controlled) -> String {
+fn reason(controlled: &Processes) -> String {
     let aside = controlled.data[VICTIM].join("nodes/n2~1");
     assert!(aside.join("log").is_dir(), "the log is kept");
     std::fs::read_to_string(aside.join("SET-ASIDE")).expect("a reason is recorded")
@@ -65,7 +69,7 @@ fn reason(controlled: &Controlled) -> String {
 
 #[tokio::test]
 async fn a_flipped_bit_in_the_write_ahead_log_quarantines_the_directory() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let old = controlled.status(VICTIM).await.unwrap().node;
@@ -79,7 +83,7 @@ async fn a_flipped_bit_in_the_write_ahead_log_quarantines_the_directory() {
 
 #[tokio::test]
 async fn a_flipped_bit_in_a_table_quarantines_the_directory() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let old = controlled.status(VICTIM).await.unwrap().node;
@@ -97,16 +101,19 @@ async fn a_flipped_bit_in_a_table_quarantines_the_directory() {
 
 #[tokio::test]
 async fn the_log_of_another_cluster_is_quarantined() {
-    let mut stranger = Controlled::start(1, &[]).await;
+    let mut stranger = Builder::new(1).start_control_plane().await;
     let theirs = stranger.settled().await.remove(0);
     stranger.kill(&[0]);
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let mut absent = Absent::default();
     let ours = controlled.settled().await.remove(VICTIM);
     assert_ne!(ours.cluster, theirs.cluster);
     controlled.kill(&[VICTIM]);
-    std::fs::remove_dir_all(controlled.own(VICTIM)).unwrap();
-    copy(&stranger.own(0), &controlled.own(VICTIM));
+    std::fs::remove_dir_all(controlled.own_directory(VICTIM)).unwrap();
+    copy(
+        &stranger.own_directory(0),
+        &controlled.own_directory(VICTIM),
+    );
     controlled.run(VICTIM);
     controlled.logs(VICTIM, "quarantined a raft log").await;
     let reason = reason(&controlled);
@@ -132,7 +139,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn a_second_process_on_one_directory_waits_for_the_first() {
-    let mut controlled = Controlled::start(3, &[]).await;
+    let mut controlled = Builder::new(3).start_control_plane().await;
     let before = controlled.settled().await;
     let second = controlled.beside(VICTIM);
     logs(&second, "raft log is locked by another process").await;
@@ -140,12 +147,12 @@ async fn a_second_process_on_one_directory_waits_for_the_first() {
     controlled.commit(&mut absent).await;
     let after = controlled.settled().await;
     assert_eq!(after[VICTIM].node, before[VICTIM].node);
-    Controlled::assert_kept(&after, &absent);
+    assert_kept(&after, &absent);
     controlled.kill(&[VICTIM]);
     logs(&second, "running as a cluster member").await;
     drop(second);
     controlled.run(VICTIM);
     let again = controlled.settled().await;
     assert_eq!(again[VICTIM].node, before[VICTIM].node);
-    Controlled::assert_kept(&again, &absent);
+    assert_kept(&again, &absent);
 }

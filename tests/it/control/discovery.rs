@@ -5,16 +5,16 @@ use tokio::time::Instant;
 
 use gcache::topology::model::member::MemberStatus;
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::cloud_map::{CloudMap, Mood, Serving};
 use crate::testkit::cluster::summary;
-use crate::testkit::processes::{Seeds, name};
+use crate::testkit::processes::{Processes, Seeds, name};
+use crate::testkit::rows::group;
 use crate::testkit::wait::{PATIENCE, until};
 
 #[tokio::test]
 async fn a_dns_name_suffices_for_a_cluster_and_its_frontend() {
-    let mut grown = Grown::named(3);
+    let mut grown = Builder::new(3).named_seeds().build();
     grown.resolve(&[0, 1, 2]);
     for node in [2, 0, 1] {
         grown.run(node);
@@ -37,7 +37,7 @@ async fn a_dns_name_suffices_for_a_cluster_and_its_frontend() {
 
 #[tokio::test]
 async fn a_dns_name_without_addresses_is_reported_until_it_resolves() {
-    let mut grown = Grown::named(3);
+    let mut grown = Builder::new(3).named_seeds().build();
     grown.run(0);
     grown.front();
     grown.tells(0, "nodes.test:8001 has no address yet").await;
@@ -63,7 +63,7 @@ async fn a_dns_name_without_addresses_is_reported_until_it_resolves() {
 
 #[tokio::test]
 async fn nodes_that_resolve_only_themselves_do_not_bootstrap_two_clusters() {
-    let mut grown = Grown::named(3);
+    let mut grown = Builder::new(3).named_seeds().build();
     for (node, data) in ["one", "two", "three"].into_iter().enumerate() {
         // Each node's first DNS response contains only its own address.
         grown.resolve(&[node]);
@@ -83,9 +83,9 @@ async fn nodes_that_resolve_only_themselves_do_not_bootstrap_two_clusters() {
 
 #[tokio::test]
 async fn initial_members_meet_by_names_that_resolve_late_and_wrongly() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.seeds = Seeds::Name("a.test,b.test,c.test");
-    let resolve = |grown: &Grown, records: &[(usize, &str)]| {
+    let resolve = |grown: &Processes, records: &[(usize, &str)]| {
         let line = |&(node, name): &(usize, &str)| format!("{} {name}\n", grown.hosts[node]);
         grown.write("hosts", &records.iter().map(line).collect::<String>());
     };
@@ -100,7 +100,7 @@ async fn initial_members_meet_by_names_that_resolve_late_and_wrongly() {
 }
 
 /// A cluster whose processes discover each other only through this Cloud Map service.
-async fn of_cloud_map(nodes: usize) -> (Grown, CloudMap, Serving) {
+async fn of_cloud_map(nodes: usize) -> (Processes, CloudMap, Serving) {
     let cloud_map = CloudMap::default();
     let (address, serving) = cloud_map.serve(0).await;
     let endpoint: &'static str = format!("http://{address}").leak();
@@ -110,13 +110,13 @@ async fn of_cloud_map(nodes: usize) -> (Grown, CloudMap, Serving) {
         ("AWS_ACCESS_KEY_ID", "key"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),
     ];
-    let mut grown = Grown::new(nodes);
+    let mut grown = Builder::new(nodes).build();
     grown.seeds = Seeds::Text("cloudmap:test/nodes");
     (grown.env, grown.env_frontends) = (env.clone(), env);
     (grown, cloud_map, serving)
 }
 
-fn at(grown: &Grown, nodes: impl IntoIterator<Item = usize>) -> Vec<IpAddr> {
+fn at(grown: &Processes, nodes: impl IntoIterator<Item = usize>) -> Vec<IpAddr> {
     let nodes = nodes.into_iter();
     nodes.map(|node| grown.hosts[node].into()).collect()
 }

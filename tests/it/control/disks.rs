@@ -2,15 +2,17 @@
 
 use std::path::PathBuf;
 
-use crate::harness::control::{Absent, Controlled};
+use crate::harness::control::{Absent, assert_kept};
+use crate::testkit::builder::Builder;
 use crate::testkit::disk::Disk;
 use crate::testkit::process::Process;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 #[tokio::test]
 async fn a_full_disk_stops_raft_and_the_node_exits_once_others_own_its_partitions() {
     const FULL: usize = 2;
-    let mut controlled = Controlled::new(3, &[]);
+    let mut controlled = Builder::new(3).build();
     let at = controlled.folder().join("small");
     let disk = Disk::mount(&at).expect("mounting a disk needs root");
     controlled.data[FULL] = at;
@@ -41,14 +43,14 @@ async fn a_full_disk_stops_raft_and_the_node_exits_once_others_own_its_partition
     controlled.run(FULL);
     let after = controlled.settled().await;
     assert_eq!(after[FULL].node, before[FULL].node);
-    Controlled::assert_kept(&after, &absent);
+    assert_kept(&after, &absent);
     controlled.kill(&[0, 1, FULL]);
 }
 
 /// No other node can take over, so it keeps serving. It needs no restart, and keeps its cache.
 #[tokio::test]
 async fn a_single_node_reopens_its_log_once_its_disk_has_space() {
-    let mut controlled = Controlled::new(1, &[]);
+    let mut controlled = Builder::new(1).build();
     let at = controlled.folder().join("small");
     let disk = Disk::mount(&at).expect("mounting a disk needs root");
     controlled.data[0] = at;
@@ -56,7 +58,7 @@ async fn a_single_node_reopens_its_log_once_its_disk_has_space() {
     let before = controlled.settled().await;
     disk.fill();
     let mut absent = Absent::default();
-    let log = |controlled: &Controlled| controlled.nodes[0].as_ref().map(Process::stderr);
+    let log = |controlled: &Processes| controlled.nodes[0].as_ref().map(Process::stderr);
     until("its log fails", async || {
         // Only a write detects the full disk.
         let refused = controlled.enter(0, &[], absent.command(1)).await;
@@ -75,13 +77,13 @@ async fn a_single_node_reopens_its_log_once_its_disk_has_space() {
     assert_eq!(after[0].node, before[0].node);
     assert!(after[0].incarnation > before[0].incarnation);
     controlled.logs(0, "reopening the raft log").await;
-    Controlled::assert_kept(&after, &absent);
+    assert_kept(&after, &absent);
     controlled.kill(&[0]);
 }
 
 /// Runs a single node whose data directory is `data`.
-async fn alone(data: impl FnOnce(&Controlled) -> PathBuf, words: &[&str]) {
-    let mut controlled = Controlled::new(1, &[]);
+async fn alone(data: impl FnOnce(&Processes) -> PathBuf, words: &[&str]) {
+    let mut controlled = Builder::new(1).build();
     controlled.data[0] = data(&controlled);
     controlled.run(0);
     // It cannot join any cluster, so it exits to alert the operator.
@@ -96,7 +98,7 @@ async fn alone(data: impl FnOnce(&Controlled) -> PathBuf, words: &[&str]) {
 
 #[tokio::test]
 async fn a_data_directory_that_is_a_file_is_reported_as_not_a_directory() {
-    let at = |controlled: &Controlled| controlled.folder().join("rows.jsonl");
+    let at = |controlled: &Processes| controlled.folder().join("rows.jsonl");
     alone(at, &["failed to create", "rows.jsonl", "File exists"]).await;
 }
 
@@ -113,7 +115,7 @@ async fn a_data_directory_that_cannot_be_written_is_named() {
 #[tokio::test]
 async fn a_damaged_latch_is_named_and_not_replaced() {
     for name in ["CLUSTER", "ROOT"] {
-        let garbage = |controlled: &Controlled| {
+        let garbage = |controlled: &Processes| {
             let data = controlled.folder().join("damaged");
             std::fs::create_dir_all(&data).unwrap();
             std::fs::write(data.join(name), b"\xff\x00 no id").unwrap();

@@ -3,14 +3,14 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::processes::Seeds;
 use crate::testkit::wait::until;
 
 #[tokio::test]
 async fn every_process_is_discovered_listed_and_reported_when_it_is_down() {
-    let mut grown = Grown::start(3, 2).await;
+    let mut grown = Builder::new(3).frontends(2).start().await;
     let admin = grown.node_admin(0);
     until("both frontends follow a node", async || {
         let listed = get(admin, "/targets").await.json();
@@ -64,7 +64,7 @@ async fn every_process_is_discovered_listed_and_reported_when_it_is_down() {
 
 #[tokio::test]
 async fn a_crashed_frontend_stays_listed_and_a_stopped_one_does_not() {
-    let grown = Grown::start(1, 2).await;
+    let grown = Builder::new(1).frontends(2).start().await;
     let frontend_targets_are = async |frontends: &[usize]| {
         let admins = frontends.iter().map(|&index| grown.frontend_admin(index));
         let expected: Vec<Value> = admins.map(|admin| json!([admin.to_string()])).collect();
@@ -100,7 +100,7 @@ async fn a_crashed_frontend_stays_listed_and_a_stopped_one_does_not() {
 #[tokio::test]
 async fn a_node_without_cluster_state_returns_an_error_instead_of_no_targets() {
     // The only seed never starts.
-    let mut grown = Grown::new(2);
+    let mut grown = Builder::new(2).build();
     grown.seeds = Seeds::First(1);
     grown.run(1);
     grown.tells(1, "seed").await;

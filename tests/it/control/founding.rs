@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::harness::control::{Controlled, present};
+use crate::harness::control::present;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{until, until_eq};
 
 const ORDERS: [[usize; 3]; 6] = [
@@ -17,7 +19,7 @@ const ORDERS: [[usize; 3]; 6] = [
 
 /// Asserts that all nodes are members of the data directory's cluster, with distinct names and ids, and that no Raft
 /// log was quarantined.
-async fn assert_one(controlled: &Controlled) {
+async fn assert_one(controlled: &Processes) {
     let said = controlled.settled().await;
     let latch = std::fs::read_to_string(controlled.data[0].join("CLUSTER"))
         .expect("a cluster was bootstrapped");
@@ -44,9 +46,9 @@ async fn assert_one(controlled: &Controlled) {
 
 #[tokio::test]
 async fn three_nodes_started_at_once_form_one_cluster() {
-    let controlled = Controlled::start(3, &[]).await;
+    let controlled = Builder::new(3).start_control_plane().await;
     assert_one(&controlled).await;
-    controlled.tells(0, "[+] raft: member ").await;
+    controlled.raft_tells(0, "[+] raft: member ").await;
     for node in 0..3 {
         controlled.assert_serving(node).await;
     }
@@ -55,7 +57,7 @@ async fn three_nodes_started_at_once_form_one_cluster() {
 #[tokio::test]
 async fn three_nodes_started_in_any_order_form_one_cluster() {
     for order in ORDERS {
-        let mut controlled = Controlled::new(3, &[]);
+        let mut controlled = Builder::new(3).build();
         for node in order {
             controlled.run(node);
             until("the process responds", async || {
@@ -69,11 +71,13 @@ async fn three_nodes_started_in_any_order_form_one_cluster() {
 
 #[tokio::test]
 async fn a_late_node_joins_the_existing_cluster() {
-    let mut controlled = Controlled::new(3, &[]);
+    let mut controlled = Builder::new(3).build();
     controlled.run(2);
     // On its own it is not a member, so it must not report readiness, which would let another node be stopped.
-    controlled.tells(2, "[-] raft: no cluster joined yet").await;
-    controlled.tells(2, "no response from 127.").await;
+    controlled
+        .raft_tells(2, "[-] raft: no cluster joined yet")
+        .await;
+    controlled.raft_tells(2, "no response from 127.").await;
     controlled.assert_unready(2).await;
     controlled.logs(2, "reason=\"silent_seeds\"").await;
     let silent = ["reason=\"silent_seeds\""];
@@ -81,7 +85,7 @@ async fn a_late_node_joins_the_existing_cluster() {
     let told = metrics::sum(admin, "gcache_node_obstacle_info", &silent).await;
     assert!((told - 1.0).abs() < f64::EPSILON, "{told}");
     controlled.run(0);
-    let leader = controlled.leader().await;
+    let leader = controlled.agreed_leader().await;
     let cluster = controlled.status(leader).await.unwrap().cluster;
     controlled.run(1);
     assert_one(&controlled).await;
@@ -96,6 +100,6 @@ async fn a_late_node_joins_the_existing_cluster() {
 
 #[tokio::test]
 async fn eight_nodes_bootstrapping_in_one_directory_form_one_cluster() {
-    let controlled = Controlled::start(8, &[]).await;
+    let controlled = Builder::new(8).start_control_plane().await;
     assert_one(&controlled).await;
 }

@@ -14,13 +14,14 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::control::moves::{ask_for_all, fill};
 use crate::control::renewal::{serve, with_bundles};
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask, get, request};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until};
 
 /// Starts three nodes that admit two of the frontend's four workers, and checks that the refusals are reported.
-async fn overfill(grown: &mut Grown) {
+async fn overfill(grown: &mut Processes) {
     grown.set_nodes.push("node.max_connections=2".into());
     grown.set_frontends.push("process.workers=4".into());
     serve(grown).await;
@@ -49,7 +50,7 @@ async fn overfill(grown: &mut Grown) {
 }
 
 /// Kills the leader. Deletes then need new connections for leases, replication and perhaps the topology.
-async fn fail_over(grown: &mut Grown) {
+async fn fail_over(grown: &mut Processes) {
     let leader = grown.leader().await;
     grown.kill(&[leader]);
     for row in 0..30 {
@@ -62,7 +63,7 @@ async fn fail_over(grown: &mut Grown) {
     assert_ne!(grown.leader().await, leader);
 }
 
-async fn connect(grown: &Grown) -> GrpcConnection {
+async fn connect(grown: &Processes) -> GrpcConnection {
     let url = format!("http://{}", grown.grpc(0));
     let endpoint = Channel::from_shared(url).expect("an address is a URL");
     let channel = endpoint.connect().await.expect("the node listens");
@@ -71,7 +72,7 @@ async fn connect(grown: &Grown) -> GrpcConnection {
 
 #[tokio::test]
 async fn surplus_pipelines_are_refused_and_closed_and_the_cluster_fails_over() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     overfill(&mut grown).await;
 
     // These clients keep their connections after the refusal.
@@ -102,7 +103,7 @@ async fn a_full_port_with_tls_admits_nodes_and_operators() {
 
 #[tokio::test]
 async fn a_port_that_does_not_accept_is_not_reported_as_a_tls_problem() {
-    let grown = Grown::new(1);
+    let grown = Builder::new(1).build();
     let _backlog = tokio::net::TcpListener::bind(grown.grpc(0)).await.unwrap();
     let stderr = grown.operate(&["cluster", "status"]).await.stderr;
     assert!(stderr.contains("node.max_connections"), "{stderr}");
@@ -114,7 +115,7 @@ async fn health_checks_pass_while_clients_overfill_the_http_ports() {
     /// More than a port holds, including the connections that wait.
     const CLIENTS: usize = 1_200;
     raise_open_files();
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     // Waiting clients do not time out during the test.
     grown.set_frontends = vec![
         "frontend.max_connections=4".into(),

@@ -7,15 +7,16 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, get};
 use crate::testkit::process::{GCACHE, Process, Start};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 #[tokio::test]
 async fn a_frontend_without_a_topology_answers_503_and_names_its_seeds() {
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.front();
     let http = grown.http(0);
     until("it listens", async || grown.readiness(0).await.map(drop)).await;
@@ -41,7 +42,7 @@ async fn a_frontend_without_a_topology_answers_503_and_names_its_seeds() {
 
 #[tokio::test]
 async fn two_simultaneous_sigterms_count_as_one() {
-    let mut grown = Grown::start(3, 0).await;
+    let mut grown = Builder::new(3).start().await;
     let leaver = grown.nodes[1].take().expect("it runs");
     leaver.signal(Signal::SIGTERM);
     leaver.signal(Signal::SIGTERM);
@@ -52,7 +53,7 @@ async fn two_simultaneous_sigterms_count_as_one() {
 
 #[tokio::test]
 async fn without_a_quorum_status_reports_it_immediately_and_shows_the_newest_state() {
-    let mut grown = Grown::start(3, 0).await;
+    let mut grown = Builder::new(3).start().await;
     grown.write(
         "groups.toml",
         "[groups.scores]\ntable = 'scores'\nkey = 'name'\nvalue = 'score'\nttl = '60s'\n",
@@ -96,7 +97,7 @@ async fn without_a_quorum_status_reports_it_immediately_and_shows_the_newest_sta
 }
 
 /// Starts gcache where stderr is what `redirection` says, for a shell.
-fn with_stderr(grown: &Grown, name: &str, redirection: &str, args: &[&str]) -> Process {
+fn with_stderr(grown: &Processes, name: &str, redirection: &str, args: &[&str]) -> Process {
     let script = format!("exec \"$@\" {redirection}");
     let mut command = Command::new("sh");
     command.args(["-c", &script, "sh", *GCACHE]).args(args);
@@ -108,7 +109,7 @@ fn with_stderr(grown: &Grown, name: &str, redirection: &str, args: &[&str]) -> P
 #[tokio::test]
 async fn an_unwritable_log_drops_lines_but_stops_no_task() {
     for redirection in ["2>/dev/full", "2>broken", "2>&-"] {
-        let mut grown = Grown::new(3);
+        let mut grown = Builder::new(3).build();
         for node in 0..2 {
             grown.run(node);
         }
@@ -145,7 +146,7 @@ async fn an_unwritable_log_drops_lines_but_stops_no_task() {
 
 #[tokio::test]
 async fn every_role_reads_its_seeds_from_the_environment() {
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.run(0);
     let at = grown.place.frontend(0).to_string();
     let frontend = with_stderr(&grown, "f1", "", &["frontend", "--host", &at]);

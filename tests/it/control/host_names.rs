@@ -6,18 +6,18 @@ use gcache::topology::model::member::MemberStatus;
 
 use super::addresses::until_targets;
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
-use crate::testkit::processes::{Seeds, name};
+use crate::testkit::processes::{Processes, Seeds, name};
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// The namespaces have no DNS server, so a name that is not in /etc/hosts should fail quickly.
 const RESOLVER: [(&str, &str); 1] = [("RES_OPTIONS", "timeout:1 attempts:1")];
 
 /// Three hosts whose names are the seeds and do not resolve yet.
-fn cluster() -> Grown {
-    let mut cluster = Grown::apart(3, 1);
+fn cluster() -> Processes {
+    let mut cluster = Builder::apart(3, 1).build();
     cluster.seeds = Seeds::Name("N1.test,n2.test,n3.test");
     cluster.env_frontends = RESOLVER.into();
     cluster.write("hosts", "");
@@ -25,24 +25,24 @@ fn cluster() -> Grown {
 }
 
 /// A hosts file with the current addresses.
-fn hosts(cluster: &Grown) -> String {
+fn hosts(cluster: &Processes) -> String {
     let line = |node: usize| format!("{} {}.test\n", cluster.hosts[node], name(node));
     (0..3).map(line).collect::<String>() + &format!("{} f1.test\n", cluster.place.frontend(0))
 }
 
-fn run(cluster: &mut Grown, node: usize, flags: &str) {
+fn run(cluster: &mut Processes, node: usize, flags: &str) {
     let id = name(node);
     let line = format!("node --id {id} --data-dir data --origin memory:rows.jsonl {flags}");
     cluster.run_as(node, &RESOLVER, &line.split(' ').collect::<Vec<_>>());
 }
 
-fn run_on_wildcard(cluster: &mut Grown, node: usize) {
+fn run_on_wildcard(cluster: &mut Processes, node: usize) {
     let flags = format!("--host 0.0.0.0 --advertise-host {}.test", name(node));
     run(cluster, node, &flags);
 }
 
 /// Reads enough keys to reach every node.
-async fn until_served(cluster: &Grown) {
+async fn until_served(cluster: &Processes) {
     for key in 0..12 {
         until("the frontend serves the row", async || {
             let answer = cluster.get(0, &format!("/v1/scores/key-{key}")).await;

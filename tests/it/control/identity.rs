@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::metrics;
-use crate::harness::setup::Setup;
 use crate::testkit::address::{ADMIN, Block};
 use crate::testkit::process::{Ended, Process, Start};
+use crate::testkit::rows::default_rows;
 use crate::testkit::wait::until;
 
 /// The variable in which ECS passes the metadata endpoint.
@@ -36,11 +36,8 @@ impl Tasked {
             tempfile::tempdir().expect("a temporary folder"),
             Block::claim(),
         );
-        std::fs::write(
-            folder.path().join("rows.jsonl"),
-            Setup::default().all_rows(),
-        )
-        .expect("the test's folder is writable");
+        std::fs::write(folder.path().join("rows.jsonl"), default_rows())
+            .expect("the test's folder is writable");
         let endpoint = endpoint(TASK, block.node(0)).await;
         Self {
             folder,

@@ -7,19 +7,20 @@ use std::time::Duration;
 use nix::sys::signal::Signal::SIGTERM;
 use serde_json::{Value, json};
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
-async fn members(grown: &Grown) -> Vec<Value> {
+async fn members(grown: &Processes) -> Vec<Value> {
     let told = grown.json(&["cluster", "members"]).await;
     told["members"].as_array().cloned().unwrap_or_default()
 }
 
 #[tokio::test]
 async fn a_stopped_node_hands_over_all_partitions_and_regains_its_share_on_restart() {
-    let mut grown = Grown::start(3, 1).await;
+    let mut grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     for node in [1, 0] {
         let ended = grown.stop(node).await;
@@ -44,7 +45,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(45);
 
 #[tokio::test]
 async fn nodes_of_an_idle_cluster_exit_promptly_when_stopped_alone_or_together() {
-    let mut grown = Grown::start(3, 0).await;
+    let mut grown = Builder::new(3).start().await;
     for node in [0, 1, 2] {
         let stopped = tokio::time::timeout(ENDS_WITHIN, grown.stop(node)).await;
         let stopped = stopped.unwrap_or_else(|_| panic!("node {node} has not exited"));
@@ -66,7 +67,7 @@ const RESETTERS: usize = 3;
 
 #[tokio::test]
 async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
-    let mut grown = Grown::start(3, 1).await;
+    let mut grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     let is_over = Arc::new(AtomicBool::new(false));
     // Each reset creates an epoch and waits for it to propagate. With several operators, one is always in flight.
@@ -96,13 +97,13 @@ async fn a_node_leaves_however_often_the_topology_changes_meanwhile() {
 
 #[tokio::test]
 async fn a_single_node_stops_without_waiting() {
-    let mut grown = Grown::start(1, 0).await;
+    let mut grown = Builder::new(1).start().await;
     grown.stop(0).await;
 }
 
 #[tokio::test]
 async fn a_node_that_leaves_permanently_is_removed_and_another_becomes_a_voter() {
-    let mut grown = Grown::new(4);
+    let mut grown = Builder::new(4).build();
     for node in 0..4 {
         grown.run_in("data", node, &["--set", "node.leave_on_term=true"]);
     }

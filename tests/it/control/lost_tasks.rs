@@ -4,8 +4,9 @@
 use nix::sys::signal::Signal;
 
 use super::identity::{VARIABLE, endpoint};
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// The id of the task that recovers the cluster.
@@ -14,7 +15,7 @@ const RESCUER: &str = "0f6c1d7a9b2e4c5d8e3f1a2b3c4d5e6f";
 /// The setting that ECS tasks use.
 const LEAVES: &str = "node.leave_on_term=true";
 
-async fn serves(grown: &Grown) {
+async fn serves(grown: &Processes) {
     until("Tom is served", async || {
         let answer = grown.get(0, "/v1/scores/Tom").await;
         match answer.status {
@@ -27,7 +28,7 @@ async fn serves(grown: &Grown) {
 
 #[tokio::test]
 async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
-    let mut grown = Grown::named(3);
+    let mut grown = Builder::new(3).named_seeds().build();
     grown.set_nodes = vec![LEAVES.into()];
     grown.resolve(&[0, 1, 2]);
     grown.run_all();

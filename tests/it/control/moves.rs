@@ -4,25 +4,23 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
-use crate::harness::setup::{ROWS, Setup, group, value};
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::Answer;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::{ROWS, default_rows, group, value};
 use crate::testkit::wait::until;
 
 /// Three nodes and a frontend that serve `scores`, with these additional settings.
-async fn serving(set: &[&str]) -> Grown {
-    let mut grown = Grown::new(3);
+async fn serving(set: &[&str]) -> Processes {
+    let mut grown = Builder::new(3).build();
     grown.set = set.iter().map(|set| (*set).to_owned()).collect();
     let big = "v".repeat(8 << 10);
     let big = |row| format!("{{\"k\":\"big-{row}\",\"v\":\"{big}\"}}\n");
-    let setup = Setup {
-        rows: (0..BIG_ROWS).map(big).collect(),
-        ..Setup::default()
-    };
-    grown.write("rows.jsonl", &setup.all_rows());
+    let rows: String = (0..BIG_ROWS).map(big).collect();
+    grown.write("rows.jsonl", &(default_rows() + &rows));
     grown.run_all();
     grown.front();
     shared_out(&grown, 3).await;
@@ -34,7 +32,7 @@ async fn serving(set: &[&str]) -> Grown {
 }
 
 /// Waits until `owners` members own all partitions evenly, each with a standby.
-pub(crate) async fn shared_out(grown: &Grown, owners: usize) {
+pub(crate) async fn shared_out(grown: &Processes, owners: usize) {
     until(&format!("{owners} equal owners"), async || {
         let ended = grown.operate(&["ring", "show", "--json"]).await;
         let ring: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();
@@ -57,7 +55,7 @@ pub(crate) async fn shared_out(grown: &Grown, owners: usize) {
 }
 
 /// Requests every row, and returns how many were served by a member other than the owner.
-pub(crate) async fn ask_for_all(grown: &Grown) -> usize {
+pub(crate) async fn ask_for_all(grown: &Processes) -> usize {
     let mut others = 0;
     for row in 0..ROWS {
         let answer = grown.get(0, &format!("/v1/scores/key-{row}")).await;
@@ -74,7 +72,7 @@ fn is_others(answer: &Answer) -> bool {
 
 /// Repeats the requests until the owners have cached every key. A member that substitutes for a not yet reachable owner
 /// caches only briefly, so the key would be loaded again.
-pub(crate) async fn fill(grown: &Grown, ask_for: impl AsyncFn(&Grown) -> usize) {
+pub(crate) async fn fill(grown: &Processes, ask_for: impl AsyncFn(&Processes) -> usize) {
     until("owners serve all", async || match ask_for(grown).await {
         0 => Ok(()),
         others => Err(others),
@@ -83,7 +81,7 @@ pub(crate) async fn fill(grown: &Grown, ask_for: impl AsyncFn(&Grown) -> usize) 
 }
 
 /// The number of keys that all nodes together have loaded from the origin.
-async fn loaded(grown: &Grown) -> f64 {
+async fn loaded(grown: &Processes) -> f64 {
     let mut loaded = 0.0;
     for node in 0..grown.hosts.len() {
         loaded += loaded_by(grown, node).await;
@@ -93,7 +91,7 @@ async fn loaded(grown: &Grown) -> f64 {
 
 /// Fails if more keys were loaded than `before`, except those for which the previous owner responded late. Its timeout
 /// is 10 ms, which can expire on a machine that is short of CPU.
-async fn assert_none_again(grown: &Grown, before: f64) {
+async fn assert_none_again(grown: &Processes, before: f64) {
     let (now, mut late) = (loaded(grown).await, 0.0);
     for node in grown.running() {
         let admin = (grown.hosts[node], 2112).into();
@@ -107,12 +105,12 @@ async fn assert_none_again(grown: &Grown, before: f64) {
     );
 }
 
-async fn loaded_by(grown: &Grown, node: usize) -> f64 {
+async fn loaded_by(grown: &Processes, node: usize) -> f64 {
     let admin = (grown.hosts[node], 2112).into();
     sum(admin, "gcache_origin_loaded_keys_total", &[]).await
 }
 
-async fn kept(grown: &Grown, node: usize) -> f64 {
+async fn kept(grown: &Processes, node: usize) -> f64 {
     let admin = (grown.hosts[node], 2112).into();
     sum(
         admin,
@@ -157,7 +155,7 @@ async fn without_transfers_a_new_node_starts_empty() {
 /// Too many rows to transfer in time at the lowest rate.
 const BIG_ROWS: usize = 400;
 
-async fn ask_for_big(grown: &Grown) -> usize {
+async fn ask_for_big(grown: &Processes) -> usize {
     let mut others = 0;
     for row in 0..BIG_ROWS {
         let answer = grown.get(0, &format!("/v1/scores/big-{row}")).await;
@@ -278,7 +276,11 @@ async fn aborting_a_leave_fails_no_read_and_keeps_the_transferred_entries() {
 #[tokio::test]
 async fn deleted_keys_stay_deleted_while_partitions_move_back_and_forth() {
     let (_folder, postgres) = server(&rows(), &[], None);
-    let mut grown = Grown::start_over(postgres.url(), 3, 2).await;
+    let mut grown = Builder::new(3)
+        .frontends(2)
+        .origin(postgres.url())
+        .start()
+        .await;
     shared_out(&grown, 3).await;
     let versions = Versions::over(&grown, &postgres).await;
     versions.go_on_for(3).await;

@@ -5,8 +5,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::process::GCACHE;
 use crate::testkit::wait::until;
@@ -18,7 +18,7 @@ const REFUSED: &str = "this node belongs to cluster \"east\", but the caller bel
 
 #[tokio::test]
 async fn processes_with_another_cluster_name_are_refused_everywhere_and_report_it() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.set = vec!["cluster.name=east".into()];
     grown.run(0);
     grown.run(1);
@@ -74,7 +74,7 @@ async fn processes_with_another_cluster_name_are_refused_everywhere_and_report_i
 
 #[tokio::test]
 async fn a_log_with_another_cluster_name_is_refused_and_a_recovery_may_rename_it() {
-    let mut grown = Grown::start(1, 0).await;
+    let mut grown = Builder::new(1).start().await;
     grown.process(0).signal(Signal::SIGTERM);
     let _stopped = grown.nodes[0]
         .take()

@@ -2,18 +2,19 @@
 
 use crate::harness::dev::Dev;
 use crate::harness::followed::is_isolated;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Start;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
-async fn restart(grown: &mut Grown) {
+async fn restart(grown: &mut Processes) {
     grown.stop(0).await;
     grown.run(0);
     grown.complete(1).await;
 }
 
-async fn assert_refused(grown: &Grown, remedy: &str) {
+async fn assert_refused(grown: &Processes, remedy: &str) {
     for action in ["plan", "apply"] {
         let refused = grown.operate(&["group", action, "near.toml"]).await;
         assert_eq!(refused.code, Some(1), "{refused:?}");
@@ -23,7 +24,7 @@ async fn assert_refused(grown: &Grown, remedy: &str) {
 
 #[tokio::test]
 async fn the_option_waits_for_version_13_survives_a_restart_and_resets_nothing() {
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.env = vec![("GCACHE_SIMULATED_VERSION", "12")];
     grown.run(0);
     grown.front();

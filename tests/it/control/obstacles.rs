@@ -6,10 +6,10 @@ use gcache::rpc::control_proto::enter_reply::Outcome;
 use gcache::topology::commands::{Command, Joiner};
 use gcache::topology::model::member::MAX_MEMBERS;
 
-use crate::harness::control::{Absent, Controlled, logs};
-use crate::harness::grown::Grown;
+use crate::harness::control::{Absent, logs};
 use crate::harness::metrics;
 use crate::testkit::address::RAFT;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
@@ -35,9 +35,9 @@ async fn is_kept_out(processes: &Processes, node: usize, reason: &str, words: &s
 
 #[tokio::test]
 async fn a_full_cluster_refuses_new_nodes() {
-    let mut controlled = Controlled::new(2, &[]);
+    let mut controlled = Builder::new(2).build();
     controlled.run_with(0, &["--bootstrap"]);
-    controlled.leader().await;
+    controlled.agreed_leader().await;
     for number in 1..MAX_MEMBERS as u64 {
         let joiner = Joiner {
             name: format!("absent-{number}").into(),
@@ -56,7 +56,7 @@ async fn a_full_cluster_refuses_new_nodes() {
 
 #[tokio::test]
 async fn a_node_whose_raft_port_is_unreachable_reports_it() {
-    let mut grown = Grown::apart(2, 0);
+    let mut grown = Builder::apart(2, 0).build();
     grown.network().cut_port(grown.hosts[1], RAFT);
     grown.run_with(0, &["--bootstrap"]);
     grown.complete(1).await;

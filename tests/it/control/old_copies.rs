@@ -7,7 +7,8 @@ use std::time::Duration;
 use gcache::ids::NodeId;
 
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 /// The directory of a node that is down, and a copy of it.
@@ -17,7 +18,7 @@ struct Copied {
 }
 
 impl Copied {
-    fn of(grown: &Grown, name: &str) -> Self {
+    fn of(grown: &Processes, name: &str) -> Self {
         let copied = Self {
             own: grown.folder().join("data/nodes").join(name),
             copy: grown.folder().join(format!("{name}-copy")),
@@ -53,7 +54,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn an_old_copy_of_the_bootstrap_node_does_not_lead_a_separate_cluster() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.run_with(0, &["--bootstrap"]);
     grown.complete(1).await;
     grown.kill(&[0]);

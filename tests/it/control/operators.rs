@@ -12,24 +12,25 @@ use gcache::rpc::pipeline::Target;
 use serde_json::{Value, json};
 
 use crate::harness::control::Absent;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Ended;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// A cluster of three nodes and this many frontends that serves the group scores.
-async fn serving(frontends: usize) -> Grown {
-    let grown = Grown::start(3, frontends).await;
+async fn serving(frontends: usize) -> Processes {
+    let grown = Builder::new(3).frontends(frontends).start().await;
     apply(&grown).await;
     grown
 }
 
-async fn apply(grown: &Grown) {
+async fn apply(grown: &Processes) {
     grown.apply(&group("scores", "ttl = '60s'")).await;
 }
 
 /// Waits until a frontend serves Tom's score.
-async fn serves(grown: &Grown, frontend: usize) {
+async fn serves(grown: &Processes, frontend: usize) {
     until("Tom is served", async || {
         let answer = grown.get(frontend, "/v1/scores/Tom").await;
         match answer.status {
@@ -41,7 +42,7 @@ async fn serves(grown: &Grown, frontend: usize) {
 }
 
 /// Runs a command that needs no seeds, and returns its JSON output.
-async fn offline(grown: &Grown, args: &[&str]) -> Value {
+async fn offline(grown: &Processes, args: &[&str]) -> Value {
     let ended = grown.operate(args).await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     serde_json::from_str(&ended.stdout).expect("the output is JSON")
@@ -56,7 +57,7 @@ fn assert_refused(ended: &Ended, code: i32, words: &[&str]) {
 }
 
 /// The status of a member in the leader's state.
-async fn status(grown: &Grown, name: &str) -> Value {
+async fn status(grown: &Processes, name: &str) -> Value {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
     let member = members.iter().find(|member| member["name"] == name);
@@ -65,7 +66,7 @@ async fn status(grown: &Grown, name: &str) -> Value {
 
 #[tokio::test]
 async fn every_member_is_reported_in_full() {
-    let grown = Grown::start(3, 0).await;
+    let grown = Builder::new(3).start().await;
     let told = grown.json(&["cluster", "members"]).await;
     assert_eq!(told["tombstones"], json!([]));
     let members = told["members"].as_array().expect("members");
@@ -87,7 +88,7 @@ async fn every_member_is_reported_in_full() {
 
 #[tokio::test]
 async fn a_leader_a_live_member_or_an_unknown_member_is_not_removed() {
-    let grown = Grown::start(3, 0).await;
+    let grown = Builder::new(3).start().await;
     let leader = format!("n{}", grown.leader().await + 1);
     let other = match leader.as_str() {
         "n1" => "n2",
@@ -238,7 +239,7 @@ async fn a_cluster_is_recovered_from_a_file_on_an_empty_directory() {
 
 #[tokio::test]
 async fn nodes_with_separate_directories_follow_a_recovery() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     let own = ["one", "two", "three"];
     for (node, data) in own.into_iter().enumerate() {
         let more: &[&str] = if node == 0 { &["--bootstrap"] } else { &[] };
@@ -273,7 +274,7 @@ async fn nodes_with_separate_directories_follow_a_recovery() {
 
 #[tokio::test]
 async fn a_member_that_joined_but_never_started_is_removed_permanently() {
-    let grown = Grown::start(3, 0).await;
+    let grown = Builder::new(3).start().await;
     until("the member joins", async || {
         for seed in grown.seeds().split(',') {
             let target = Target {
@@ -312,7 +313,7 @@ async fn a_member_that_joined_but_never_started_is_removed_permanently() {
 
 #[tokio::test]
 async fn a_member_that_joined_and_went_down_is_removed() {
-    let mut grown = Grown::start(4, 0).await;
+    let mut grown = Builder::new(4).start().await;
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
     let learner = members.iter().find(|member| member["role"] == "learner");

@@ -9,9 +9,9 @@ use axum::routing::put;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::{GCACHE, Start};
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// The agent's last request, and whether ECS grants requests.
@@ -55,7 +55,7 @@ impl Agent {
 async fn a_voter_is_protected_while_another_is_missing_even_if_ecs_first_refuses() {
     let agent = Agent::default();
     let uri: &'static str = format!("http://{}/api", agent.serve().await).leak();
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.env = vec![("ECS_AGENT_URI", uri)];
     // The first voter is the first to release its protection.
     grown.run_with(0, &["--bootstrap"]);
@@ -83,7 +83,7 @@ async fn a_voter_is_protected_while_another_is_missing_even_if_ecs_first_refuses
 
 #[tokio::test]
 async fn groups_come_from_a_variable_or_from_stdin_where_there_is_no_file() {
-    let grown = Grown::start(1, 0).await;
+    let grown = Builder::new(1).start().await;
     let (first, second) = (
         group("scores", "ttl = '60s'"),
         group("others", "ttl = '60s'"),

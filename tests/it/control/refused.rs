@@ -12,7 +12,7 @@ use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, Share
 use gcache::topology::model::member::Zone;
 
 use crate::harness::control::NOWHERE;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::wait::{PATIENCE, until};
 
 fn joiner(name: &str) -> Joiner {
@@ -53,7 +53,7 @@ async fn refusal(target: &Target, command: &Command, cluster: u128) -> (String, 
 
 #[tokio::test]
 async fn the_reason_for_a_refused_join_is_returned_and_logged_by_the_leader() {
-    let grown = Grown::start(3, 0).await;
+    let grown = Builder::new(3).start().await;
     let leader = grown.leader().await;
     let host = grown
         .seeds()

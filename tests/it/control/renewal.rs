@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::control::moves::{ask_for_all, fill, shared_out};
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
-use crate::harness::setup::{ROWS, group};
 use crate::testkit::builder::Builder;
 use crate::testkit::http::ask;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::{ROWS, group};
 use crate::testkit::wait::until;
 
 /// The shortest certificate lifetime.
@@ -28,16 +28,16 @@ const BROKEN: [&str; 5] = [
 ];
 
 /// Three nodes and a frontend that use mTLS. None is started.
-pub(super) fn with_bundles() -> Grown {
-    Grown::build(Builder::new(3).mtls())
+pub(super) fn with_bundles() -> Processes {
+    Builder::new(3).mtls().build()
 }
 
 /// Starts the nodes that are not running and a frontend, which serve `scores` with two copies.
-pub(super) async fn serve(grown: &mut Grown) {
+pub(super) async fn serve(grown: &mut Processes) {
     serve_with(grown, 2).await;
 }
 
-async fn serve_with(grown: &mut Grown, copies: u8) {
+async fn serve_with(grown: &mut Processes, copies: u8) {
     for node in 0..3 {
         if grown.nodes[node].is_none() {
             grown.run(node);
@@ -50,7 +50,7 @@ async fn serve_with(grown: &mut Grown, copies: u8) {
     grown.ready(0).await;
 }
 
-async fn total(grown: &Grown, metric: &str, labels: &[&str]) -> f64 {
+async fn total(grown: &Processes, metric: &str, labels: &[&str]) -> f64 {
     let mut total = 0.0;
     for node in grown.running() {
         total += sum(grown.node_admin(node), metric, labels).await;
@@ -58,7 +58,7 @@ async fn total(grown: &Grown, metric: &str, labels: &[&str]) -> f64 {
     total
 }
 
-async fn await_copies(grown: &Grown, expected: usize) {
+async fn await_copies(grown: &Processes, expected: usize) {
     until(&format!("standbys hold {expected} copies"), async || {
         let copies = total(grown, "gcache_cache_group_copied_entries", &[]).await;
         (copies as usize == expected).then_some(()).ok_or(copies)
@@ -66,13 +66,13 @@ async fn await_copies(grown: &Grown, expected: usize) {
     .await;
 }
 
-async fn delete(grown: &Grown, row: usize) {
+async fn delete(grown: &Processes, row: usize) {
     let answer = ask(grown.http(0), "DELETE", &format!("/v1/scores/key-{row}")).await;
     assert_eq!(answer.status, 204, "{answer:?}");
 }
 
 /// How often each of [`BROKEN`] has been logged.
-fn breaks(grown: &Grown) -> [(&'static str, usize); 5] {
+fn breaks(grown: &Processes) -> [(&'static str, usize); 5] {
     let processes = grown.nodes.iter().flatten().chain(&grown.frontends);
     let logs: String = processes.map(|process| process.stderr()).collect();
     BROKEN.map(|message| (message, logs.matches(message).count()))
@@ -129,7 +129,7 @@ async fn a_transfer_that_outlasts_a_certificate_is_completed() {
     let row = |row| format!("{{\"k\":\"{row}\",\"v\":\"{value}\"}}\n");
     grown.write("rows.jsonl", &(0..BIG_ROWS).map(row).collect::<String>());
     serve_with(&mut grown, 1).await;
-    fill(&grown, async |grown: &Grown| {
+    fill(&grown, async |grown: &Processes| {
         let mut degraded = 0;
         for row in 0..BIG_ROWS {
             let answer = grown.get(0, &format!("/v1/scores/{row}")).await;

@@ -2,18 +2,19 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::try_ask;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
-async fn explained(grown: &Grown, key: &str) -> Value {
+async fn explained(grown: &Processes, key: &str) -> Value {
     grown.json(&["ring", "explain", "scores", key]).await
 }
 
 /// A cluster that serves the group `scores`, with a frontend.
-async fn serving() -> Grown {
-    let grown = Grown::start(3, 1).await;
+async fn serving() -> Processes {
+    let grown = Builder::new(3).frontends(1).start().await;
     grown
         .apply(&group("scores", "ttl = '60s'\nttl_jitter = 0.0"))
         .await;

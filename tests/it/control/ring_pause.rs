@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
-use crate::harness::setup::group;
 use crate::testkit::address::ADMIN;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::{until, until_eq};
 
 /// The timeout of one request to a node.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Three nodes and a frontend that serve `scores`, with the ring paused.
-async fn paused() -> Grown {
-    let grown = Grown::start(3, 1).await;
+async fn paused() -> Processes {
+    let grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     owns(&grown, &[("n1", 1366), ("n2", 1365), ("n3", 1365)]).await;
     let told = grown.json(&["ring", "pause"]).await;
@@ -29,7 +30,7 @@ async fn paused() -> Grown {
 }
 
 /// The status and partition count of every member, by name.
-async fn members(grown: &Grown) -> BTreeMap<String, (String, u64)> {
+async fn members(grown: &Processes) -> BTreeMap<String, (String, u64)> {
     let ring = grown.json(&["ring", "show"]).await;
     let members = ring["members"].as_array().cloned().unwrap_or_default();
     let of = |member: &Value| {
@@ -41,7 +42,7 @@ async fn members(grown: &Grown) -> BTreeMap<String, (String, u64)> {
 }
 
 /// Waits until these members are up and own this many partitions, give or take one: any member may get the remainder.
-async fn owns(grown: &Grown, wanted: &[(&str, u64)]) {
+async fn owns(grown: &Processes, wanted: &[(&str, u64)]) {
     until(&format!("{wanted:?} are owned"), async || {
         let members = members(grown).await;
         let is_so = wanted.iter().all(|(name, share)| {
@@ -54,7 +55,7 @@ async fn owns(grown: &Grown, wanted: &[(&str, u64)]) {
 }
 
 /// Waits until a member has this status, and owns nothing.
-async fn is_without(grown: &Grown, name: &str, status: &str) {
+async fn is_without(grown: &Processes, name: &str, status: &str) {
     until(
         &format!("{name} is {status} and owns nothing"),
         async || {

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::{ROWS, group, value};
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::{ROWS, group, value};
 use crate::testkit::wait::{until, until_eq};
 
 /// A cluster that has cached every row.
-async fn filled() -> Grown {
-    let grown = Grown::start(3, 1).await;
+async fn filled() -> Processes {
+    let grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&group("scores", "ttl = '1h'")).await;
     for row in 0..ROWS {
         let path = format!("/v1/scores/key-{row}");
@@ -25,7 +26,7 @@ async fn filled() -> Grown {
 }
 
 /// The plan, once the members' statistics include every cached entry.
-async fn planned(grown: &Grown, args: &[&str]) -> Value {
+async fn planned(grown: &Processes, args: &[&str]) -> Value {
     until("the members report their entries", async || {
         let plan = grown.json(&[&["ring", "plan"], args].concat()).await;
         let out = of_members(&plan, "bytes_out");
@@ -88,7 +89,7 @@ async fn the_plans_for_a_join_and_a_leave_match_the_actual_moves() {
 
 #[tokio::test]
 async fn the_plan_is_shown_as_a_table_and_impossible_changes_are_reported() {
-    let grown = Grown::start(3, 0).await;
+    let grown = Builder::new(3).start().await;
     let shown = grown
         .operate(&["ring", "plan", "--join", "n4:b:128", "--weight", "n2=512"])
         .await;

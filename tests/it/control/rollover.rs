@@ -9,7 +9,6 @@ use nix::sys::signal::Signal::SIGTERM;
 use tokio::sync::oneshot;
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
@@ -54,7 +53,10 @@ async fn all_voters_are_replaced_within_seconds_and_no_read_fails() {
     let rollovers = rollovers.and_then(|count| count.parse().ok());
     let (_folder, postgres) = server(&rows(), &[], None);
     let builder = Builder::new(NODES).frontends(2).origin(postgres.url());
-    let mut grown = Grown::start_with(builder.set_nodes(&["node.leave_on_term=true"])).await;
+    let mut grown = builder
+        .set_nodes(&["node.leave_on_term=true"])
+        .start()
+        .await;
     let versions = Versions::over(&grown, &postgres).await;
     for _ in 0..rollovers.unwrap_or(ROLLOVERS) {
         versions.go_on_for(1).await;

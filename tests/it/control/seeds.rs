@@ -2,8 +2,9 @@
 
 use serde_json::json;
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 fn scores(rules: &str) -> String {
@@ -11,7 +12,7 @@ fn scores(rules: &str) -> String {
 }
 
 /// Waits until a frontend responds to `path` with `status`.
-async fn served(grown: &Grown, frontend: usize, path: &str, status: u16) {
+async fn served(grown: &Processes, frontend: usize, path: &str, status: u16) {
     until(&format!("{path} is {status}"), async || {
         let answer = grown.get(frontend, path).await;
         if answer.status == status {
@@ -25,7 +26,7 @@ async fn served(grown: &Grown, frontend: usize, path: &str, status: u16) {
 
 #[tokio::test]
 async fn groups_come_from_the_log_and_are_served() {
-    let grown = Grown::start(3, 2).await;
+    let grown = Builder::new(3).frontends(2).start().await;
     let answer = grown.get(0, "/v1/scores/Tom").await;
     answer.assert_problem(503, "no-groups", &["group apply"]);
     grown.write("groups.toml", &scores("ttl = '60s'"));
@@ -95,7 +96,7 @@ async fn groups_come_from_the_log_and_are_served() {
 
 #[tokio::test]
 async fn an_operator_transfers_the_leadership() {
-    let grown = Grown::start(3, 0).await;
+    let grown = Builder::new(3).start().await;
     let leader = grown.leader().await;
     let heir = format!("n{}", (leader + 1) % 3 + 1);
     let told = grown.json(&["cluster", "transfer", &heir]).await;
@@ -132,7 +133,7 @@ async fn an_operator_transfers_the_leadership() {
 
 #[tokio::test]
 async fn a_group_that_is_reset_is_loaded_again() {
-    let grown = Grown::start(3, 1).await;
+    let grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     let hit = grown.get(0, "/v1/scores/Tom").await;
@@ -168,7 +169,7 @@ async fn a_group_that_is_reset_is_loaded_again() {
 
 #[tokio::test]
 async fn without_a_shared_directory_one_node_bootstraps_explicitly() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     for (node, data) in ["one", "two", "three"].into_iter().enumerate() {
         grown.run_in(data, node, &[]);
     }
@@ -187,7 +188,7 @@ async fn without_a_shared_directory_one_node_bootstraps_explicitly() {
 
 #[tokio::test]
 async fn a_frontend_is_not_ready_before_it_holds_a_topology() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.front();
     until("the frontend reports what it is waiting for", async || {
         let answer = grown.readiness(0).await?;
@@ -207,7 +208,7 @@ async fn a_frontend_is_not_ready_before_it_holds_a_topology() {
 
 #[tokio::test]
 async fn a_lost_leader_stops_no_read_and_writes_continue_under_a_new_leader() {
-    let mut grown = Grown::start(3, 1).await;
+    let mut grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     let leader = grown.leader().await;
@@ -235,7 +236,7 @@ async fn a_lost_leader_stops_no_read_and_writes_continue_under_a_new_leader() {
 
 #[tokio::test]
 async fn a_leader_that_is_stopped_hands_over() {
-    let mut grown = Grown::start(3, 0).await;
+    let mut grown = Builder::new(3).start().await;
     let leader = grown.leader().await;
     let ended = grown.stop(leader).await;
     assert!(
@@ -252,7 +253,7 @@ async fn a_leader_that_is_stopped_hands_over() {
 
 #[tokio::test]
 async fn without_a_quorum_writes_fail_and_reads_succeed() {
-    let mut grown = Grown::start(3, 1).await;
+    let mut grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&scores("ttl = '60s'")).await;
     served(&grown, 0, "/v1/scores/Tom", 200).await;
     for node in [0, 1] {
@@ -282,7 +283,7 @@ async fn without_a_quorum_writes_fail_and_reads_succeed() {
 
 #[tokio::test]
 async fn invalid_operator_commands_are_reported_and_change_nothing() {
-    let grown = Grown::start(1, 0).await;
+    let grown = Builder::new(1).start().await;
     grown.write(
         "wrong.toml",
         "[groups.Scores]\ntable = 'a.b.c'\n[groups.x]\nttl = 1\n",

@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 /// The minimum time until a killed node is down, with a down time of 8 s. Its last renewal was half a second earlier,
@@ -30,12 +31,12 @@ fn times(told: &Value) -> (u64, u64, Option<u64>) {
 }
 
 /// The cluster's current timings.
-async fn shown(grown: &Grown) -> (u64, u64, Option<u64>) {
+async fn shown(grown: &Processes) -> (u64, u64, Option<u64>) {
     times(&grown.json(&["settings", "show"]).await)
 }
 
 /// Kills a node, and waits until it is down. Returns how long that took.
-async fn is_down_after(grown: &mut Grown, node: usize) -> Duration {
+async fn is_down_after(grown: &mut Processes, node: usize) -> Duration {
     let began = Instant::now();
     grown.kill(&[node]);
     let name = format!("n{}", node + 1);
@@ -53,7 +54,7 @@ async fn is_down_after(grown: &mut Grown, node: usize) -> Duration {
     began.elapsed()
 }
 
-async fn is_refused(grown: &Grown, changes: &[&str], reasons: &[&str]) {
+async fn is_refused(grown: &Processes, changes: &[&str], reasons: &[&str]) {
     let ended = grown
         .operate(&[&["settings", "set"], changes].concat())
         .await;
@@ -65,7 +66,7 @@ async fn is_refused(grown: &Grown, changes: &[&str], reasons: &[&str]) {
 
 #[tokio::test]
 async fn lease_timings_can_be_raised_and_lowered_and_determine_when_a_killed_node_is_down() {
-    let mut grown = Grown::start(3, 1).await;
+    let mut grown = Builder::new(3).frontends(1).start().await;
     assert_eq!(shown(&grown).await, (2_000, 3_000, None));
     is_refused(
         &grown,

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::try_ask;
 use crate::testkit::process::Ended;
-use crate::testkit::processes::Seeds;
+use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const SPLIT: &str = "the seeds belong to different clusters";
@@ -39,7 +39,7 @@ async fn exports_clusters(admin: SocketAddr, expected: u32) {
 }
 
 /// Waits until the cluster of this node has a leader, and returns its ID.
-async fn cluster_of(grown: &Grown, node: usize) -> String {
+async fn cluster_of(grown: &Processes, node: usize) -> String {
     let seed = grown.hosts[node].to_string();
     until("the cluster has a leader", async || {
         let args = ["cluster", "status", "--json"];
@@ -56,7 +56,7 @@ async fn cluster_of(grown: &Grown, node: usize) -> String {
     .await
 }
 
-async fn serves_scores(grown: &Grown, frontend: usize) {
+async fn serves_scores(grown: &Processes, frontend: usize) {
     grown.ready(frontend).await;
     until("the frontend serves the group", async || {
         let response = grown.get(frontend, "/v1/scores/Tom").await;
@@ -66,7 +66,7 @@ async fn serves_scores(grown: &Grown, frontend: usize) {
 }
 
 /// Starts n1 as a cluster of its own that has the group `scores`, and returns its ID.
-async fn start_first(grown: &mut Grown) -> String {
+async fn start_first(grown: &mut Processes) -> String {
     grown.run_in("one", 0, &["--bootstrap"]);
     let cluster = cluster_of(grown, 0).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
@@ -74,7 +74,7 @@ async fn start_first(grown: &mut Grown) -> String {
 }
 
 /// Starts n2 as a second cluster by hiding n1 from it, and returns its ID.
-async fn start_second(grown: &mut Grown) -> String {
+async fn start_second(grown: &mut Processes) -> String {
     let own: &'static str = grown.hosts[1].to_string().leak();
     let seeds = std::mem::replace(&mut grown.seeds, Seeds::Text(own));
     grown.run_in("two", 1, &["--bootstrap"]);
@@ -83,7 +83,7 @@ async fn start_second(grown: &mut Grown) -> String {
 }
 
 /// Starts n2 as the cluster that is recovered from `state.snapshot`, and returns its ID.
-async fn start_recovered(grown: &mut Grown) -> String {
+async fn start_recovered(grown: &mut Processes) -> String {
     let recover = "cluster recover --data-dir recovered --id n2 --from state.snapshot";
     grown.json(&recover.split(' ').collect::<Vec<_>>()).await;
     grown.run_in("recovered", 1, &[]);
@@ -92,7 +92,7 @@ async fn start_recovered(grown: &mut Grown) -> String {
 
 /// Repeats a command until its result `is_expected`. On a saturated machine, a command can miss a seed's response.
 async fn run_until(
-    grown: &Grown,
+    grown: &Processes,
     seeds: &str,
     args: &[&str],
     is_expected: impl Fn(&Ended) -> bool,
@@ -110,7 +110,7 @@ async fn run_until(
 }
 
 /// Checks that `cluster status` lists the clusters of n1 and n2, and that other commands use neither.
-async fn assert_commands_refuse(grown: &Grown, seeds: &str, clusters: [&str; 2]) {
+async fn assert_commands_refuse(grown: &Processes, seeds: &str, clusters: [&str; 2]) {
     let is_refused = |ended: &Ended| ended.code == Some(1) && ended.stderr.contains(SPLIT);
     let text = run_until(grown, seeds, &["cluster", "status"], is_refused).await;
     let is_complete =
@@ -148,7 +148,7 @@ async fn assert_commands_refuse(grown: &Grown, seeds: &str, clusters: [&str; 2])
 
 #[tokio::test]
 async fn a_second_cluster_is_reported_and_not_chosen_until_it_is_removed() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     let first = start_first(&mut grown).await;
     grown.front();
     serves_scores(&grown, 0).await;
@@ -195,7 +195,7 @@ async fn a_second_cluster_is_reported_and_not_chosen_until_it_is_removed() {
 
 #[tokio::test]
 async fn a_seed_that_stops_responding_neither_ends_a_split_nor_blocks_a_new_frontend() {
-    let mut grown = Grown::new(2);
+    let mut grown = Builder::new(2).build();
     start_first(&mut grown).await;
     start_second(&mut grown).await;
     grown.front();
@@ -213,7 +213,7 @@ async fn a_seed_that_stops_responding_neither_ends_a_split_nor_blocks_a_new_fron
 
 #[tokio::test]
 async fn a_recovered_cluster_is_chosen_over_the_one_that_it_supersedes() {
-    let mut grown = Grown::new(2);
+    let mut grown = Builder::new(2).build();
     let old = start_first(&mut grown).await;
     grown.json(&["cluster", "snapshot", "state.snapshot"]).await;
     let host = grown.hosts[1].to_string();
@@ -238,7 +238,7 @@ async fn a_recovered_cluster_is_chosen_over_the_one_that_it_supersedes() {
 
 #[tokio::test]
 async fn commands_detect_a_split_behind_one_dns_name() {
-    let mut grown = Grown::named(2);
+    let mut grown = Builder::new(2).named_seeds().build();
     grown.resolve(&[0]);
     let first = start_first(&mut grown).await;
     grown.json(&["cluster", "snapshot", "state.snapshot"]).await;

@@ -1,13 +1,15 @@
 //! Spot nodes, which may be reclaimed at any moment, are voters only while no other node can be.
 
-use crate::harness::control::{Controlled, present};
+use crate::harness::control::present;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 /// The arguments of a spot node.
 const ON_SPOT: [&str; 2] = ["--set", "raft.may_vote=false"];
 
 /// Waits until exactly these nodes are voters, and one of them is the leader.
-async fn vote(controlled: &Controlled, nodes: &[usize]) {
+async fn vote(controlled: &Processes, nodes: &[usize]) {
     let names: Vec<_> = nodes.iter().map(|node| format!("n{}", node + 1)).collect();
     until(&format!("{names:?} are the voters"), async || {
         let said = controlled.status(nodes[0]).await?;
@@ -28,7 +30,7 @@ async fn vote(controlled: &Controlled, nodes: &[usize]) {
 
 #[tokio::test]
 async fn nodes_that_may_not_vote_do_so_until_others_can() {
-    let mut controlled = Controlled::new(6, &[]);
+    let mut controlled = Builder::new(6).build();
     controlled.run_with(0, &[&ON_SPOT[..], &["--bootstrap"]].concat());
     for node in 1..3 {
         controlled.run_with(node, &ON_SPOT);

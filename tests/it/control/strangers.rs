@@ -11,8 +11,10 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use crate::harness::control::{Absent, Controlled};
+use crate::harness::control::{Absent, assert_kept};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, request};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until};
 
 /// The fields of `gcache.raft.v1.Envelope` that an unknown peer sends.
@@ -44,7 +46,7 @@ const WRONG_CLUSTER: i32 = 1;
 const UNACCEPTABLE: i32 = 5;
 
 /// Sends one envelope repeatedly, until it is refused or the stream ends.
-async fn told(controlled: &Controlled, node: usize, envelope: Envelope) -> Result<i32, String> {
+async fn told(controlled: &Processes, node: usize, envelope: Envelope) -> Result<i32, String> {
     let caller = Caller::from(Ipv4Addr::LOCALHOST);
     told_as(&caller, controlled, node, envelope).await
 }
@@ -52,7 +54,7 @@ async fn told(controlled: &Controlled, node: usize, envelope: Envelope) -> Resul
 /// As [`told`], from this caller.
 async fn told_as(
     caller: &Caller,
-    controlled: &Controlled,
+    controlled: &Processes,
     node: usize,
     envelope: Envelope,
 ) -> Result<i32, String> {
@@ -81,7 +83,7 @@ async fn told_as(
     }
 }
 
-async fn refused(controlled: &Controlled, cluster: &[u8], command: &[u8]) -> String {
+async fn refused(controlled: &Processes, cluster: &[u8], command: &[u8]) -> String {
     match controlled.enter(0, cluster, command.to_vec()).await {
         Ok(Outcome::Refused(why)) | Err(why) => why,
         Ok(other) => panic!("{other:?}"),
@@ -90,7 +92,7 @@ async fn refused(controlled: &Controlled, cluster: &[u8], command: &[u8]) -> Str
 
 #[tokio::test]
 async fn invalid_or_forbidden_commands_are_refused_with_a_reason() {
-    let controlled = Controlled::start(3, &[]).await;
+    let controlled = Builder::new(3).start_control_plane().await;
     let before = controlled.settled().await;
     let cluster = before[0].cluster.to_vec();
     let join = Absent::default().next();
@@ -115,7 +117,7 @@ async fn invalid_or_forbidden_commands_are_refused_with_a_reason() {
 
 #[tokio::test]
 async fn every_control_method_checks_its_caller() {
-    let controlled = Controlled::start(1, &[]).await;
+    let controlled = Builder::new(1).start_control_plane().await;
     let channel = Channel::from_shared(format!("http://{}", controlled.grpc(0)));
     let channel = channel.expect("an address is a URL").connect().await;
     let mut client = Grpc::new(channel.expect("the node listens"));
@@ -143,7 +145,7 @@ async fn every_control_method_checks_its_caller() {
 
 #[tokio::test]
 async fn raft_messages_from_non_members_are_refused_with_a_reason() {
-    let controlled = Controlled::start(3, &[]).await;
+    let controlled = Builder::new(3).start_control_plane().await;
     let before = controlled.settled().await;
     let of_another = Envelope {
         cluster: Bytes::from_static(&[7; 16]),
@@ -178,7 +180,7 @@ async fn raft_messages_from_non_members_are_refused_with_a_reason() {
         why.contains("a cluster id must be 16 bytes, got 5"),
         "{why}"
     );
-    let counted = controlled.metric(0, "gcache_raft_refused_messages_total");
+    let counted = controlled.node_metric(0, "gcache_raft_refused_messages_total");
     assert!(counted.await >= 2.0);
 
     // Connections that do not speak HTTP/2 are closed.
@@ -203,5 +205,5 @@ async fn raft_messages_from_non_members_are_refused_with_a_reason() {
         }
     })
     .await;
-    Controlled::assert_kept(&after, &absent);
+    assert_kept(&after, &absent);
 }

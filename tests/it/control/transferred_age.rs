@@ -4,9 +4,9 @@ use tokio::time::Instant;
 
 use super::moves::shared_out;
 use crate::harness::followed::is_isolated;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask};
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const KEYS: usize = 40;
@@ -25,7 +25,7 @@ fn age(answer: &Answer) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_to_a_new_node_neither_extends_a_ttl_nor_undoes_an_expiry() {
-    let mut grown = Grown::start(1, 1).await;
+    let mut grown = Builder::new(1).frontends(1).start().await;
     let options = "ttl = '10m'\nttl_jitter = 0.0\nstale_if_error = '1h'";
     grown
         .apply(&(group("kept", options) + &group("expired", options)))

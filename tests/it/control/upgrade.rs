@@ -9,10 +9,11 @@ use nix::sys::signal::Signal::SIGTERM;
 use tokio::time::Instant;
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::process::{GCACHE, OLDEST_RELEASE, PREVIOUS_RELEASE, release_executable};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// How long the two releases run side by side.
@@ -23,7 +24,7 @@ const OLD: (&str, &str) = ("GCACHE_SIMULATED_VERSION", "1");
 
 #[tokio::test]
 async fn commands_that_need_a_newer_version_wait_until_all_nodes_have_it() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.env = vec![OLD];
     grown.run_all();
     grown.front();
@@ -103,7 +104,7 @@ async fn commands_that_need_a_newer_version_wait_until_all_nodes_have_it() {
 }
 
 /// Stops a node gracefully and restarts it with this executable.
-async fn start_as(grown: &mut Grown, node: usize, executable: &Path) {
+async fn start_as(grown: &mut Processes, node: usize, executable: &Path) {
     grown.stop(node).await;
     grown.executable = executable.into();
     grown.run(node);
@@ -125,7 +126,7 @@ async fn upgrade_from(commit: &str, version: u32) {
     let up_to = format!("up to {version}");
     let (old, new) = (release_executable(commit), PathBuf::from(*GCACHE));
     let (_folder, postgres) = server(&rows(), &[], None);
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     grown.origin = postgres.url().to_owned();
     grown.executable.clone_from(&old);
     grown.run_all();

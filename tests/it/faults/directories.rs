@@ -12,11 +12,12 @@ use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner};
 use serde_json::{Value, json};
 
 use crate::harness::control::Absent;
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::disk::Disk;
 use crate::testkit::process::Process;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::{PATIENCE, until};
 
 /// A separate data directory for each node.
@@ -26,8 +27,8 @@ const OWN: [&str; 3] = ["one", "two", "three"];
 const VICTIM: usize = 1;
 
 /// Three nodes with a directory each, and a frontend, which serve `scores`.
-async fn serving(data: [&str; 3]) -> Grown {
-    let mut grown = Grown::new(3);
+async fn serving(data: [&str; 3]) -> Processes {
+    let mut grown = Builder::new(3).build();
     for (node, data) in data.into_iter().enumerate() {
         let more: &[&str] = if node == 0 { &["--bootstrap"] } else { &[] };
         grown.run_in(data, node, more);
@@ -40,7 +41,7 @@ async fn serving(data: [&str; 3]) -> Grown {
 }
 
 /// The members with this name in the leader's state.
-async fn members(grown: &Grown, name: &str) -> Vec<Value> {
+async fn members(grown: &Processes, name: &str) -> Vec<Value> {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
     let named = members.iter().filter(|member| member["name"] == name);
@@ -102,7 +103,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Starts the victim, and waits until the cluster has recorded this incarnation.
-async fn goes_on(grown: &mut Grown, incarnation: u64) {
+async fn goes_on(grown: &mut Processes, incarnation: u64) {
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
     until("the incarnation is recorded", async || {
         let member = members(grown, "n2").await.remove(0);
@@ -131,7 +132,7 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_affects_no_other_
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(500).await;
     let original = grown.nodes[VICTIM].take();
-    let elsewhere = grown.elsewhere(VICTIM);
+    let elsewhere = grown.place.moved(VICTIM);
     let host = std::mem::replace(&mut grown.hosts[VICTIM], elsewhere);
     grown.run_in("copy", VICTIM, &[]);
     let copied = std::mem::replace(&mut grown.nodes[VICTIM], original);

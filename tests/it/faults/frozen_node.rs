@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::harness::cluster::Cluster;
+use crate::harness::layout::Layout;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
-use crate::harness::setup::{Setup, value};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
+use crate::testkit::rows::value;
 use crate::testkit::wait::until;
 
 const VICTIM: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_node_fails_no_request_and_is_used_again_when_it_thaws() {
-    let cluster = Cluster::start(Setup::default()).await;
+    let cluster = Builder::new(3).frontends(2).serve().await;
     let load = Load::start(&cluster.all_http());
     load.go_on_for(2_000).await;
     cluster.process(VICTIM).signal(Signal::SIGSTOP);
@@ -43,11 +44,7 @@ async fn a_frozen_node_fails_no_request_and_is_used_again_when_it_thaws() {
 async fn a_frontend_that_was_frozen_does_not_blame_the_nodes() {
     // Longer than the ping timeout. This pause is the fault under test, not a wait for a condition.
     const PAUSE: Duration = Duration::from_secs(1);
-    let cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Builder::new(3).frontends(1).serve().await;
     cluster.frontends[0].signal(Signal::SIGSTOP);
     tokio::time::sleep(PAUSE).await;
     cluster.frontends[0].signal(Signal::SIGCONT);
@@ -69,13 +66,9 @@ async fn a_node_that_stays_frozen_until_its_stream_is_closed_is_used_again() {
         "pipeline.ping_timeout=100ms",
         "pipeline.reconnect_max=100ms",
     ];
-    let cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(3).frontends(1).set(&set).serve().await;
     let path = "/v1/scores/key-1";
-    let owner = cluster.layout.owner("scores", "key-1");
+    let owner = Layout::current(&cluster).await.owner("scores", "key-1");
     cluster.process(owner).signal(Signal::SIGSTOP);
     until("the frontend closes the stream", async || {
         let log = cluster.frontends[0].stderr();

@@ -14,12 +14,13 @@ use tempfile::TempDir;
 
 use super::members::{has_status, owns_partitions};
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
 use crate::harness::versions::{RESET_GROUP, Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::network::HUB;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp;
+use crate::testkit::rows::group;
 
 /// The default number of histories to verify.
 const HISTORIES: u64 = 1_000;
@@ -72,7 +73,7 @@ const ROUND: [Happening; 8] = [
 
 /// Nodes and frontends on separate hosts, with a PostgreSQL server that all can reach.
 struct Stage {
-    grown: Grown,
+    grown: Processes,
     versions: Versions,
     _postgres: Postgres,
     _folder: TempDir,
@@ -81,7 +82,7 @@ struct Stage {
 impl Stage {
     /// Starts a cluster whose groups have this many copies.
     async fn set(copies: u8) -> Self {
-        let mut grown = Grown::apart(NODES + 1, 2);
+        let mut grown = Builder::apart(NODES + 1, 2).build();
         let (folder, postgres) = server(&rows(), &["listen_addresses=*"], None);
         grown.origin = postgres.url().replace("127.0.0.1", &HUB.to_string());
         for node in 0..NODES {

@@ -4,13 +4,11 @@
 use nix::sys::signal::Signal;
 
 use crate::harness::claims::claims;
-use crate::harness::cluster::Cluster;
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
-use crate::harness::setup::Setup;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask};
+use crate::testkit::processes::Processes;
 use crate::testkit::resp;
 use crate::testkit::wait::{until, until_in};
 
@@ -37,7 +35,7 @@ async fn heat(connection: &mut Connection) {
 }
 
 /// Deletes the key through this frontend.
-async fn delete(cluster: &Cluster, frontend: usize) {
+async fn delete(cluster: &Processes, frontend: usize) {
     let deleted = ask(cluster.http(frontend), "DELETE", PATH).await;
     assert_eq!(deleted.status, 204, "{deleted:?}");
 }
@@ -51,7 +49,7 @@ async fn is_loaded(connection: &mut Connection) {
     assert!(answer.cache_status().contains("fwd=miss"), "{answer:?}");
 }
 
-async fn a_delete_takes_a_hot_key_from_every_core_of_every_frontend(cluster: &Cluster) {
+async fn a_delete_takes_a_hot_key_from_every_core_of_every_frontend(cluster: &Processes) {
     let mut connections = Vec::new();
     for frontend in cluster.all_http().into_iter().cycle().take(6) {
         let connection = Connection::open(frontend).await;
@@ -69,7 +67,9 @@ async fn a_delete_takes_a_hot_key_from_every_core_of_every_frontend(cluster: &Cl
     until_in("the count of returned keys", 1.0.., returned).await;
 }
 
-async fn a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value(cluster: &Cluster) {
+async fn a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value(
+    cluster: &Processes,
+) {
     let connection = Connection::open(cluster.http(1)).await;
     let mut connection = connection.expect("the server is listening");
     heat(&mut connection).await;
@@ -81,7 +81,7 @@ async fn a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value(
 
 #[tokio::test]
 async fn hot_keys_are_served_by_frontends_until_they_are_deleted() {
-    let cluster = Cluster::start(Setup::with(&[HOT])).await;
+    let cluster = Builder::new(3).frontends(2).set(&[HOT]).serve().await;
     claims!(cluster;
         a_delete_takes_a_hot_key_from_every_core_of_every_frontend,
         a_frozen_frontend_holds_a_delete_up_for_a_moment_and_forgets_the_value,
@@ -108,7 +108,11 @@ async fn are_hot(versions: &Versions) {
 async fn deleted_keys_stay_deleted_while_hot_keys_move_and_their_owners_die() {
     let (_folder, postgres) = server(&rows(), &[], None);
     let builder = Builder::new(3).frontends(2).origin(postgres.url());
-    let mut grown = Grown::start_with(builder.set(&[HOT]).set_frontends(&[resp::ENABLE])).await;
+    let mut grown = builder
+        .set(&[HOT])
+        .set_frontends(&[resp::ENABLE])
+        .start()
+        .await;
     let versions = Versions::over(&grown, &postgres).await.with_resp(&grown);
     are_hot(&versions).await;
     let fourth = grown.another();

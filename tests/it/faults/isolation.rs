@@ -7,23 +7,23 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
-use crate::harness::setup::group;
 use crate::harness::versions::rows;
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, ask_raw, get, request};
 use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const ISOLATED: &str = "frontend is isolated";
 
 /// Three nodes and one frontend with this `frontend.deadline`, in front of a PostgreSQL server.
-async fn start(deadline: &str) -> (TempDir, Postgres, Grown) {
+async fn start(deadline: &str) -> (TempDir, Postgres, Processes) {
     let (folder, postgres) = server(&rows(), &[], None);
     let builder = Builder::new(3).frontends(1).origin(postgres.url());
     let deadline = format!("frontend.deadline={deadline}");
-    let grown = Grown::start_with(builder.set_frontends(&[deadline])).await;
+    let grown = builder.set_frontends(&[deadline]).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     for node in 0..3 {
         grown.applies(node, "scores", 1).await;
@@ -36,13 +36,13 @@ async fn start(deadline: &str) -> (TempDir, Postgres, Grown) {
     (folder, postgres, grown)
 }
 
-fn signal(grown: &Grown, nodes: &[usize], signal: Signal) {
+fn signal(grown: &Processes, nodes: &[usize], signal: Signal) {
     for node in nodes {
         grown.process(*node).signal(signal);
     }
 }
 
-async fn until_readiness_is(grown: &Grown, status: u16, words: &str) {
+async fn until_readiness_is(grown: &Processes, status: u16, words: &str) {
     until(&format!("readiness is {status}, {words}"), async || {
         let answer = grown.readiness(0).await?;
         let is_met = answer.status == status && answer.text().contains(words);
@@ -109,7 +109,7 @@ async fn a_held_request_fails_at_its_deadline() {
 
 #[tokio::test]
 async fn held_keys_do_not_keep_the_other_keys_of_a_request_from_being_served() {
-    let mut grown = Grown::apart(3, 1);
+    let mut grown = Builder::apart(3, 1).build();
     grown.set_frontends = vec!["frontend.deadline=2s".to_owned()];
     (0..3).for_each(|node| grown.run(node));
     grown.front();

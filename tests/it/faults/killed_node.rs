@@ -2,28 +2,31 @@
 
 use tokio::task::JoinSet;
 
-use crate::harness::cluster::Cluster;
+use crate::harness::layout::Layout;
 use crate::harness::load::Load;
-use crate::harness::setup::{ROWS, Setup, value};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, get};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::{ROWS, value};
 use crate::testkit::wait::{in_time, until};
 
 /// The first row whose key this node owns.
-fn row_of(cluster: &Cluster, node: usize) -> usize {
-    let owned = |row: &usize| cluster.layout.owner("scores", &format!("key-{row}")) == node;
+async fn row_of(cluster: &Processes, node: usize) -> usize {
+    let layout = Layout::current(cluster).await;
+    let owned = |row: &usize| layout.owner("scores", &format!("key-{row}")) == node;
     (0..ROWS)
         .find(owned)
         .expect("every node owns some of a thousand keys")
 }
 
-async fn ask_for(cluster: &Cluster, row: usize) -> Answer {
+async fn ask_for(cluster: &Processes, row: usize) -> Answer {
     get(cluster.http(0), &format!("/v1/scores/key-{row}")).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_node_fails_no_request_and_is_used_again_after_its_restart() {
     const VICTIM: usize = 1;
-    let mut cluster = Cluster::start(Setup::default()).await;
+    let mut cluster = Builder::new(3).frontends(2).serve().await;
     let load = Load::start(&cluster.all_http());
     load.go_on_for(2_000).await;
     assert!(cluster.calls(VICTIM).await > 0.0, "the victim is in use");
@@ -33,7 +36,7 @@ async fn a_killed_node_fails_no_request_and_is_used_again_after_its_restart() {
     cluster.restart_node(VICTIM).await;
     cluster.reached(3).await;
     // After three seconds of downtime it has been failed over, and gets no request until it owns partitions again.
-    cluster.complete().await;
+    cluster.until_at_rest().await;
     load.go_on_for(2_000).await;
     let report = load.stop().await;
     report.assert_none_failed();
@@ -44,8 +47,8 @@ async fn a_killed_node_fails_no_request_and_is_used_again_after_its_restart() {
 
     let calls = cluster.calls(VICTIM).await;
     assert!(calls > 0.0, "it was used again under load");
-    cluster.complete().await;
-    let row = row_of(&cluster, VICTIM);
+    cluster.until_at_rest().await;
+    let row = row_of(&cluster, VICTIM).await;
     let before = cluster.calls(VICTIM).await;
     let answer = ask_for(&cluster, row).await;
     assert!(!answer.cache_status().contains("detail="), "{answer:?}");
@@ -61,12 +64,8 @@ async fn none_of_the_many_requests_that_wait_for_a_killed_owner_fails() {
         "origin.timeout=25s",
         "frontend.deadline=1m",
     ];
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
-    let (http, row) = (cluster.http(0), row_of(&cluster, 0));
+    let mut cluster = Builder::new(3).frontends(1).set(&set).serve().await;
+    let (http, row) = (cluster.http(0), row_of(&cluster, 0).await);
     let mut asking = JoinSet::new();
     for _ in 0..WAITING {
         asking.spawn(async move { get(http, &format!("/v1/scores/key-{row}")).await });
@@ -105,8 +104,8 @@ async fn an_owner_known_to_be_dead_causes_no_second_attempt() {
         "frontend.retry_ratio=0.0",
         "frontend.retry_floor_per_second=0",
     ];
-    let mut cluster = Cluster::start(Setup::with(&set)).await;
-    let row = row_of(&cluster, 0);
+    let mut cluster = Builder::new(3).frontends(2).set(&set).serve().await;
+    let row = row_of(&cluster, 0).await;
     cluster.kill(&[0]);
     cluster.reached(2).await;
     for _ in 0..100 {
@@ -121,8 +120,12 @@ async fn an_owner_known_to_be_dead_causes_no_second_attempt() {
 
 #[tokio::test]
 async fn the_standby_of_a_dead_owner_coalesces_loads_and_caches_them_briefly() {
-    let mut cluster = Cluster::start(Setup::with(&["origin.memory_latency=300ms"])).await;
-    let row = row_of(&cluster, 0);
+    let mut cluster = Builder::new(3)
+        .frontends(2)
+        .set(&["origin.memory_latency=300ms"])
+        .serve()
+        .await;
+    let row = row_of(&cluster, 0).await;
     cluster.kill(&[0]);
     cluster.reached(2).await;
     let (one, other) = tokio::join!(ask_for(&cluster, row), ask_for(&cluster, row));

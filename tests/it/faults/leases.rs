@@ -6,12 +6,13 @@ use futures_util::future::join_all;
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use serde_json::{Value, json};
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask, ask_raw, request};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
-/// The keys of the rows that a [`Grown`] cluster has.
+/// The keys of the rows that a [`Processes`] cluster has.
 const KEYS: [&str; 3] = ["Tom", "Ada", "Bob"];
 
 fn path(key: impl std::fmt::Display) -> String {
@@ -19,14 +20,14 @@ fn path(key: impl std::fmt::Display) -> String {
 }
 
 /// Three nodes and a frontend, which serve `scores`.
-async fn serving() -> Grown {
-    let grown = Grown::start(3, 1).await;
+async fn serving() -> Processes {
+    let grown = Builder::new(3).frontends(1).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     grown
 }
 
 /// The member record of a node.
-async fn member(grown: &Grown, node: usize) -> Result<Value, String> {
+async fn member(grown: &Processes, node: usize) -> Result<Value, String> {
     let ended = grown.operate(&["cluster", "status", "--json"]).await;
     let status: Value = serde_json::from_str(&ended.stdout).map_err(|_| ended.stderr)?;
     let name = json!(format!("n{}", node + 1));
@@ -36,7 +37,7 @@ async fn member(grown: &Grown, node: usize) -> Result<Value, String> {
 }
 
 /// Waits until a node has this status, and owns partitions or not, according to `owns`.
-async fn is(grown: &Grown, node: usize, status: &str, owns: bool) {
+async fn is(grown: &Processes, node: usize, status: &str, owns: bool) {
     until(&format!("node {node} is {status}"), async || {
         let member = member(grown, node).await?;
         let is_so = member["status"] == status && (member["partitions"].as_u64() > Some(0)) == owns;
@@ -67,7 +68,7 @@ async fn refused_deletes(http: SocketAddr) -> Vec<Answer> {
     refused
 }
 
-async fn deletes_go_on(grown: &Grown) {
+async fn deletes_go_on(grown: &Processes) {
     until("every delete is acknowledged", async || {
         let refused = refused_deletes(grown.http(0)).await;
         if refused.is_empty() {
@@ -81,7 +82,7 @@ async fn deletes_go_on(grown: &Grown) {
 
 #[tokio::test]
 async fn a_bootstrap_node_serves_immediately_without_degraded_marks() {
-    let grown = Grown::start(1, 1).await;
+    let grown = Builder::new(1).frontends(1).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     // The command has returned, so the frontend knows the group.
     let answer = grown.get(0, &path("Tom")).await;

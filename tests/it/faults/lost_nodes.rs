@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::Setup;
+use crate::harness::layout::Layout;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, get};
 use crate::testkit::wait::until;
 
@@ -13,10 +13,11 @@ const TOM: &str = "/v1/scores/Tom";
 
 #[tokio::test]
 async fn without_owner_and_standby_the_last_node_serves_without_caching() {
-    let mut cluster = Cluster::start(Setup::default()).await;
+    let mut cluster = Builder::new(3).frontends(2).serve().await;
+    let layout = Layout::current(&cluster).await;
     let [owner, standby] = [
-        cluster.layout.owner("scores", "Tom"),
-        cluster.layout.standby("scores", "Tom"),
+        layout.owner("scores", "Tom"),
+        layout.standby("scores", "Tom"),
     ];
     cluster.kill(&[owner, standby]);
     cluster.reached(1).await;
@@ -37,8 +38,8 @@ async fn without_owner_and_standby_the_last_node_serves_without_caching() {
 
 #[tokio::test]
 async fn a_delete_does_not_fall_back_to_the_standby_of_a_dead_owner() {
-    let mut cluster = Cluster::start(Setup::default()).await;
-    let owner = cluster.layout.owner("scores", "Tom");
+    let mut cluster = Builder::new(3).frontends(2).serve().await;
+    let owner = Layout::current(&cluster).await.owner("scores", "Tom");
     get(cluster.http(0), TOM).await;
     cluster.kill(&[owner]);
     cluster.reached(2).await;
@@ -69,7 +70,7 @@ async fn a_delete_does_not_fall_back_to_the_standby_of_a_dead_owner() {
 
 #[tokio::test]
 async fn without_any_node_requests_get_503_immediately_until_one_returns() {
-    let mut cluster = Cluster::start(Setup::default()).await;
+    let mut cluster = Builder::new(3).frontends(2).serve().await;
     let http = cluster.http(0);
     get(http, TOM).await;
     cluster.kill(&[0, 1, 2]);

@@ -10,31 +10,30 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics::sum;
-use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::builder::Builder;
 use crate::testkit::network::HUB;
-use crate::testkit::place::Place;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Ended;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// Three nodes and frontends on separate hosts. They serve `scores` from a PostgreSQL server that all can reach.
 struct Parted {
-    grown: Grown,
+    grown: Processes,
     postgres: Postgres,
     _folder: TempDir,
 }
 
 impl Parted {
     async fn start(frontends: usize, rows: &str) -> Self {
-        let builder = Builder::at(Place::apart(3, frontends), 3, None).frontends(frontends);
+        let builder = Builder::apart(3, frontends);
         let (folder, postgres) = server(rows, &["listen_addresses=*"], None);
         let origin = postgres.url().replace("127.0.0.1", &HUB.to_string());
-        let grown = Grown::start_with(builder.origin(&origin)).await;
+        let grown = builder.origin(&origin).start().await;
         grown.apply(&group("scores", "ttl = '60s'")).await;
         grown.frontends_ready().await;
         Self {
@@ -234,7 +233,7 @@ async fn without_a_database_only_an_isolated_frontend_is_unready() {
 
 #[tokio::test]
 async fn a_frontend_isolated_with_two_of_six_nodes_fails_no_read() {
-    let grown = Grown::start_with(Builder::at(Place::apart(6, 1), 6, None).frontends(1)).await;
+    let grown = Builder::apart(6, 1).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     grown.ready(0).await;
     let load = Load::start(&[grown.http(0)]);

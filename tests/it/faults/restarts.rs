@@ -7,9 +7,10 @@ use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// How long a leader is frozen by default: well beyond a lease and a failover.
@@ -19,20 +20,20 @@ const FROZEN: Duration = Duration::from_secs(8);
 const FROZEN_BY: &str = "GCACHE_FROZEN_SECONDS";
 
 /// Three nodes and this many frontends, which serve `scores`.
-async fn serving(frontends: usize) -> Grown {
-    let grown = Grown::start(3, frontends).await;
+async fn serving(frontends: usize) -> Processes {
+    let grown = Builder::new(3).frontends(frontends).start().await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
     grown
 }
 
-fn load(grown: &Grown) -> Load {
+fn load(grown: &Processes) -> Load {
     let frontends = 0..grown.frontends.len();
     let frontends: Vec<_> = frontends.map(|index| grown.http(index)).collect();
     Load::start(&frontends)
 }
 
 /// The member with this name in the leader's state.
-async fn member(grown: &Grown, name: &str) -> Value {
+async fn member(grown: &Processes, name: &str) -> Value {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().expect("members");
     let member = members.iter().find(|member| member["name"] == name);
@@ -40,12 +41,12 @@ async fn member(grown: &Grown, name: &str) -> Value {
 }
 
 /// The groups and their revision.
-async fn groups(grown: &Grown) -> (Value, Value) {
+async fn groups(grown: &Processes) -> (Value, Value) {
     let listed = grown.json(&["group", "list"]).await;
     (listed["groups"].clone(), listed["revision"].clone())
 }
 
-async fn is_down(grown: &Grown, name: &str) {
+async fn is_down(grown: &Processes, name: &str) {
     until(&format!("{name} is down"), async || {
         // Without a leader, the command fails after its deadline.
         let told = grown.operate(&["cluster", "members", "--json"]).await;
@@ -58,7 +59,7 @@ async fn is_down(grown: &Grown, name: &str) {
 }
 
 /// Waits until a frontend serves Tom's score.
-async fn serves(grown: &Grown, frontend: usize) {
+async fn serves(grown: &Processes, frontend: usize) {
     until("Tom is served", async || {
         let answer = grown.get(frontend, "/v1/scores/Tom").await;
         match answer.status {
@@ -131,7 +132,7 @@ async fn nodes_that_are_all_killed_and_restart_elsewhere_remain_the_same_cluster
     let mut grown = serving(0).await;
     let before = grown.json(&["cluster", "status"]).await;
     let kept = groups(&grown).await;
-    let elsewhere: Vec<_> = (0..3).map(|node| grown.elsewhere(node)).collect();
+    let elsewhere: Vec<_> = (0..3).map(|node| grown.place.moved(node)).collect();
     grown.more_seeds = elsewhere.clone();
     grown.front();
     grown.ready(0).await;
@@ -169,7 +170,7 @@ async fn racing_bootstrap_nodes_always_form_one_cluster() {
     const ROUNDS: usize = 10;
     const AT_ONCE: usize = 5;
     for _ in 0..ROUNDS / AT_ONCE {
-        let rounds = (0..AT_ONCE).map(|_| Grown::start(3, 0));
+        let rounds = (0..AT_ONCE).map(|_| Builder::new(3).start());
         for grown in join_all(rounds).await {
             let latch = std::fs::read_to_string(grown.folder().join("data/CLUSTER"));
             let latch = latch.expect("a cluster was bootstrapped");

@@ -7,10 +7,10 @@ use nix::sys::signal::Signal::{SIGCONT, SIGSTOP};
 use tokio::time::sleep;
 
 use crate::harness::followed::{Followed, Options, followed_table};
-use crate::harness::grown::Grown;
-use crate::harness::setup::{group, value};
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
-use crate::testkit::processes::{index_of, name};
+use crate::testkit::processes::{Processes, index_of, name};
+use crate::testkit::rows::{group, value};
 use crate::testkit::wait::until;
 
 /// Lets a process run for a fifth of the time, without using a CPU that other tests need.
@@ -23,7 +23,7 @@ async fn starve(process: &Process) {
     }
 }
 
-async fn assert_rows(cluster: &Grown) {
+async fn assert_rows(cluster: &Processes) {
     for row in 0..50 {
         let answer = cluster.get(0, &format!("/v1/scores/key-{row}")).await;
         answer.assert_value(&value(row));
@@ -32,7 +32,7 @@ async fn assert_rows(cluster: &Grown) {
 
 #[tokio::test]
 async fn a_starved_node_is_drained_and_gets_its_partitions_back() {
-    let cluster = Grown::start(3, 1).await;
+    let cluster = Builder::new(3).frontends(1).start().await;
     cluster.apply(&group("scores", "ttl = '1h'")).await;
     let slow = (cluster.leader().await + 1) % 3;
     assert_rows(&cluster).await;

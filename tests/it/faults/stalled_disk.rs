@@ -2,15 +2,16 @@
 
 use serde_json::json;
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::disk::Freezer;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// The node whose disk hangs.
 const SICK: usize = 2;
 
-async fn status_of(grown: &Grown, node: usize) -> String {
+async fn status_of(grown: &Processes, node: usize) -> String {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().cloned().unwrap_or_default();
     let name = json!(format!("n{}", node + 1));
@@ -18,7 +19,7 @@ async fn status_of(grown: &Grown, node: usize) -> String {
     found.map_or_else(String::new, |member| member["status"].to_string())
 }
 
-async fn read_all(grown: &Grown) {
+async fn read_all(grown: &Processes) {
     for key in 0..64 {
         let answer = grown.get(0, &format!("/v1/scores/key-{key}")).await;
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -27,7 +28,7 @@ async fn read_all(grown: &Grown) {
 
 #[tokio::test]
 async fn a_stalled_disk_fails_no_read_or_commit_and_its_node_recovers() {
-    let mut grown = Grown::new(3);
+    let mut grown = Builder::new(3).build();
     let at = grown.folder().join("sick");
     // Declared last, so that it thaws before the processes are killed. They could not exit otherwise.
     let disk = Freezer::mount(&at).expect("mounting a disk needs root and loop devices");

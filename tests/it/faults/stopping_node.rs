@@ -9,24 +9,23 @@ use tonic_health::pb::health_client::HealthClient;
 use gcache::rpc::proto::GetRequest;
 use gcache::rpc::proto::cache_client::CacheClient;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::grpc::connect;
-use crate::harness::setup::Setup;
+use crate::harness::layout::Layout;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::try_ask;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until};
 
 const CALLERS: usize = 30;
 
-async fn slow_cluster(frontends: usize) -> Cluster {
+async fn slow_cluster(frontends: usize) -> Processes {
     // These tests cover the shutdown itself, not the partition handover that precedes it.
     let set = ["origin.memory_latency=2s", "node.leave_timeout=0ms"];
-    let mut setup = Setup::with(&set);
-    setup.frontends = frontends;
-    Cluster::start(setup).await
+    Builder::new(3).frontends(frontends).set(&set).serve().await
 }
 
 /// Waits until this many calls have reached their nodes.
-async fn calls_have_begun(cluster: &Cluster, calls: usize) {
+async fn calls_have_begun(cluster: &Processes, calls: usize) {
     until("the loads have begun", async || {
         let begun = cluster.node_sum("gcache_node_calls_total", &[]).await;
         if begun >= calls as f64 {
@@ -41,7 +40,7 @@ async fn calls_have_begun(cluster: &Cluster, calls: usize) {
 #[tokio::test]
 async fn a_unary_lookup_that_waits_for_its_load_completes() {
     let mut cluster = slow_cluster(0).await;
-    let owner = cluster.layout.owner("scores", "Tom");
+    let owner = Layout::current(&cluster).await.owner("scores", "Tom");
     let mut client = CacheClient::new(connect(&cluster, owner).await);
     let request = GetRequest {
         group: "scores".into(),

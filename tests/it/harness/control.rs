@@ -3,7 +3,6 @@
 //! By default, all share one data directory. No frontend is started: the control plane is observed through its own
 //! service, `/readyz`, `/metrics` and the process log.
 
-use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use gcache::ids::Incarnation;
@@ -14,7 +13,6 @@ use gcache::rpc::control_proto::{EnterRequest, Member, StatusReply};
 use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
 use gcache::topology::model::member::Zone;
 
-use crate::harness::grown::with_rows;
 use crate::harness::metrics;
 use crate::testkit::address::{ADMIN, GRPC, RAFT};
 use crate::testkit::builder::Builder;
@@ -30,23 +28,6 @@ pub(crate) const NOWHERE: &str = "127.255.255.1";
 /// The name of the member that exists only in the Raft log.
 const ABSENT: &str = "absent";
 
-/// The processes.
-pub(crate) struct Controlled(Processes);
-
-impl Deref for Controlled {
-    type Target = Processes;
-
-    fn deref(&self) -> &Processes {
-        &self.0
-    }
-}
-
-impl DerefMut for Controlled {
-    fn deref_mut(&mut self) -> &mut Processes {
-        &mut self.0
-    }
-}
-
 /// A member without a process, so its state changes only through commands that the test commits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Absent {
@@ -57,15 +38,10 @@ pub(crate) struct Absent {
     pub(crate) index: u64,
 }
 
-impl Controlled {
-    /// Prepares this many nodes without starting them.
-    pub(crate) fn new(nodes: usize, set: &[&str]) -> Self {
-        Self(with_rows(Builder::new(nodes).set(set)).build())
-    }
-
-    /// Starts this many nodes, and waits until they form one cluster.
-    pub(crate) async fn start(nodes: usize, set: &[&str]) -> Self {
-        let mut controlled = Self::new(nodes, set);
+impl Builder {
+    /// Starts only the nodes, and waits until they form one cluster whose state no longer changes.
+    pub(crate) async fn start_control_plane(self) -> Processes {
+        let mut controlled = self.build();
         controlled.run_all();
         controlled.settled().await;
         // This is the leader's last step for a new cluster. Afterwards, the state does not change on its own.
@@ -77,14 +53,16 @@ impl Controlled {
             }
         })
         .await;
-        for node in 0..nodes {
+        for node in 0..controlled.nodes.len() {
             controlled.until_ready(node).await;
         }
         controlled
     }
+}
 
+impl Processes {
     /// A node's own subdirectory of its data directory.
-    pub(crate) fn own(&self, node: usize) -> PathBuf {
+    pub(crate) fn own_directory(&self, node: usize) -> PathBuf {
         self.data[node].join(format!("nodes/{}", name(node)))
     }
 
@@ -93,11 +71,6 @@ impl Controlled {
         for node in 0..self.nodes.len() {
             self.hosts[node] = self.place.moved(node);
         }
-    }
-
-    /// A node's own status.
-    pub(crate) async fn status(&self, node: usize) -> Result<StatusReply, String> {
-        self.0.status(node, RPC_TIMEOUT).await
     }
 
     /// Submits a command to a node's control service.
@@ -119,7 +92,7 @@ impl Controlled {
     }
 
     /// Waits until the running nodes form one stable cluster: one leader, the same state, all members up and enough
-    /// voters. Returns their statuses in the order of [`Controlled::running`].
+    /// voters. Returns their statuses in the order of [`Processes::running`].
     pub(crate) async fn settled(&self) -> Vec<StatusReply> {
         let running = self.running();
         let claim = format!("nodes {running:?} form one stable cluster");
@@ -137,7 +110,7 @@ impl Controlled {
     }
 
     /// The index of the leader that all running nodes agree on.
-    pub(crate) async fn leader(&self) -> usize {
+    pub(crate) async fn agreed_leader(&self) -> usize {
         self.leader_among(&self.running()).await
     }
 
@@ -192,18 +165,8 @@ impl Controlled {
         self.commit_at(&self.running(), absent).await;
     }
 
-    /// Asserts that no acknowledged change is lost.
-    pub(crate) fn assert_kept(said: &[StatusReply], absent: &Absent) {
-        for status in said {
-            assert!(status.commit >= absent.index, "{absent:?}, {status:#?}");
-            let known = status.members.iter().find(|member| member.name == ABSENT);
-            let known = known.map(|member| (member.id, member.incarnation));
-            assert_eq!(known, Some((absent.id, absent.incarnation)), "{status:#?}");
-        }
-    }
-
     /// The Raft line of `/readyz?verbose`.
-    pub(crate) async fn told(&self, node: usize) -> String {
+    pub(crate) async fn raft_line(&self, node: usize) -> String {
         let text = match try_ask(self.node_admin(node), "GET", "/readyz?verbose").await {
             Ok(answer) => answer.text(),
             Err(error) => error.to_string(),
@@ -213,9 +176,9 @@ impl Controlled {
     }
 
     /// Waits until the Raft line of `/readyz?verbose` contains `words`.
-    pub(crate) async fn tells(&self, node: usize, words: &str) {
+    pub(crate) async fn raft_tells(&self, node: usize, words: &str) {
         until(&format!("n{} reports {words:?}", node + 1), async || {
-            let told = self.told(node).await;
+            let told = self.raft_line(node).await;
             told.contains(words).then_some(()).ok_or(told)
         })
         .await;
@@ -251,8 +214,18 @@ impl Controlled {
     }
 
     /// A metric of one node.
-    pub(crate) async fn metric(&self, node: usize, name: &str) -> f64 {
+    pub(crate) async fn node_metric(&self, node: usize, name: &str) -> f64 {
         metrics::sum(self.node_admin(node), name, &[]).await
+    }
+}
+
+/// Asserts that no acknowledged change is lost.
+pub(crate) fn assert_kept(said: &[StatusReply], absent: &Absent) {
+    for status in said {
+        assert!(status.commit >= absent.index, "{absent:?}, {status:#?}");
+        let known = status.members.iter().find(|member| member.name == ABSENT);
+        let known = known.map(|member| (member.id, member.incarnation));
+        assert_eq!(known, Some((absent.id, absent.incarnation)), "{status:#?}");
     }
 }
 
@@ -307,7 +280,7 @@ fn unsettled(said: &[StatusReply], nodes: usize) -> Option<&'static str> {
 }
 
 impl Absent {
-    /// The command that [`Controlled::commit`] would commit next.
+    /// The command that [`Processes::commit`] would commit next.
     pub(crate) fn next(&self) -> Vec<u8> {
         self.command(self.incarnation + 1)
     }

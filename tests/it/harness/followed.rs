@@ -8,13 +8,12 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
 use super::fronted::{path, server, table};
-use super::grown::Grown;
 use crate::testkit::builder::Builder;
 use crate::testkit::cluster::RPC_TIMEOUT;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::GCACHE;
-use crate::testkit::processes::index_of;
+use crate::testkit::processes::{Processes, index_of};
 use crate::testkit::wait::{until, until_every, until_in};
 
 /// The interval between two runs of `gcache changes status`, each of which starts a process.
@@ -70,7 +69,7 @@ impl Default for Options<'_> {
 
 /// Nodes, one frontend and their database. The server outlives gcache.
 pub(crate) struct Followed {
-    pub(crate) cluster: Grown,
+    pub(crate) cluster: Processes,
     pub(crate) postgres: Postgres,
     _folder: TempDir,
 }
@@ -144,7 +143,7 @@ impl Followed {
             // The checker deletes wrong entries, which would hide a missed invalidation.
             .set(&["changes.checks_per_second=0"])
             .set(options.set);
-        let cluster = Grown(builder.spawn());
+        let cluster = builder.spawn();
         if options.nodes == 2 {
             until_both_own_partitions(&cluster).await;
         } else {
@@ -279,8 +278,8 @@ impl Followed {
     }
 }
 
-/// A new cluster of two nodes keeps a single voter, so it is never [complete](Grown::complete).
-async fn until_both_own_partitions(cluster: &Grown) {
+/// A new cluster of two nodes keeps a single voter, so it is never [complete](Processes::complete).
+async fn until_both_own_partitions(cluster: &Processes) {
     until("both nodes own partitions", async || {
         let state = cluster.agreed(Duration::from_secs(5)).await?;
         let owners = state

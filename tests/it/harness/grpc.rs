@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 use gcache::net::{Caller, Connection};
 use tonic::transport::Channel;
 
-use super::cluster::Cluster;
+use crate::testkit::processes::Processes;
 
 /// Connects to this node.
-pub(crate) async fn connect(cluster: &Cluster, node: usize) -> Connection {
+pub(crate) async fn connect(cluster: &Processes, node: usize) -> Connection {
     let url = format!("http://{}", cluster.grpc(node));
     let endpoint = Channel::from_shared(url).expect("an address is a URL");
     let channel = endpoint.connect().await.expect("the node listens");

@@ -1,11 +1,10 @@
 //! The key ownership that the nodes of a test cluster have agreed on.
 
 use gcache::hash::KeyHash;
-use gcache::ids::ClusterId;
 use gcache::topology::state::State;
 use gcache::topology::view::{MemberIndex, View};
 
-use crate::testkit::processes::index_of;
+use crate::testkit::processes::{Processes, index_of};
 
 /// A snapshot of a test cluster's view.
 pub(crate) struct Layout {
@@ -13,9 +12,9 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// A layout without owners.
-    pub(crate) fn none() -> Self {
-        Self::of(&State::unknown(ClusterId::default()))
+    /// The committed layout, once a leader responds.
+    pub(crate) async fn current(cluster: &Processes) -> Self {
+        Self::of(&cluster.state().await)
     }
 
     /// The layout in `state`, whose nodes are named `n1` and up.

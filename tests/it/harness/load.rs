@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::setup::{ROWS, value};
 use crate::testkit::http::Connection;
+use crate::testkit::rows::{ROWS, value};
 use crate::testkit::wait::{in_time, until};
 
 /// The number of concurrent connections: enough to hit any window in which a request would be lost.

@@ -25,11 +25,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
 use crate::testkit::http::{Answer, Connection};
 use crate::testkit::postgres::Postgres;
-use crate::testkit::processes::Operator;
+use crate::testkit::processes::{Operator, Processes};
+use crate::testkit::rows::group;
 use crate::testkit::wait::{in_time, pause, until};
 
 /// Enough for each of a few nodes to own some.
@@ -126,12 +125,12 @@ impl Default for Key {
 
 impl Versions {
     /// Applies the group, and starts on `postgres`, which has the [`rows`], through the two frontends of `grown`.
-    pub(crate) async fn over(grown: &Grown, postgres: &Postgres) -> Self {
+    pub(crate) async fn over(grown: &Processes, postgres: &Postgres) -> Self {
         Self::over_group(grown, postgres, "ttl = '60s'").await
     }
 
     /// As [`Self::over`], with these fields in the group.
-    pub(crate) async fn over_group(grown: &Grown, postgres: &Postgres, fields: &str) -> Self {
+    pub(crate) async fn over_group(grown: &Processes, postgres: &Postgres, fields: &str) -> Self {
         grown.apply(&group("scores", fields)).await;
         for frontend in 0..2 {
             grown.ready(frontend).await;

@@ -4,10 +4,10 @@ use std::io;
 
 use serde_json::json;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics;
-use crate::harness::setup::group;
 use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::in_time;
 
 /// More than the maximum value size of the group `small`.
@@ -27,11 +27,13 @@ pub(super) fn groups() -> String {
     ) + &group("unbounded", "ttl = '60s'")
 }
 
-async fn assert_others_are_served(cluster: &Cluster) {
+async fn assert_others_are_served(cluster: &Processes) {
     assert_eq!(get(cluster.http(0), "/v1/scores/Tom").await.text(), "630");
 }
 
-pub(super) async fn a_byte_order_mark_is_skipped_and_other_encodings_are_named(cluster: &Cluster) {
+pub(super) async fn a_byte_order_mark_is_skipped_and_other_encodings_are_named(
+    cluster: &Processes,
+) {
     const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\xae\x05\0\x43\xbf\xa6\xa3\x02\0\0\0";
     const DEFLATE: &[u8] = b"\x78\x9c\xab\xae\x05\0\x01\x75\0\xf9";
     let marked = "\u{feff}{\"keys\": [\"Tom\"]}\r\n";
@@ -60,7 +62,7 @@ pub(super) async fn a_byte_order_mark_is_skipped_and_other_encodings_are_named(c
     }
 }
 
-pub(super) async fn an_error_about_a_huge_or_deep_body_is_short(cluster: &Cluster) {
+pub(super) async fn an_error_about_a_huge_or_deep_body_is_short(cluster: &Processes) {
     let long = "x".repeat(900_000);
     for (body, cause) in [
         (format!("{{\"{long}\": []}}"), "unknown field"),
@@ -78,7 +80,7 @@ pub(super) async fn an_error_about_a_huge_or_deep_body_is_short(cluster: &Cluste
     assert_others_are_served(cluster).await;
 }
 
-pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(cluster: &Cluster) {
+pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(cluster: &Processes) {
     let head = "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100000000\r\n\r\n";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;
     assert_eq!(
@@ -89,7 +91,7 @@ pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(clu
     assert_others_are_served(cluster).await;
 }
 
-pub(super) async fn a_body_that_grows_too_large_is_refused(cluster: &Cluster) {
+pub(super) async fn a_body_that_grows_too_large_is_refused(cluster: &Processes) {
     let head = "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunk = format!("400\r\n{}\r\n", " ".repeat(1024)).repeat(2);
     let answer = ask_raw(cluster.http(0), [head, &chunk].concat().as_bytes()).await;
@@ -101,7 +103,7 @@ pub(super) async fn a_body_that_grows_too_large_is_refused(cluster: &Cluster) {
 }
 
 pub(super) async fn a_client_that_sends_all_of_a_large_body_first_still_reads_why_it_is_refused(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     for round in 0..10 {
         let exchange = async {
@@ -122,7 +124,7 @@ pub(super) async fn a_client_that_sends_all_of_a_large_body_first_still_reads_wh
     }
 }
 
-pub(super) async fn a_body_that_does_not_arrive_in_time_is_refused(cluster: &Cluster) {
+pub(super) async fn a_body_that_does_not_arrive_in_time_is_refused(cluster: &Processes) {
     let head =
         "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n{\"keys\":";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;
@@ -135,7 +137,7 @@ pub(super) async fn a_body_that_does_not_arrive_in_time_is_refused(cluster: &Clu
 }
 
 pub(super) async fn a_value_larger_than_its_group_may_have_is_413_and_not_read_each_time(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     const ASKED: usize = 100;
     let bytes = LARGE_BYTES.to_string();
@@ -149,7 +151,7 @@ pub(super) async fn a_value_larger_than_its_group_may_have_is_413_and_not_read_e
 }
 
 pub(super) async fn a_value_larger_than_a_message_is_413_and_the_pipeline_goes_on(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     let connects = async || {
         let frontend = cluster.frontend_admin(0);

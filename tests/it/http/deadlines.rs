@@ -5,9 +5,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::Setup;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, get};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until};
 
 const TOM: &str = "/v1/scores/Tom";
@@ -15,11 +15,7 @@ const TOM: &str = "/v1/scores/Tom";
 #[tokio::test]
 async fn a_request_whose_deadline_passes_is_504_and_its_load_fills_the_cache() {
     let set = ["frontend.deadline=100ms", "origin.memory_latency=500ms"];
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(1).frontends(2).set(&set).serve().await;
     let answer = get(cluster.http(0), TOM).await;
     assert_eq!(
         (answer.status, answer.problem().as_str()),
@@ -41,12 +37,11 @@ async fn a_request_whose_deadline_passes_is_504_and_its_load_fills_the_cache() {
 #[tokio::test]
 async fn each_request_of_a_connection_gets_its_whole_deadline_from_a_frozen_node() {
     const DEADLINE: Duration = Duration::from_millis(200);
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&["frontend.deadline=200ms", "pipeline.ping_timeout=1m"])
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .frontends(1)
+        .set(&["frontend.deadline=200ms", "pipeline.ping_timeout=1m"])
+        .serve()
+        .await;
     let mut connection = Connection::open(cluster.http(0)).await.unwrap();
     let mut status = async || {
         let began = Instant::now();
@@ -77,7 +72,7 @@ async fn each_request_of_a_connection_gets_its_whole_deadline_from_a_frozen_node
     }
 }
 
-pub(super) async fn a_load_goes_on_when_all_its_callers_have_left(cluster: &Cluster) {
+pub(super) async fn a_load_goes_on_when_all_its_callers_have_left(cluster: &Processes) {
     for http in cluster.all_http() {
         let mut leaving = Connection::open(http).await.unwrap();
         leaving

@@ -6,18 +6,19 @@ use nix::sys::signal::Signal::SIGTERM;
 use tokio::time::Instant;
 
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const APP: &str = "app-0123456789abcdef";
 const OPS: &str = "ops-0123456789abcdef";
 
 /// One node, and a frontend with more settings.
-async fn fronted(groups: &str, set: &[&str]) -> Grown {
-    let mut grown = Grown::new(1);
+async fn fronted(groups: &str, set: &[&str]) -> Processes {
+    let mut grown = Builder::new(1).build();
     grown.write("groups.toml", groups);
     grown.write("ops.txt", OPS);
     grown.set_frontends = set.iter().map(|set| (*set).to_owned()).collect();
@@ -34,7 +35,7 @@ async fn fronted(groups: &str, set: &[&str]) -> Grown {
     grown
 }
 
-async fn ask(grown: &Grown, method: &str, path: &str, headers: &[(&str, &str)]) -> Answer {
+async fn ask(grown: &Processes, method: &str, path: &str, headers: &[(&str, &str)]) -> Answer {
     let body = match method {
         "POST" => &br#"{"keys": ["key-1", "key-2"]}"#[..],
         _ => b"",
@@ -46,7 +47,7 @@ async fn ask(grown: &Grown, method: &str, path: &str, headers: &[(&str, &str)]) 
 async fn a_request_is_authorized_by_the_token_that_it_needs() {
     let tokens = "frontend.tokens=name=app;env=APP;scopes=read;groups=scores name=ops;file=ops.txt";
     let both = group("scores", "ttl = '60s'") + &group("others", "ttl = '60s'");
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.write("ops.txt", OPS);
     grown.write("groups.toml", &both);
     grown.set_frontends = vec![tokens.into(), "frontend.access=all".into()];

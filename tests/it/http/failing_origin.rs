@@ -1,8 +1,9 @@
 //! An origin that fails, hangs or refuses connections, and what is still served.
 
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::{Setup, group};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// A group that the origin lacks.
@@ -14,11 +15,11 @@ const TOM: &str = "/v1/scores/Tom";
 
 #[tokio::test]
 async fn a_failing_origin_is_503_and_the_error_is_cached_briefly() {
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        ..Setup::with(&["origin.memory_failure_ratio=1.0"])
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .frontends(2)
+        .set(&["origin.memory_failure_ratio=1.0"])
+        .serve()
+        .await;
     let answer = get(cluster.http(0), TOM).await;
     assert_eq!(
         (answer.status, answer.problem().as_str()),
@@ -37,12 +38,7 @@ async fn a_failing_origin_is_503_and_the_error_is_cached_briefly() {
 #[tokio::test]
 async fn an_origin_that_hangs_is_504_after_its_timeout() {
     let set = ["origin.memory_hang_ratio=1", "origin.timeout=200ms"];
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(1).frontends(1).set(&set).serve().await;
     let answer = get(cluster.http(0), TOM).await;
     assert_eq!(
         (answer.status, answer.problem().as_str()),
@@ -57,7 +53,7 @@ async fn an_origin_that_hangs_is_504_after_its_timeout() {
     );
 }
 
-pub(super) async fn a_slow_origin_is_not_an_unreachable_owner(cluster: &Cluster) {
+pub(super) async fn a_slow_origin_is_not_an_unreachable_owner(cluster: &Processes) {
     let answer = get(cluster.http(0), "/v1/slow/Tom").await;
     assert_eq!(
         (answer.status, answer.text().as_str()),
@@ -69,7 +65,7 @@ pub(super) async fn a_slow_origin_is_not_an_unreachable_owner(cluster: &Cluster)
 }
 
 pub(super) async fn a_group_that_the_origin_lacks_is_502_and_the_others_are_served(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     let answer = get(cluster.http(0), "/v1/lacking/Tom").await;
     assert_eq!(
@@ -97,13 +93,11 @@ async fn a_value_outlives_failures_of_its_origin() {
         "ttl = '10ms'\nstale_if_error = '1h'\nerror_ttl = '100ms'",
     );
     let set = ["origin.memory_failure_ratio=0.5"];
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        groups,
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .frontends(1)
+        .set(&set)
+        .serve_groups(&groups)
+        .await;
     let http = cluster.http(0);
     until("the first load succeeds", async || {
         let answer = get(http, TOM).await;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics;
-use crate::harness::setup::{ROWS, Setup, value};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask_raw, get, request};
 use crate::testkit::proc;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::{ROWS, value};
 use crate::testkit::wait::{in_time, until};
 
 const BIG: &str = "/v1/scores/big";
@@ -16,7 +17,7 @@ const BIG_BYTES: usize = 1 << 19;
 const MEBIBYTE: u64 = 1 << 20;
 
 /// Waits until the frontend has no client left.
-async fn no_client_is_left(cluster: &Cluster) {
+async fn no_client_is_left(cluster: &Processes) {
     until("the client is closed", async || {
         let open = metrics::sum(
             cluster.frontend_admin(0),
@@ -31,13 +32,15 @@ async fn no_client_is_left(cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_client_that_pipelines_without_reading_is_closed_and_uses_no_memory() {
-    let cluster = Cluster::start(Setup {
-        rows: format!("{{\"k\":\"big\",\"v\":\"{}\"}}\n", "x".repeat(BIG_BYTES)),
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&["frontend.write_timeout=1s"])
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .frontends(1)
+        .set(&["frontend.write_timeout=1s"])
+        .more_rows(&format!(
+            "{{\"k\":\"big\",\"v\":\"{}\"}}\n",
+            "x".repeat(BIG_BYTES)
+        ))
+        .serve()
+        .await;
     assert_eq!(get(cluster.http(0), BIG).await.text().len(), BIG_BYTES);
     let mut greedy = Connection::open(cluster.http(0)).await.unwrap();
     // The full responses would total a gigabyte.
@@ -50,7 +53,9 @@ async fn a_client_that_pipelines_without_reading_is_closed_and_uses_no_memory() 
     assert_eq!(get(cluster.http(0), "/v1/scores/Tom").await.text(), "630");
 }
 
-pub(super) async fn the_values_of_one_answer_to_many_keys_are_bounded_together(cluster: &Cluster) {
+pub(super) async fn the_values_of_one_answer_to_many_keys_are_bounded_together(
+    cluster: &Processes,
+) {
     const BOUND: usize = 1024;
     let keys: Vec<_> = (0..ROWS).map(|row| format!("key-{row}")).collect();
     let body = json!({ "keys": keys }).to_string();
@@ -77,7 +82,7 @@ pub(super) async fn the_values_of_one_answer_to_many_keys_are_bounded_together(c
     assert!(too_large > ROWS / 2, "{too_large} did not fit");
 }
 
-pub(super) async fn a_grpc_connection_that_does_not_begin_loses_its_place(cluster: &Cluster) {
+pub(super) async fn a_grpc_connection_that_does_not_begin_loses_its_place(cluster: &Processes) {
     let mut silent = Connection::open(cluster.grpc(0)).await.unwrap();
     let mut begun = Connection::open(cluster.grpc(0)).await.unwrap();
     begun.send(b"PRI * HTTP/2.0").await.unwrap();

@@ -12,14 +12,15 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::grpc::connect;
-use crate::harness::setup::Setup;
+use crate::harness::layout::Layout;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::in_time;
 
 async fn look_up(
-    cluster: &Cluster,
+    cluster: &Processes,
     node: usize,
     group: &str,
     key: &[u8],
@@ -33,9 +34,10 @@ async fn look_up(
 }
 
 pub(super) async fn only_its_owner_answers_a_look_up_and_the_others_say_by_which_epoch(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
-    let owner = cluster.layout.owner("unary", "Tom");
+    let layout = Layout::current(cluster).await;
+    let owner = layout.owner("unary", "Tom");
     for node in 0..3 {
         let answer = look_up(cluster, node, "unary", b"Tom").await;
         if node == owner {
@@ -51,7 +53,7 @@ pub(super) async fn only_its_owner_answers_a_look_up_and_the_others_say_by_which
             assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal:?}");
             assert_eq!(
                 refusal.metadata().get("gcache-epoch").unwrap(),
-                &cluster.layout.epoch().to_string(),
+                &layout.epoch().to_string(),
                 "{refusal:?}"
             );
         }
@@ -60,7 +62,7 @@ pub(super) async fn only_its_owner_answers_a_look_up_and_the_others_say_by_which
     assert_eq!(hit.via(), Via::Hit, "{hit:?}");
 }
 
-pub(super) async fn a_look_up_that_cannot_have_a_value_says_why(cluster: &Cluster) {
+pub(super) async fn a_look_up_that_cannot_have_a_value_says_why(cluster: &Processes) {
     let long = [b'k'; 513];
     for (group, key, code) in [
         ("scores", &b"nobody"[..], Code::NotFound),
@@ -78,7 +80,7 @@ pub(super) async fn a_look_up_that_cannot_have_a_value_says_why(cluster: &Cluste
     }
 }
 
-pub(super) async fn a_node_tells_its_health_and_its_services(cluster: &Cluster) {
+pub(super) async fn a_node_tells_its_health_and_its_services(cluster: &Processes) {
     let channel = connect(cluster, 0).await;
     for service in ["", "gcache.v1.Cache"] {
         let request = HealthCheckRequest {
@@ -117,7 +119,7 @@ pub(super) async fn a_node_tells_its_health_and_its_services(cluster: &Cluster) 
     }
 }
 
-pub(super) async fn a_malformed_message_ends_its_own_pipeline_and_no_other(cluster: &Cluster) {
+pub(super) async fn a_malformed_message_ends_its_own_pipeline_and_no_other(cluster: &Processes) {
     let call = Call {
         id: 1,
         group: 1,
@@ -141,12 +143,10 @@ pub(super) async fn a_malformed_message_ends_its_own_pipeline_and_no_other(clust
 
 #[tokio::test]
 async fn a_node_sends_a_heartbeat_before_its_misses_are_loaded() {
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 0,
-        ..Setup::with(&["origin.memory_hang_ratio=1.0"])
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .set(&["origin.memory_hang_ratio=1.0"])
+        .serve()
+        .await;
     let call = Call {
         group: 1,
         key_bytes: 3,
@@ -165,7 +165,7 @@ async fn a_node_sends_a_heartbeat_before_its_misses_are_loaded() {
     assert_eq!((first.pong, first.answers.len()), (0, 0), "{first:?}");
 }
 
-pub(super) async fn a_ping_is_answered_ahead_of_the_calls_it_came_with(cluster: &Cluster) {
+pub(super) async fn a_ping_is_answered_ahead_of_the_calls_it_came_with(cluster: &Processes) {
     let call = Call {
         id: 7,
         group: 1,

@@ -2,9 +2,9 @@
 
 use gcache::client::key_url;
 
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::group;
 use crate::testkit::http::{Answer, ask, ask_raw, get, request};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 
 /// The longest path encoding of a key, with every byte percent-encoded.
 fn encoded(key: &[u8]) -> String {
@@ -46,11 +46,11 @@ fn text() -> String {
     ascii.chain(['é', '東', '🦀']).collect()
 }
 
-async fn ask_for(cluster: &Cluster, key: &str) -> Answer {
+async fn ask_for(cluster: &Processes, key: &str) -> Answer {
     get(cluster.http(0), &format!("/v1/scores/{key}")).await
 }
 
-pub(super) async fn a_key_may_hold_every_byte(cluster: &Cluster) {
+pub(super) async fn a_key_may_hold_every_byte(cluster: &Processes) {
     let text = encoded(text().as_bytes());
     for (key, value) in [
         (text.as_str(), "text"),
@@ -77,7 +77,7 @@ pub(super) async fn a_key_may_hold_every_byte(cluster: &Cluster) {
     }
 }
 
-pub(super) async fn keys_that_differ_in_one_byte_are_different_keys(cluster: &Cluster) {
+pub(super) async fn keys_that_differ_in_one_byte_are_different_keys(cluster: &Processes) {
     for (key, value) in [("a/b", "1"), ("a%252Fb", "2"), ("A/b", "3"), ("a%2Fb", "1")] {
         assert_eq!(ask_for(cluster, key).await.text(), value, "{key}");
     }
@@ -85,7 +85,7 @@ pub(super) async fn keys_that_differ_in_one_byte_are_different_keys(cluster: &Cl
     assert_eq!(ask_for(cluster, "a/b%00").await.status, 404);
 }
 
-pub(super) async fn a_key_may_have_512_bytes_and_no_more(cluster: &Cluster) {
+pub(super) async fn a_key_may_have_512_bytes_and_no_more(cluster: &Processes) {
     let longest = "k".repeat(512);
     for key in [longest.clone(), encoded(longest.as_bytes())] {
         assert_eq!(ask_for(cluster, &key).await.text(), "long");
@@ -110,7 +110,7 @@ pub(super) async fn a_key_may_have_512_bytes_and_no_more(cluster: &Cluster) {
     }
 }
 
-pub(super) async fn a_malformed_key_is_refused_with_what_is_wrong(cluster: &Cluster) {
+pub(super) async fn a_malformed_key_is_refused_with_what_is_wrong(cluster: &Processes) {
     for (key, wrong) in [
         ("", "empty"),
         ("%", "percent-encoding at byte 0"),
@@ -131,7 +131,9 @@ pub(super) async fn a_malformed_key_is_refused_with_what_is_wrong(cluster: &Clus
     assert_eq!(cluster.loaded_in("malformed").await, 0.0);
 }
 
-pub(super) async fn every_name_of_a_group_can_be_asked_for_also_by_the_commands(cluster: &Cluster) {
+pub(super) async fn every_name_of_a_group_can_be_asked_for_also_by_the_commands(
+    cluster: &Processes,
+) {
     let base = format!("http://{}", cluster.http(0));
     for name in NAMES {
         assert_eq!(

@@ -2,16 +2,18 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::{ROWS, Setup};
+use crate::harness::layout::Layout;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask_raw, get, request};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::ROWS;
 use crate::testkit::wait::{in_time, until};
 
-async fn ask_for(cluster: &Cluster, body: &[u8]) -> Answer {
+async fn ask_for(cluster: &Processes, body: &[u8]) -> Answer {
     ask_in(cluster, "/v1/scores", body).await
 }
 
-async fn ask_in(cluster: &Cluster, path: &str, body: &[u8]) -> Answer {
+async fn ask_in(cluster: &Processes, path: &str, body: &[u8]) -> Answer {
     let headers = [("content-type", "application/json")];
     let request = request("POST", path, &headers, body);
     ask_raw(cluster.http(0), &request).await
@@ -22,7 +24,7 @@ fn keys(rows: std::ops::Range<usize>) -> Vec<u8> {
     json!({ "keys": keys }).to_string().into_bytes()
 }
 
-pub(super) async fn many_keys_are_answered_in_the_order_asked(cluster: &Cluster) {
+pub(super) async fn many_keys_are_answered_in_the_order_asked(cluster: &Processes) {
     let long = "k".repeat(513);
     let body = json!({"keys": ["key-9", "nobody", "Tom", "key-9", "", long, "key-1"]});
     let answer = ask_for(cluster, body.to_string().as_bytes()).await;
@@ -51,7 +53,7 @@ pub(super) async fn many_keys_are_answered_in_the_order_asked(cluster: &Cluster)
     assert_eq!(problem(5), "urn:gcache:problem:bad-key");
 }
 
-pub(super) async fn a_thousand_keys_are_loaded_once_each_in_few_calls(cluster: &Cluster) {
+pub(super) async fn a_thousand_keys_are_loaded_once_each_in_few_calls(cluster: &Processes) {
     let calls = async || {
         cluster
             .node_sum("gcache_origin_load_seconds_count", &[])
@@ -74,11 +76,7 @@ pub(super) async fn a_thousand_keys_are_loaded_once_each_in_few_calls(cluster: &
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn none_of_a_thousand_keys_fails_when_a_node_is_killed_while_they_load() {
     let set = ["origin.memory_latency=1s"];
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let mut cluster = Builder::new(3).frontends(1).set(&set).serve().await;
     let http = cluster.http(0);
     let asked = request("POST", "/v1/scores", &[], &keys(0..ROWS));
     let asking = tokio::spawn(async move { ask_raw(http, &asked).await });
@@ -111,13 +109,13 @@ async fn none_of_a_thousand_keys_fails_when_a_node_is_killed_while_they_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_whose_owner_is_lost_does_not_wait_for_a_slow_key() {
-    let mut cluster = Cluster::start(Setup {
-        frontends: 1,
-        ..Setup::with(&["origin.memory_latency=1m"])
-    })
-    .await;
+    let mut cluster = Builder::new(3)
+        .frontends(1)
+        .set(&["origin.memory_latency=1m"])
+        .serve()
+        .await;
+    let layout = Layout::current(&cluster).await;
     let key_of = |owner: usize, standby: usize| {
-        let layout = &cluster.layout;
         let mut keys = (0..ROWS).map(|row| format!("key-{row}"));
         let is_it = |key: &String| {
             (layout.owner("scores", key), layout.standby("scores", key)) == (owner, standby)
@@ -152,16 +150,15 @@ async fn a_key_whose_owner_is_lost_does_not_wait_for_a_slow_key() {
 #[tokio::test]
 async fn a_full_response_waits_for_no_further_key() {
     let big = |key| format!("{{\"k\":\"{key}\",\"v\":\"{}\"}}\n", "x".repeat(600));
-    let cluster = Cluster::start(Setup {
-        rows: big("first") + &big("second"),
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&[
+    let cluster = Builder::new(1)
+        .frontends(1)
+        .set(&[
             "frontend.multi_get_max_bytes=1KiB",
             "origin.memory_latency=1s",
         ])
-    })
-    .await;
+        .more_rows(&(big("first") + &big("second")))
+        .serve()
+        .await;
     let load = async |key| {
         get(cluster.http(0), &format!("/v1/scores/{key}"))
             .await
@@ -185,7 +182,7 @@ async fn a_full_response_waits_for_no_further_key() {
     );
 }
 
-pub(super) async fn no_keys_are_no_results_and_too_many_are_refused(cluster: &Cluster) {
+pub(super) async fn no_keys_are_no_results_and_too_many_are_refused(cluster: &Processes) {
     assert_eq!(
         ask_for(cluster, &keys(0..0)).await.json(),
         json!({"results": []})
@@ -204,7 +201,7 @@ pub(super) async fn no_keys_are_no_results_and_too_many_are_refused(cluster: &Cl
 }
 
 pub(super) async fn a_body_that_does_not_list_keys_is_refused_with_what_is_wrong(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     for body in [
         "",

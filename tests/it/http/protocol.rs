@@ -1,13 +1,13 @@
 //! HTTP basics: methods, health, pipelined requests and malformed request heads.
 
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics::sum;
 use crate::testkit::http::{Connection, ask, ask_raw, get, request};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{PATIENCE, until_eq};
 
 const TOM: &str = "/v1/scores/Tom";
 
-pub(super) async fn a_method_that_is_not_there_is_told_which_are(cluster: &Cluster) {
+pub(super) async fn a_method_that_is_not_there_is_told_which_are(cluster: &Processes) {
     for (method, path, allow) in [
         ("PUT", TOM, "GET, HEAD, DELETE"),
         ("POST", TOM, "GET, HEAD, DELETE"),
@@ -21,7 +21,7 @@ pub(super) async fn a_method_that_is_not_there_is_told_which_are(cluster: &Clust
     }
 }
 
-pub(super) async fn every_process_tells_that_it_lives_and_is_ready(cluster: &Cluster) {
+pub(super) async fn every_process_tells_that_it_lives_and_is_ready(cluster: &Processes) {
     let (http, frontend) = (cluster.http(0), cluster.frontend_admin(0));
     for server in [http, frontend, cluster.node_admin(0)] {
         for (path, text) in [
@@ -41,7 +41,7 @@ pub(super) async fn every_process_tells_that_it_lives_and_is_ready(cluster: &Clu
     }
 }
 
-pub(super) async fn pipelined_requests_are_answered_in_order(cluster: &Cluster) {
+pub(super) async fn pipelined_requests_are_answered_in_order(cluster: &Processes) {
     let mut connection = Connection::open(cluster.http(0)).await.unwrap();
     let asked: Vec<u8> = (0..20)
         .flat_map(|row| request("GET", &format!("/v1/scores/key-{row}"), &[], b""))
@@ -53,7 +53,7 @@ pub(super) async fn pipelined_requests_are_answered_in_order(cluster: &Cluster) 
     }
 }
 
-pub(super) async fn an_answer_does_not_wait_for_the_rest_of_the_next_request(cluster: &Cluster) {
+pub(super) async fn an_answer_does_not_wait_for_the_rest_of_the_next_request(cluster: &Processes) {
     let mut connection = Connection::open(cluster.http(0)).await.unwrap();
     let whole = request("GET", TOM, &[], b"");
     let (begun, rest) = whole.split_at(10);
@@ -67,7 +67,7 @@ pub(super) async fn an_answer_does_not_wait_for_the_rest_of_the_next_request(clu
     connection.answer().await.unwrap().assert_value("630");
 }
 
-pub(super) async fn a_client_of_http_2_is_told_to_speak_http_1(cluster: &Cluster) {
+pub(super) async fn a_client_of_http_2_is_told_to_speak_http_1(cluster: &Processes) {
     let mut connection = Connection::open(cluster.http(0)).await.unwrap();
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings].concat();
@@ -86,7 +86,7 @@ pub(super) async fn a_client_of_http_2_is_told_to_speak_http_1(cluster: &Cluster
     );
 }
 
-pub(super) async fn a_head_that_is_no_http_is_refused_and_others_are_served(cluster: &Cluster) {
+pub(super) async fn a_head_that_is_no_http_is_refused_and_others_are_served(cluster: &Processes) {
     let http = cluster.http(0);
     let many: String = (0..100)
         .map(|number| format!("x-{number}: 1\r\n"))

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use nix::sys::signal::Signal::SIGTERM;
 
 use crate::harness::fronted::Fronted;
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, get, try_ask};
 use crate::testkit::process::{Process, Start};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 /// The path of the proxies, and of the C compiler with which `Varnish` compiles its rules.
@@ -45,7 +46,7 @@ impl Balancing {
 }
 
 /// Starts `HAProxy` in front of these frontends, on the next frontend address.
-fn haproxy(grown: &Grown, servers: &[SocketAddr], interval: &str) -> (Process, SocketAddr) {
+fn haproxy(grown: &Processes, servers: &[SocketAddr], interval: &str) -> (Process, SocketAddr) {
     let at = grown.http(servers.len());
     let lines = servers.iter().enumerate();
     let lines = lines.map(|(number, server)| format!("  server f{number} {server} check\n"));
@@ -68,7 +69,7 @@ async fn a_frontend_that_is_stopped_behind_a_load_balancer_fails_no_request() {
         duration,
         before,
     } = Balancing::chosen();
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.set_frontends = vec![format!("frontend.drain_delay={drain_delay}")];
     grown.run(0);
     grown.front();

@@ -5,8 +5,8 @@ use super::{
     slow_clients, stampede, values,
 };
 use crate::harness::claims::claims;
-use crate::harness::cluster::Cluster;
-use crate::harness::setup::{Setup, group};
+use crate::testkit::builder::Builder;
+use crate::testkit::rows::group;
 
 /// Groups with this module's default rules.
 fn usual(names: &[&str]) -> String {
@@ -26,12 +26,11 @@ async fn values_keys_many_keys_bodies_protocol_grpc_with_defaults() {
         bodies::groups(),
         failing_origin::groups(),
     ];
-    let cluster = Cluster::start(Setup {
-        groups: groups.concat(),
-        rows: keys::rows() + &bodies::rows(),
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Builder::new(3)
+        .frontends(2)
+        .more_rows(&(keys::rows() + &bodies::rows()))
+        .serve_groups(&groups.concat())
+        .await;
     claims!(cluster;
         values::a_value_is_loaded_once_and_then_served_by_both_frontends,
         values::a_deleted_key_is_loaded_again,
@@ -68,11 +67,11 @@ async fn values_keys_many_keys_bodies_protocol_grpc_with_defaults() {
 #[tokio::test]
 async fn values_deadlines_failing_origin_stampede_with_an_origin_that_takes_a_second() {
     let set = ["node.max_waiters_per_key=10", "origin.memory_latency=1s"];
-    let cluster = Cluster::start(Setup {
-        groups: usual(&["scores", "cold", "overtaken", "slow", "crowded"]),
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(3)
+        .frontends(2)
+        .set(&set)
+        .serve_groups(&usual(&["scores", "cold", "overtaken", "slow", "crowded"]))
+        .await;
     claims!(cluster;
         values::a_cold_key_asked_of_both_frontends_at_once_is_one_load,
         values::a_delete_while_a_load_runs_keeps_its_result_out_of_the_cache,
@@ -91,12 +90,7 @@ async fn bodies_many_keys_slow_clients_stampede_with_small_limits() {
         "frontend.header_timeout=500ms",
         "frontend.max_connections=10",
     ];
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(1).frontends(1).set(&set).serve().await;
     claims!(cluster;
         bodies::a_body_said_to_be_too_large_is_refused_before_it_is_sent,
         bodies::a_body_that_grows_too_large_is_refused,
@@ -115,13 +109,12 @@ async fn bodies_slow_clients_greedy_clients_with_small_messages_and_responses() 
         "frontend.multi_get_max_bytes=1KiB",
         "pipeline.max_message=256KiB",
     ];
-    let cluster = Cluster::start(Setup {
-        frontends: 1,
-        groups: usual(&["scores"]) + &bodies::groups(),
-        rows: bodies::rows(),
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(3)
+        .frontends(1)
+        .set(&set)
+        .more_rows(&bodies::rows())
+        .serve_groups(&(usual(&["scores"]) + &bodies::groups()))
+        .await;
     claims!(cluster;
         bodies::a_value_larger_than_a_message_is_413_and_the_pipeline_goes_on,
         greedy_clients::the_values_of_one_answer_to_many_keys_are_bounded_together,
@@ -131,12 +124,11 @@ async fn bodies_slow_clients_greedy_clients_with_small_messages_and_responses() 
 
 #[tokio::test]
 async fn grpc_with_one_node_whose_origin_is_slow() {
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&["origin.memory_latency=500ms"])
-    })
-    .await;
+    let cluster = Builder::new(1)
+        .frontends(1)
+        .set(&["origin.memory_latency=500ms"])
+        .serve()
+        .await;
     claims!(cluster;
         grpc::a_ping_is_answered_ahead_of_the_calls_it_came_with,
         grpc::a_look_up_that_cannot_have_a_value_says_why,

@@ -3,10 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics;
-use crate::harness::setup::Setup;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, get};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until};
 
 const TOM: &str = "/v1/scores/Tom";
@@ -15,7 +15,7 @@ const TOM: &str = "/v1/scores/Tom";
 const PACE: Duration = Duration::from_millis(20);
 
 /// Sends a request head byte by byte until the server closes the connection.
-async fn trickle(cluster: &Cluster) -> io::Result<()> {
+async fn trickle(cluster: &Processes) -> io::Result<()> {
     let mut connection = Connection::open(cluster.http(0)).await?;
     connection
         .send(b"GET /v1/scores/Tom HTTP/1.1\r\nx: ")
@@ -32,7 +32,7 @@ async fn trickle(cluster: &Cluster) -> io::Result<()> {
 }
 
 pub(super) async fn a_client_that_trickles_its_head_is_closed_while_others_are_served(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     let mut other = Connection::open(cluster.http(0)).await.unwrap();
     let mut slow = std::pin::pin!(trickle(cluster));
@@ -55,7 +55,7 @@ pub(super) async fn a_client_that_trickles_its_head_is_closed_while_others_are_s
 }
 
 pub(super) async fn a_silent_connection_is_closed_after_the_idle_time_and_hurts_nobody(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     let http = cluster.http(0);
     let mut silent = Vec::new();
@@ -75,12 +75,7 @@ pub(super) async fn a_silent_connection_is_closed_after_the_idle_time_and_hurts_
 async fn a_keep_alive_connection_serves_again_after_a_pause_shorter_than_the_idle_timeout() {
     // The header timeout is far shorter than the idle timeout, so it must not start before the request does.
     let set = ["frontend.header_timeout=100ms", "frontend.idle_timeout=1h"];
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&set)
-    })
-    .await;
+    let cluster = Builder::new(1).frontends(1).set(&set).serve().await;
     let mut connection = Connection::open(cluster.http(0)).await.unwrap();
     assert_eq!(connection.ask("GET", TOM).await.unwrap().text(), "630");
     let pause = Duration::from_millis(300);
@@ -89,7 +84,7 @@ async fn a_keep_alive_connection_serves_again_after_a_pause_shorter_than_the_idl
     assert_eq!(connection.ask("GET", TOM).await.unwrap().text(), "630");
 }
 
-pub(super) async fn clients_that_leave_without_reading_give_their_places_back(cluster: &Cluster) {
+pub(super) async fn clients_that_leave_without_reading_give_their_places_back(cluster: &Processes) {
     let http = cluster.http(0);
     for _ in 0..100 {
         let mut leaving = Connection::open(http).await.unwrap();

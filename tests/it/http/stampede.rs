@@ -7,11 +7,11 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics;
-use crate::harness::setup::Setup;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, get};
 use crate::testkit::process::{GCACHE, Start};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{PATIENCE, in_time, until};
 
 const CLIENTS: usize = 10_000;
@@ -31,7 +31,7 @@ fn raise_open_files() {
         .expect("the soft limit can be raised to the hard limit");
 }
 
-async fn connect_all(cluster: &Cluster) -> Vec<Connection> {
+async fn connect_all(cluster: &Processes) -> Vec<Connection> {
     let places = Arc::new(Semaphore::new(OPENING));
     let mut opening = JoinSet::new();
     for client in 0..CLIENTS {
@@ -52,7 +52,7 @@ async fn ten_thousand_clients_of_one_cold_key_cause_one_load_and_no_error() {
     raise_open_files();
     // This overloads the machine: the owner is alive, but all its messages are late.
     let set = ["origin.memory_latency=3s"];
-    let cluster = Cluster::start(Setup::with(&set)).await;
+    let cluster = Builder::new(3).frontends(2).set(&set).serve().await;
     let mut asking = JoinSet::new();
     for mut connection in connect_all(&cluster).await {
         asking.spawn(async move { connection.ask("GET", "/v1/scores/Tom").await });
@@ -79,7 +79,7 @@ async fn ten_thousand_clients_of_one_cold_key_cause_one_load_and_no_error() {
 }
 
 pub(super) async fn a_frontend_takes_more_clients_than_its_soft_limit_of_open_files(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     raise_open_files();
     let args = format!(
@@ -112,7 +112,7 @@ pub(super) async fn a_frontend_takes_more_clients_than_its_soft_limit_of_open_fi
     }
 }
 
-pub(super) async fn more_clients_than_a_frontend_takes_wait_for_a_place(cluster: &Cluster) {
+pub(super) async fn more_clients_than_a_frontend_takes_wait_for_a_place(cluster: &Processes) {
     let http = cluster.http(0);
     let mut held = Vec::new();
     for _ in 0..10 {
@@ -133,7 +133,7 @@ pub(super) async fn more_clients_than_a_frontend_takes_wait_for_a_place(cluster:
     assert_eq!(answer.unwrap().text(), "630");
 }
 
-pub(super) async fn callers_beyond_the_bound_of_one_load_are_refused_at_once(cluster: &Cluster) {
+pub(super) async fn callers_beyond_the_bound_of_one_load_are_refused_at_once(cluster: &Processes) {
     const CALLERS: usize = 50;
     let mut asking = JoinSet::new();
     for caller in 0..CALLERS {

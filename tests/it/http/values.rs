@@ -1,10 +1,10 @@
 //! Values: loaded once, cached, validated, deleted, and missing. Each claim has a group of its own, which is cold.
 
-use crate::harness::cluster::Cluster;
 use crate::testkit::http::{Connection, ask, get, request};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
-pub(super) async fn a_value_is_loaded_once_and_then_served_by_both_frontends(cluster: &Cluster) {
+pub(super) async fn a_value_is_loaded_once_and_then_served_by_both_frontends(cluster: &Processes) {
     const TOM: &str = "/v1/once/Tom";
     let first = get(cluster.http(0), TOM).await;
     first.assert_value("630");
@@ -27,7 +27,7 @@ pub(super) async fn a_value_is_loaded_once_and_then_served_by_both_frontends(clu
     assert_eq!(cluster.loaded_in("once").await, 1.0);
 }
 
-pub(super) async fn a_cold_key_asked_of_both_frontends_at_once_is_one_load(cluster: &Cluster) {
+pub(super) async fn a_cold_key_asked_of_both_frontends_at_once_is_one_load(cluster: &Processes) {
     const TOM: &str = "/v1/cold/Tom";
     let [one, other] = [cluster.http(0), cluster.http(1)];
     let (one, other) = tokio::join!(get(one, TOM), get(other, TOM));
@@ -41,7 +41,7 @@ pub(super) async fn a_cold_key_asked_of_both_frontends_at_once_is_one_load(clust
     assert_eq!(cluster.loaded_in("cold").await, 1.0);
 }
 
-pub(super) async fn a_deleted_key_is_loaded_again(cluster: &Cluster) {
+pub(super) async fn a_deleted_key_is_loaded_again(cluster: &Processes) {
     const TOM: &str = "/v1/deleted/Tom";
     get(cluster.http(0), TOM).await;
     let deleted = ask(cluster.http(1), "DELETE", TOM).await;
@@ -62,7 +62,7 @@ pub(super) async fn a_deleted_key_is_loaded_again(cluster: &Cluster) {
 }
 
 pub(super) async fn a_delete_while_a_load_runs_keeps_its_result_out_of_the_cache(
-    cluster: &Cluster,
+    cluster: &Processes,
 ) {
     const TOM: &str = "/v1/overtaken/Tom";
     let http = cluster.http(0);
@@ -86,7 +86,7 @@ pub(super) async fn a_delete_while_a_load_runs_keeps_its_result_out_of_the_cache
     assert_eq!(cluster.loaded_in("overtaken").await, 2.0);
 }
 
-pub(super) async fn an_expired_key_is_served_stale_while_it_is_refreshed(cluster: &Cluster) {
+pub(super) async fn an_expired_key_is_served_stale_while_it_is_refreshed(cluster: &Processes) {
     const TOM: &str = "/v1/stale/Tom";
     let http = cluster.http(0);
     get(http, TOM).await;
@@ -104,7 +104,7 @@ pub(super) async fn an_expired_key_is_served_stale_while_it_is_refreshed(cluster
     assert_eq!((wrong.status, wrong.problem().as_str()), (400, "bad-query"));
 }
 
-pub(super) async fn head_tells_of_the_value_without_it(cluster: &Cluster) {
+pub(super) async fn head_tells_of_the_value_without_it(cluster: &Processes) {
     const TOM: &str = "/v1/head/Tom";
     let mut connection = Connection::open(cluster.http(0)).await.unwrap();
     let head = connection.ask("HEAD", TOM).await.unwrap();
@@ -123,7 +123,7 @@ pub(super) async fn head_tells_of_the_value_without_it(cluster: &Cluster) {
     answer.assert_value("630");
 }
 
-pub(super) async fn a_known_etag_is_answered_304_without_a_body(cluster: &Cluster) {
+pub(super) async fn a_known_etag_is_answered_304_without_a_body(cluster: &Processes) {
     const TOM: &str = "/v1/etag/Tom";
     let http = cluster.http(0);
     let etag = get(http, TOM)
@@ -153,7 +153,7 @@ pub(super) async fn a_known_etag_is_answered_304_without_a_body(cluster: &Cluste
 }
 
 /// An ignored cache directive keeps a request off the fast path.
-pub(super) async fn a_plain_get_has_the_response_of_the_general_path(cluster: &Cluster) {
+pub(super) async fn a_plain_get_has_the_response_of_the_general_path(cluster: &Processes) {
     const COMPARED: [&str; 7] = [
         "etag",
         "content-type",
@@ -199,7 +199,7 @@ pub(super) async fn a_plain_get_has_the_response_of_the_general_path(cluster: &C
     }
 }
 
-pub(super) async fn what_is_missing_says_what_it_is(cluster: &Cluster) {
+pub(super) async fn what_is_missing_says_what_it_is(cluster: &Processes) {
     let http = cluster.http(0);
     for (path, problem) in [
         ("/v1/missing/nobody", "no-such-key"),

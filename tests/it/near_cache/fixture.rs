@@ -9,11 +9,11 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
 use crate::harness::fronted::{server, table};
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::network::HUB;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 /// The frontend whose near cache is checked.
@@ -141,7 +141,7 @@ pub(super) struct Held {
 }
 
 pub(super) struct Fixture {
-    pub(super) cluster: Grown,
+    pub(super) cluster: Processes,
     client: Client,
     next_id: Cell<u32>,
     _postgres: Postgres,
@@ -150,7 +150,7 @@ pub(super) struct Fixture {
 
 impl Fixture {
     /// Starts PostgreSQL and the nodes of `cluster`, but no frontend.
-    pub(super) async fn with_nodes(mut cluster: Grown) -> Self {
+    pub(super) async fn with_nodes(mut cluster: Processes) -> Self {
         let is_apart = cluster.place.network().is_some();
         let listen: &[&str] = if is_apart {
             &["listen_addresses=*"]
@@ -179,7 +179,7 @@ impl Fixture {
     }
 
     /// Starts the nodes of `cluster` and two equal frontends, which serve `groups`.
-    pub(super) async fn start(cluster: Grown, groups: &str) -> Self {
+    pub(super) async fn start(cluster: Processes, groups: &str) -> Self {
         let mut f = Self::with_nodes(cluster).await;
         f.cluster.front();
         f.cluster.front();

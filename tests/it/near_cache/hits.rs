@@ -6,7 +6,6 @@ use tokio::time::Instant;
 
 use super::fixture::{Fixture, HOLDER, LONG_TIMEOUTS, is_local, near_group, plain_group};
 use crate::harness::claims::claims;
-use crate::harness::grown::Grown;
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask_raw, get, request};
 use crate::testkit::resp::{self, Client, Reply};
@@ -31,7 +30,7 @@ async fn frontends_serve_entries_locally_until_they_expire() {
         .set(&LONG_TIMEOUTS)
         .set(&["tls.lifetime=10s"])
         .set_frontends(&["process.workers=2", resp::ENABLE, "resp.deadline=1m"]);
-    let cluster = Grown::build(builder);
+    let cluster = builder.build();
     let groups = [
         near_group("rows"),
         near_group("renewed"),

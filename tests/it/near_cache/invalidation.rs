@@ -9,7 +9,7 @@ use super::fixture::{
     Fixture, HOLDER, LONG_TIMEOUTS, WRITER, is_local, near_group, plain_group, settings,
 };
 use crate::harness::claims::claims;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask_raw, get, request};
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
@@ -19,7 +19,7 @@ const DELETE_MAX: Duration = Duration::from_secs(1);
 
 #[tokio::test]
 async fn an_acknowledged_invalidation_is_never_followed_by_the_old_value() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.set = settings(&LONG_TIMEOUTS);
     cluster.set_frontends = settings(&["process.workers=2", resp::ENABLE, "resp.deadline=1m"]);
     let mut f = Fixture::start(cluster, &near_group("rows")).await;

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::fixture::{Fixture, HOLDER, Keys, LONG_TIMEOUTS, near_group, plain_group, settings};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
 use crate::testkit::process::{GCACHE, PREVIOUS_RELEASE, release_executable};
 use crate::testkit::resp::{self, Client, Reply};
@@ -112,7 +112,7 @@ async fn assert_304_transfers_no_value(f: &Fixture, rows: &[Row]) {
 
 #[tokio::test]
 async fn a_node_validates_large_values_without_sending_them() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.set = settings(&LONG_TIMEOUTS);
     cluster.set_frontends = settings(&[resp::ENABLE, "resp.deadline=1m"]);
     let mut f = Fixture::start(cluster, &(plain_group("plain") + &near_group("near"))).await;
@@ -140,7 +140,7 @@ async fn a_node_validates_large_values_without_sending_them() {
 
 #[tokio::test]
 async fn the_previous_release_and_this_one_serve_the_same_etags() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.set = settings(&LONG_TIMEOUTS);
     cluster.executable = release_executable(PREVIOUS_RELEASE);
     let mut f = Fixture::with_nodes(cluster).await;

@@ -4,7 +4,7 @@ use gcache::near_cache::Tracker;
 
 use super::fixture::{Fixture, LONG_TIMEOUTS, is_local, near_group, plain_group, settings};
 use crate::harness::claims::claims;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::wait::until;
 
@@ -18,7 +18,7 @@ const TRACKED: &str = "gcache_node_tracked_keys";
 
 #[tokio::test]
 async fn memory_limits_are_kept_and_lose_no_invalidation() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.set = settings(&LONG_TIMEOUTS);
     cluster.set_nodes = settings(&["node.memory=1MiB", "near_cache.tracking_memory=64KiB"]);
     cluster.set_frontends = settings(&["hot.memory=1MiB", "process.workers=1"]);

@@ -3,7 +3,7 @@
 use futures_util::future::select;
 
 use super::fixture::{Fixture, HOLDER, Held, LONG_TIMEOUTS, near_group, settings};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::wait::until;
 
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +18,7 @@ enum Invalidation {
 
 #[tokio::test]
 async fn a_partitioned_frontend_stops_serving_before_an_invalidation_is_acknowledged() {
-    let mut cluster = Grown::apart(1, 2);
+    let mut cluster = Builder::apart(1, 2).build();
     cluster.set_nodes = settings(&LONG_TIMEOUTS);
     let mut f = Fixture::with_nodes(cluster).await;
     // The holder does not notice the partition, and its reads from the node fail quickly.

@@ -4,12 +4,12 @@ use gcache::topology::model::member::MemberStatus::Down;
 use nix::sys::signal::Signal;
 
 use super::fixture::{Fixture, near_group};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::processes::name;
 
 #[tokio::test]
 async fn a_delete_at_the_new_owner_is_never_followed_by_the_old_owners_value() {
-    let mut f = Fixture::start(Grown::new(3), &near_group("rows")).await;
+    let mut f = Fixture::start(Builder::new(3).build(), &near_group("rows")).await;
 
     let held = f.hold("rows").await;
     let joiner = f.cluster.another();

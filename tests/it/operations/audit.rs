@@ -12,12 +12,13 @@ use tokio_postgres::{Client, NoTls};
 use super::{diagnosed, healthy};
 use crate::harness::control::logs;
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::learning::Application;
 use crate::testkit::address::RESP;
+use crate::testkit::builder::Builder;
 use crate::testkit::metrics::sum;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Start;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{until, until_eq};
 
 const SQL: &str = "create role web login; create table tags (id int primary key, name text); \
@@ -32,7 +33,7 @@ const UNWRITABLE: &str = "a published table is unwritable";
 const MAX_STALENESS: Duration = Duration::from_secs(10);
 
 pub(super) struct Deployment {
-    pub(super) cluster: Grown,
+    pub(super) cluster: Processes,
     pub(super) postgres: Postgres,
     _folder: TempDir,
 }
@@ -46,7 +47,7 @@ impl Deployment {
         ];
         let (folder, postgres) = server(SQL, &settings, None);
         let deployment = Self {
-            cluster: Grown::new(1),
+            cluster: Builder::new(1).build(),
             postgres,
             _folder: folder,
         };

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{SQL, diagnosed, healthy};
 use crate::harness::followed::{Followed, Options, WAIVE_GUARD, followed_table};
 use crate::harness::fronted::table;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::wait::until;
 
 async fn explain(followed: &Followed, group: &str, key: &str) -> Value {
@@ -72,7 +72,7 @@ async fn a_stale_key_is_explained_and_a_dropped_publication_is_reported() {
 
 #[tokio::test]
 async fn the_problems_of_the_cluster_as_a_whole_are_reported() {
-    let mut cluster = Grown::start(3, 1).await;
+    let mut cluster = Builder::new(3).frontends(1).start().await;
     healthy(&cluster).await;
     let missing = cluster.operate(&["doctor", "--frontends", "2"]).await;
     let expected = "cluster [frontends]\n  cause:  1 of 2 frontends are running\n  remedy: start";

@@ -1,15 +1,14 @@
 //! States that a cluster must leave without a manual restart, and without splitting.
 
 use super::{diagnosed, healthy};
-use crate::harness::control::Controlled;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::cluster::RPC_TIMEOUT;
-use crate::testkit::processes::Seeds;
+use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
-fn separate(nodes: usize, seeds: usize) -> Grown {
-    let mut cluster = Grown::new(nodes);
+fn separate(nodes: usize, seeds: usize) -> Processes {
+    let mut cluster = Builder::new(nodes).build();
     cluster.seeds = Seeds::First(seeds);
     cluster.set_nodes = vec![format!("cluster.bootstrap_expect={seeds}")];
     for node in 0..nodes {
@@ -56,7 +55,7 @@ async fn the_only_seed_of_a_grown_cluster_rejoins_it_with_an_empty_disk() {
 
 #[tokio::test]
 async fn voters_that_are_not_seeds_find_each_other_at_new_addresses() {
-    let mut cluster = Controlled::new(4, &[]);
+    let mut cluster = Builder::new(4).build();
     cluster.seeds = Seeds::First(1);
     cluster.set_nodes = vec!["cluster.bootstrap_expect=1".into()];
     for node in 0..4 {
@@ -81,7 +80,7 @@ async fn voters_that_are_not_seeds_find_each_other_at_new_addresses() {
     }
     cluster.run(0);
     for node in 0..3 {
-        cluster.tells(node, "[+] raft: member").await;
+        cluster.raft_tells(node, "[+] raft: member").await;
     }
     assert_eq!(cluster.state().await.cluster(), id);
 }

@@ -6,9 +6,10 @@ use nix::sys::signal::Signal::SIGHUP;
 
 use super::{diagnosed, healthy};
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::{until, until_eq};
 
@@ -16,7 +17,7 @@ const TOKEN: &str = "app-0123456789abcdef";
 
 #[tokio::test]
 async fn sighup_reloads_the_log_filter_and_reports_settings_that_need_a_restart() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.write("node.toml", "");
     cluster.run_with(0, &["--config", "node.toml"]);
     cluster.complete(1).await;
@@ -43,7 +44,7 @@ async fn sighup_reloads_the_log_filter_and_reports_settings_that_need_a_restart(
 
 #[tokio::test]
 async fn a_frontend_that_has_lost_its_tokens_is_unready_until_they_return() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.write("token", TOKEN);
     let settings = [
         "process.id=f1",
@@ -97,16 +98,16 @@ async fn a_frontend_that_has_lost_its_tokens_is_unready_until_they_return() {
 
 #[tokio::test]
 async fn expiring_certificates_and_a_missed_ca_rotation_are_reported() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.must(&["certs", "new", "certs"]).await;
-    let copy = |cluster: &Grown| {
+    let copy = |cluster: &Processes| {
         std::fs::copy(
             cluster.folder().join("certs/frontend.pem"),
             cluster.folder().join("f1.pem"),
         )
     };
     copy(&cluster).unwrap();
-    let certify = |cluster: &Grown, hours: u64| {
+    let certify = |cluster: &Processes, hours: u64| {
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
         params.not_after = (gcache::clock::calendar() + Duration::from_secs(hours * 3600)).into();
         let key = rcgen::KeyPair::generate().unwrap();

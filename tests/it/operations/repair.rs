@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use super::healthy;
 use super::serve::{read, serve};
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Start;
-use crate::testkit::processes::Seeds;
+use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::rows::group;
 
 const LOG: &str = "nodes/n1/log";
 
@@ -37,8 +37,8 @@ fn empty_current(data: &Path) {
     fs::write(data.join(LOG).join("CURRENT"), "").expect("the log exists");
 }
 
-async fn start(hosts: usize) -> Grown {
-    let mut cluster = Grown::new(hosts);
+async fn start(hosts: usize) -> Processes {
+    let mut cluster = Builder::new(hosts).build();
     cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
     cluster.seeds = Seeds::First(1);
     cluster.nodes[0] = Some(serve(&cluster, 0, &[]));

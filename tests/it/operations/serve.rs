@@ -8,17 +8,17 @@ use super::{SQL, diagnosed, healthy};
 use crate::harness::control::logs;
 use crate::harness::followed::{Options, followed_table, is_hit, logical_server, origin_url};
 use crate::harness::fronted::table;
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
-use crate::harness::setup::{group, value};
 use crate::testkit::address::{HTTP, RESP};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, get, try_ask};
 use crate::testkit::process::{Process, Start};
-use crate::testkit::processes::{Seeds, name};
+use crate::testkit::processes::{Processes, Seeds, name};
 use crate::testkit::resp::{Client, Reply};
+use crate::testkit::rows::{group, value};
 use crate::testkit::wait::{in_time, until};
 
-pub(super) fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
+pub(super) fn serve(cluster: &Processes, node: usize, more: &[&str]) -> Process {
     let (name, host, data) = (
         name(node),
         cluster.hosts[node].to_string(),
@@ -40,11 +40,11 @@ pub(super) fn serve(cluster: &Grown, node: usize, more: &[&str]) -> Process {
     Start::new(&name, cluster.folder()).gcache(&[&args, more].concat())
 }
 
-pub(super) async fn read(cluster: &Grown, node: usize, path: &str) -> Answer {
+pub(super) async fn read(cluster: &Processes, node: usize, path: &str) -> Answer {
     get(SocketAddr::from((cluster.hosts[node], HTTP)), path).await
 }
 
-async fn until_status(cluster: &Grown, path: &str, status: u16) {
+async fn until_status(cluster: &Processes, path: &str, status: u16) {
     until(&format!("{path} returns {status}"), async || {
         let answer = read(cluster, 0, path).await;
         (answer.status == status).then_some(()).ok_or(answer)
@@ -58,7 +58,7 @@ async fn it_follows_rows_and_applies_only_valid_groups_files() {
         sql: SQL,
         ..Options::default()
     });
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.origin = origin_url(&[&postgres]);
     let (valid, no_table) = (
         followed_table("t", "t", "k", "v"),
@@ -112,7 +112,7 @@ async fn a_groups_file_waits_for_the_database() {
         sql: SQL,
         ..Options::default()
     });
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.origin = origin_url(&[&postgres]);
     cluster.write("groups.toml", &followed_table("t", "t", "k", "v"));
     postgres.stop();
@@ -125,7 +125,7 @@ async fn a_groups_file_waits_for_the_database() {
 
 #[tokio::test]
 async fn it_grows_to_three_hosts_that_survive_the_loss_of_the_first_disk() {
-    let mut cluster = Grown::new(3);
+    let mut cluster = Builder::new(3).build();
     cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
     cluster.seeds = Seeds::First(1);
     cluster.nodes[0] = Some(serve(&cluster, 0, &[]));
@@ -187,7 +187,7 @@ async fn it_grows_to_three_hosts_that_survive_the_loss_of_the_first_disk() {
 }
 
 /// The number of calls that the first process has sent to itself on a pipeline.
-async fn local_calls(cluster: &Grown) -> f64 {
+async fn local_calls(cluster: &Processes) -> f64 {
     let name = "gcache_pipeline_sent_batch_calls_sum";
     sum(cluster.node_admin(0), name, &["peer=\"n1\""]).await
 }
@@ -199,7 +199,7 @@ async fn it_reaches_its_own_node_in_memory() {
         ..Options::default()
     });
     postgres.sql("update t set v = repeat('x', 900000) where k = 9");
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.origin = origin_url(&[&postgres]);
     cluster.write(
         "groups.toml",
@@ -236,7 +236,7 @@ async fn it_reaches_its_own_node_in_memory() {
 
 #[tokio::test]
 async fn hits_in_memory_need_the_nodes_lease() {
-    let mut cluster = Grown::new(3);
+    let mut cluster = Builder::new(3).build();
     cluster.write(
         "groups.toml",
         &group("scores", "ttl = '1h'\non_isolated = 'refuse'"),
@@ -279,7 +279,7 @@ async fn hits_in_memory_need_the_nodes_lease() {
 
 #[tokio::test]
 async fn a_change_that_a_reload_will_undo_has_a_warning() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
     cluster.nodes[0] = Some(serve(&cluster, 0, &[]));
     healthy(&cluster).await;
@@ -302,7 +302,7 @@ async fn a_change_that_a_reload_will_undo_has_a_warning() {
 
 #[tokio::test]
 async fn the_first_read_after_a_passed_health_check_succeeds() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
     let (host, http) = (
         cluster.hosts[0].to_string(),

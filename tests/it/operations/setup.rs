@@ -21,11 +21,12 @@ use nix::sys::signal::Signal::SIGHUP;
 
 use super::healthy;
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::harness::learning::Application;
 use crate::testkit::address::RESP;
+use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Ended, Process, Start};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{until, until_eq};
 
 const SQL: &str = "create role owner login password 'gcache'; grant create on schema public to owner; \
@@ -55,7 +56,7 @@ fn administrator(postgres: &Postgres) -> String {
     postgres.url_of("boss", "Zq7xWk3v", "postgres")
 }
 
-fn serve(cluster: &Grown) -> Process {
+fn serve(cluster: &Processes) -> Process {
     let host = cluster.hosts[0].to_string();
     let args = [
         "serve",
@@ -74,8 +75,11 @@ fn serve(cluster: &Grown) -> Process {
 #[tokio::test]
 async fn it_leads_to_hits_and_can_be_repeated_and_undone() {
     let (_folder, postgres) = server(SQL, &["wal_level=logical", "synchronous_commit=on"], None);
-    let (mut cluster, url, initial) =
-        (Grown::new(1), administrator(&postgres), postgres.sql(STATE));
+    let (mut cluster, url, initial) = (
+        Builder::new(1).build(),
+        administrator(&postgres),
+        postgres.sql(STATE),
+    );
     let folder = &cluster.folder().to_owned();
     let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
     let ended = setup(folder, &url, &["--yes"]).await;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::group_checks::of;
 use crate::harness::fronted::{Fronted, query, server};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask_raw, get, request};
 use crate::testkit::metrics::sum;
 use crate::testkit::wait::{until_eq, until_every};
@@ -159,7 +159,11 @@ async fn only_dependent_queries_get_a_warning_and_a_statement_per_key() {
 #[tokio::test]
 async fn every_node_loads_an_unchecked_group_one_key_at_a_time() {
     let (_folder, postgres) = server(SQL, &[], None);
-    let grown = Grown::start_over(postgres.url(), 3, 1).await;
+    let grown = Builder::new(3)
+        .frontends(1)
+        .origin(postgres.url())
+        .start()
+        .await;
     let limited = "SELECT id, 1 FROM a WHERE id = ANY($1) LIMIT 1";
     let groups = query("rank", "bigint", RANK) + &query("limited", "bigint", limited);
     grown.write("groups.toml", &groups);

@@ -9,13 +9,13 @@ use futures_util::future::join_all;
 use nix::sys::signal::Signal::{SIGCONT, SIGSTOP, SIGTERM};
 
 use crate::harness::fronted::{query, server};
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::postgres::Postgres;
-use crate::testkit::processes::Seeds;
+use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::rows::group;
 use crate::testkit::wait::{until, until_eq};
 
 /// The default number of nodes.
@@ -49,7 +49,7 @@ fn most(postgres: &Postgres) -> usize {
 }
 
 /// Waits until every member has released the connections beyond its share.
-async fn is_shared(grown: &Grown) {
+async fn is_shared(grown: &Processes) {
     until("the connections are shared", async || {
         // A node that is opening its whole pool on a busy machine can miss the command's timeout.
         let ended = grown.operate(&["settings", "show", "--json"]).await;
@@ -70,7 +70,7 @@ async fn is_shared(grown: &Grown) {
 #[tokio::test]
 async fn a_server_with_too_few_connection_slots_is_reported_to_operators() {
     let (_folder, postgres) = server(&rows(), &["max_connections=40"], None);
-    let grown = Grown::start_over(postgres.url(), 1, 0).await;
+    let grown = Builder::new(1).origin(postgres.url()).start().await;
     grown
         .json(&["settings", "set", "origin.connections=60"])
         .await;
@@ -124,7 +124,11 @@ async fn by_default_a_cluster_leaves_two_thirds_of_the_connections_to_the_applic
             "create table notes (); create role app login password 'app'; grant all on notes to app; {limit}"
         );
         let (_folder, postgres) = server(&sql, &settings, None);
-        let grown = Grown::start_over(&postgres.url_of("app", "app", "postgres"), 3, 1).await;
+        let grown = Builder::new(3)
+            .frontends(1)
+            .origin(&postgres.url_of("app", "app", "postgres"))
+            .start()
+            .await;
         let slow = "SELECT k, k FROM unnest($1) k, pg_sleep(0.05)";
         grown.apply(&query("slow", "bigint", slow)).await;
         postgres.sql(&format!("do $$ begin raise log '{MARK}'; end $$"));
@@ -160,7 +164,7 @@ async fn a_cluster_never_exceeds_its_connection_budget() {
         "max_connections=200",
     ];
     let (_folder, postgres) = server(&rows(), &settings, None);
-    let mut grown = Grown::new(nodes);
+    let mut grown = Builder::new(nodes).build();
     grown.origin = postgres.url().to_owned();
     // Each node immediately opens its whole share.
     grown.set_nodes = vec![

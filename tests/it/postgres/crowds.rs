@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::harness::fronted::{query, server};
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask_raw, request};
@@ -25,7 +24,7 @@ async fn two_requests_for_a_thousand_long_rows_leave_memory_and_other_groups_alo
         // On a busy machine, PostgreSQL needs more than the default timeouts to generate the rows.
         .set_nodes(&["origin.timeout=50s", "node.miss_queue_timeout=50s"])
         .set_frontends(&["frontend.deadline=1m"]);
-    let grown = Grown::start_with(builder).await;
+    let grown = builder.start().await;
     let long = format!("SELECT k, repeat('v', {ROW_BYTES}) FROM unnest($1) k");
     let groups =
         query("long", "text", &long) + &query("short", "text", "SELECT k, k FROM unnest($1) k");
@@ -88,7 +87,7 @@ async fn concurrent_values_whose_total_exceeds_max_unsent_are_served() {
         // On a busy machine, PostgreSQL needs more than the default five seconds to generate 96 MB.
         .set_nodes(&["origin.timeout=50s"])
         .set_frontends(&["frontend.deadline=1m"]);
-    let grown = Grown::start_with(builder).await;
+    let grown = builder.start().await;
     let long = "SELECT k, repeat('v', 3000000) FROM unnest($1) k";
     let groups = query("long", "text", long) + "max_value_bytes = '4MiB'\n";
     grown.apply(&groups).await;

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::harness::fronted::{Fronted, query, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Ended;
 use crate::testkit::wait::{soon, until_eq};
 
@@ -150,7 +150,7 @@ fn usable() -> String {
 async fn every_error_is_reported_and_nothing_is_applied() {
     let (_folder, postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
-    let grown = Grown::start_over(&url, 1, 0).await;
+    let grown = Builder::new(1).origin(&url).start().await;
     let bad = bad();
     let all: String = bad.iter().map(|(_, text, _)| text.as_str()).collect();
     grown.write("groups.toml", &(all + &usable()));
@@ -200,7 +200,7 @@ async fn every_error_is_reported_and_nothing_is_applied() {
 async fn an_unchecked_apply_succeeds_and_unchanged_statements_block_no_later_apply() {
     let (_folder, postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
-    let grown = Grown::start_over(&url, 1, 0).await;
+    let grown = Builder::new(1).origin(&url).start().await;
     let bad = table("bad", "nowhere", "id", "v");
     grown.write("groups.toml", &bad);
     let applied = grown
@@ -235,7 +235,7 @@ async fn an_unchecked_apply_succeeds_and_unchanged_statements_block_no_later_app
 async fn a_role_with_write_privileges_gets_a_warning_unless_acknowledged() {
     let (_folder, postgres) = server(SQL, &[], None);
     let writer = postgres.url_of("writer", "sesame", "postgres");
-    let mut grown = Grown::start_over(&writer, 1, 0).await;
+    let mut grown = Builder::new(1).origin(&writer).start().await;
     let groups = [
         table("good", "good", "id", "v"),
         table("view", "seen", "id", "v"),
@@ -279,7 +279,7 @@ async fn a_role_with_write_privileges_gets_a_warning_unless_acknowledged() {
 async fn an_unavailable_origin_blocks_no_change() {
     let (_folder, mut postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
-    let grown = Grown::start_over(&url, 1, 0).await;
+    let grown = Builder::new(1).origin(&url).start().await;
     postgres.stop();
     grown.write("groups.toml", &table("good", "good", "id", "v"));
     for (verb, is_applied) in [("plan", false), ("apply", true)] {
@@ -292,7 +292,7 @@ async fn an_unavailable_origin_blocks_no_change() {
 
 #[tokio::test]
 async fn the_embedded_origin_knows_its_tables() {
-    let grown = Grown::start(1, 0).await;
+    let grown = Builder::new(1).start().await;
     let groups = [
         table("rows", "rows", "k", "v"),
         table("none", "nowhere", "k", "v"),

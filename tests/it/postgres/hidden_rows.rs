@@ -3,7 +3,7 @@
 use super::group_checks::{assert_one, of};
 use crate::harness::dev::Dev;
 use crate::harness::fronted::{query, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::wait::until;
 
@@ -115,7 +115,7 @@ fn group(name: &str, source: &str) -> String {
 async fn exactly_the_groups_with_hidden_rows_get_a_warning_and_all_are_applied() {
     let (_folder, postgres) = server(SQL, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
-    let grown = Grown::start_over(&url, 1, 1).await;
+    let grown = Builder::new(1).frontends(1).origin(&url).start().await;
     let mut groups = String::new();
     for (at, (source, ..)) in WARNED.iter().enumerate() {
         groups += &group(&format!("warned{at}"), source);

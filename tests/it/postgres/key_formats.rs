@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::json;
 
 use crate::harness::fronted::{Fronted, dev, path, query, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, ask_raw, get, request};
 use crate::testkit::wait::until;
 
@@ -169,7 +169,11 @@ async fn a_rejected_invalidation_still_removes_an_entry_from_before_a_type_chang
 #[tokio::test]
 async fn every_node_accepts_invalidations_of_the_new_type_after_a_type_change() {
     let (_folder, postgres) = server(SQL, &[], None);
-    let grown = Grown::start_over(postgres.url(), 3, 1).await;
+    let grown = Builder::new(3)
+        .frontends(1)
+        .origin(postgres.url())
+        .start()
+        .await;
     grown.apply(&table("numbers", "t", "n", "v")).await;
     grown.ready(0).await;
     let http = grown.http(0);

@@ -6,7 +6,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
 use crate::harness::fronted::{Fronted, dev, path, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::postgres::{Postgres, Tls};
 use crate::testkit::wait::until;
@@ -29,7 +29,7 @@ fn sessions(postgres: &Postgres) -> String {
 async fn a_node_logs_in_before_it_joins_but_joins_despite_an_unresponsive_server() {
     let (_folder, mut postgres) = server(SQL, &[], None);
     // A bootstrap node is up before it logs in, when there is no group to serve. Only a joining node waits.
-    let mut grown = Grown::start_over(postgres.url(), 1, 0).await;
+    let mut grown = Builder::new(1).origin(postgres.url()).start().await;
     let (joiner, third) = (grown.another(), grown.another());
     grown.run(joiner);
     grown.run(third);
@@ -52,7 +52,7 @@ async fn a_node_logs_in_before_it_joins_but_joins_despite_an_unresponsive_server
     })
     .await;
     postgres.pause();
-    let _grown = Grown::start_over(postgres.url(), 1, 0).await;
+    let _grown = Builder::new(1).origin(postgres.url()).start().await;
     postgres.resume();
 }
 
@@ -60,7 +60,7 @@ async fn a_node_logs_in_before_it_joins_but_joins_despite_an_unresponsive_server
 async fn abandoned_initial_logins_do_not_open_the_circuit_breaker() {
     let (_folder, mut postgres) = server(SQL, &[], None);
     postgres.pause();
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.origin = postgres.url().to_owned();
     // The node stops waiting for its initial logins long before they could time out.
     grown.set_nodes = vec![
@@ -180,7 +180,7 @@ async fn a_missing_password_file_is_reported_to_operators() {
     let (folder, postgres) = server(SQL, &[], None);
     let file = folder.path().join("password");
     std::fs::write(&file, "sesame\n").unwrap();
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.origin = postgres.url_of("bookworm", "open-barley", "postgres");
     grown.set_nodes = vec![format!("origin.password_file={}", file.display())];
     grown.run(0);

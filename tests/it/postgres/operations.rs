@@ -11,11 +11,12 @@ use tempfile::TempDir;
 use self::cases::{CASES, Case, Client, Expected, Key, MAX_AGE_SECONDS, Stage};
 use self::client::{KeyResult, Operation};
 use crate::harness::fronted::{GATE, query, server, table};
-use crate::harness::grown::Grown;
 use crate::harness::layout::Layout;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask_raw, get, request};
 use crate::testkit::metrics;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::ENABLE;
 use crate::testkit::wait::{PATIENCE, until};
 
@@ -27,7 +28,7 @@ const READER: &str = "reader-0123456789abcdef";
 const WRITER: &str = "writer-0123456789abcdef";
 
 struct Fixture {
-    grown: Grown,
+    grown: Processes,
     postgres: Postgres,
     layout: Layout,
     /// The node that owns every generated key.
@@ -39,7 +40,7 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Self {
         let (folder, postgres) = server(&format!("{GATE} {TABLES}"), &[], None);
-        let mut grown = Grown::new(3);
+        let mut grown = Builder::new(3).build();
         grown.origin = postgres.url().into();
         let set = [
             "origin.timeout=50s",

@@ -13,10 +13,11 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use crate::harness::fronted::{path, query, server, table};
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask, ask_raw, request};
 use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{in_time, until};
 
 const SQL: &str = "create table rows (k text primary key, v text); \
@@ -31,7 +32,7 @@ const SLOW: &str = "select k, v from rows, pg_sleep(case when pg_is_in_recovery(
 
 /// A cluster with the groups `lenient`, `slow` and `strict`, of which only the last lacks the option.
 struct Setup {
-    cluster: Grown,
+    cluster: Processes,
     primary: Postgres,
     replica: Postgres,
     _folders: [TempDir; 2],
@@ -43,7 +44,7 @@ impl Setup {
         let (folder, primary) = server(SQL, &[], None);
         let replica_folder = tempfile::tempdir().expect("a temporary directory can be created");
         let replica = primary.replica(replica_folder.path(), &[]);
-        let mut cluster = Grown::new(nodes);
+        let mut cluster = Builder::new(nodes).build();
         let (first, second) = (primary.port(), replica.port());
         cluster.origin =
             format!("postgres://reader:sesame@127.0.0.1:{first},127.0.0.1:{second}/postgres");

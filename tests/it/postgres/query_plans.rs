@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::group_checks::{assert_one, of};
 use crate::harness::fronted::{Fronted, query, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 
 const TABLES: &str = r#"create extension citext;
     create table a (id int primary key, v text, code char(8) unique, mail citext unique, word varchar(20), "N" int);
@@ -162,7 +162,7 @@ async fn a_locking_clause_is_named_even_if_the_role_may_only_select() {
         grant select, update on locking to reader";
     let (_folder, postgres) = server(sql, &[], None);
     let url = postgres.url_of("reader", "sesame", "postgres");
-    let grown = Grown::start_over(&url, 1, 0).await;
+    let grown = Builder::new(1).origin(&url).start().await;
     let clauses = ["UPDATE", "no key update", "/**/ SHARE OF a", "KEY SHARE"];
     let mut groups = table("view", "locking", "id", "v");
     for (at, clause) in clauses.iter().enumerate() {

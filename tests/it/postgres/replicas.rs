@@ -5,11 +5,11 @@ use tempfile::TempDir;
 
 use crate::harness::control::logs;
 use crate::harness::fronted::{Fronted, dev, path, server, table};
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, get};
 use crate::testkit::postgres::Postgres;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const SQL: &str = "create table rows (k text primary key, v text); \
@@ -175,7 +175,7 @@ async fn no_read_is_older_than_guaranteed_whatever_happens_to_nodes_and_servers(
         postgres.port(),
         other.port()
     );
-    let mut grown = Grown::new(4);
+    let mut grown = Builder::new(4).build();
     grown.origin = both.clone();
     grown.set_nodes = vec![format!("origin.replicas={} {}", one.url(), other.url())];
     for node in 0..3 {

@@ -6,11 +6,12 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::harness::fronted::{GATE, query, server};
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask_raw, get, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::proc;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 const MAX_UNREAD: u64 = 16 << 20;
@@ -39,7 +40,7 @@ fn is_complete(response: &Answer, keys: usize) -> bool {
 }
 
 /// Sends many requests at once, each for many cached values and one slow key.
-async fn overload(grown: &Grown, postgres: &Postgres, frontend: usize) {
+async fn overload(grown: &Processes, postgres: &Postgres, frontend: usize) {
     let (server, admin) = (grown.http(frontend), grown.frontend_admin(frontend));
     let metric = async |name| metrics::sum(admin, name, &[]).await;
     for first in (0..KEYS).step_by(10) {
@@ -97,7 +98,7 @@ async fn overload(grown: &Grown, postgres: &Postgres, frontend: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn multi_gets_stay_within_max_unread_and_one_of_them_completes() {
     let (_folder, postgres) = server(GATE, &[], None);
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.origin = postgres.url().into();
     grown.set = vec![
         format!("frontend.max_unread={}MiB", MAX_UNREAD >> 20),

@@ -7,8 +7,9 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::harness::fronted::{Fronted, path, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::ask;
+use crate::testkit::processes::Processes;
 use crate::testkit::relay::Relay;
 use crate::testkit::wait::{until, until_eq};
 
@@ -39,7 +40,7 @@ const CHANGE: &str = "alter table retyped alter k type text using 'k' || k; \
 
 /// Waits until `method` gives `status` for every key, which `spell` makes of a number.
 async fn every_key(
-    grown: &Grown,
+    grown: &Processes,
     method: &str,
     group: &str,
     spell: fn(usize) -> String,
@@ -61,7 +62,11 @@ async fn every_key(
 #[tokio::test]
 async fn a_schema_change_reaches_every_node_while_another_table_is_locked() {
     let (_folder, postgres) = server(BEFORE, &["max_prepared_transactions=1"], None);
-    let grown = Grown::start_over(postgres.url(), 3, 1).await;
+    let grown = Builder::new(3)
+        .frontends(1)
+        .origin(postgres.url())
+        .start()
+        .await;
     let groups = TABLES.map(|name| table(name, name, "k", "v"));
     grown.apply(&groups.concat()).await;
     for group in TABLES {

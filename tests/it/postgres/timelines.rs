@@ -7,11 +7,12 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::harness::fronted::{path, query, server, table};
-use crate::harness::grown::Grown;
 use crate::harness::metrics::sum;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask, get};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Start;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::{until, until_in};
 
 const ROWS: &str = "create table rows (k text primary key, v text); \
@@ -73,8 +74,8 @@ async fn until_loads_return(http: SocketAddr, words: &str) {
 }
 
 /// One node and one frontend with these groups.
-async fn start(origin: &[&Postgres], groups: &str, set: &[&str]) -> Grown {
-    let mut grown = Grown::new(1);
+async fn start(origin: &[&Postgres], groups: &str, set: &[&str]) -> Processes {
+    let mut grown = Builder::new(1).build();
     grown.origin = url(origin);
     grown.set_nodes = set.iter().map(|set| (*set).to_owned()).collect();
     grown.run(0);
@@ -85,7 +86,7 @@ async fn start(origin: &[&Postgres], groups: &str, set: &[&str]) -> Grown {
     grown
 }
 
-async fn until_cluster_has_timelines(grown: &Grown, expected: &[u64]) {
+async fn until_cluster_has_timelines(grown: &Processes, expected: &[u64]) {
     until("the cluster has the timelines", async || {
         let status = grown.json(&["cluster", "status"]).await;
         let databases = status["databases"].as_array().into_iter().flatten();
@@ -133,7 +134,7 @@ async fn a_former_primary_is_refused_across_restarts_until_a_restore_is_accepted
 #[tokio::test]
 async fn other_nodes_serve_the_keys_of_a_node_that_restarts_without_a_leader() {
     let (_folder, postgres) = primary();
-    let mut grown = Grown::new(4);
+    let mut grown = Builder::new(4).build();
     grown.origin = url(&[&postgres]);
     (0..3).for_each(|node| grown.run(node));
     grown.complete(3).await;

@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 
 use crate::harness::fronted::{path, query, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask, ask_raw, request};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 /// Enough that the two spellings of some key hash to different nodes.
@@ -21,7 +22,7 @@ fn uuid(row: usize) -> String {
 }
 
 /// Sends a request with a list of keys, and returns the results.
-async fn post(grown: &Grown, path: &str, keys: &[&str]) -> Value {
+async fn post(grown: &Processes, path: &str, keys: &[&str]) -> Value {
     let body = json!({ "keys": keys }).to_string();
     let headers = [("content-type", "application/json")];
     let request = request("POST", path, &headers, body.as_bytes());
@@ -29,7 +30,7 @@ async fn post(grown: &Grown, path: &str, keys: &[&str]) -> Value {
 }
 
 /// Reads a key over gRPC from the node that the first one names as its owner.
-async fn grpc_get(grown: &Grown, group: &str, key: &str) -> (Via, String) {
+async fn grpc_get(grown: &Processes, group: &str, key: &str) -> (Via, String) {
     let mut address = grown.grpc(0).to_string();
     for _ in 0..2 {
         let endpoint = Channel::from_shared(format!("http://{address}")).expect("a valid URI");
@@ -60,7 +61,11 @@ async fn every_operation_takes_an_uppercase_uuid_for_the_lowercase_one() {
             concat('01890a5d-ac96-774b-bcce-b302099a805', i) u"
     );
     let (_folder, postgres) = server(&sql, &[], None);
-    let grown = Grown::start_over(postgres.url(), 3, 1).await;
+    let grown = Builder::new(3)
+        .frontends(1)
+        .origin(postgres.url())
+        .start()
+        .await;
     let groups = [
         table("declared", "t", "u", "v") + "key_type = 'uuid'\n",
         query("queried", "uuid", "SELECT u, v FROM t WHERE u = ANY($1)"),
@@ -125,7 +130,7 @@ async fn uppercase_uuids_are_refused_until_the_cluster_is_finalized() {
         uuid(0)
     );
     let (_folder, postgres) = server(&sql, &[], None);
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     grown.origin = postgres.url().into();
     grown.env = vec![("GCACHE_SIMULATED_VERSION", "10")];
     grown.run(0);

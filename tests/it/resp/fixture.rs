@@ -6,13 +6,14 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::fronted::{GATE, query, server, table};
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::harness::setup::{Setup, group};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask_raw, request, try_ask};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Process;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::{self, Client, Reply};
+use crate::testkit::rows::{default_rows, group};
 use crate::testkit::wait::until;
 
 /// Selects the metric series of RESP requests.
@@ -38,21 +39,21 @@ const LONG_TIMEOUTS: [&str; 6] = [
 
 /// It starts without a frontend, and its methods address the frontend that was added last.
 pub(super) struct Fixture {
-    pub(super) cluster: Grown,
+    pub(super) cluster: Processes,
     database: Option<(Postgres, TempDir)>,
 }
 
 impl Fixture {
     /// The embedded origin. `set` applies to all processes.
     pub(super) async fn memory(set: &[&str]) -> Self {
-        Self::memory_on(Grown::new(1), set).await
+        Self::memory_on(Builder::new(1).build(), set).await
     }
 
     /// As [`Self::memory`], on a cluster of one node that has not been started.
-    pub(super) async fn memory_on(cluster: Grown, set: &[&str]) -> Self {
+    pub(super) async fn memory_on(cluster: Processes, set: &[&str]) -> Self {
         let row = |key: &str, value: &str| format!("{}\n", json!({ "k": key, "v": value }));
         let rows = [
-            Setup::default().all_rows(),
+            default_rows(),
             row("big", &"x".repeat(BIG_BYTES)),
             row("medium", &"x".repeat(400)),
             row("empty", ""),
@@ -91,7 +92,7 @@ impl Fixture {
             table("uuids", "uuids", "k", "v") + "key_type = 'uuid'\n",
             table("blobs", "blobs", "k", "v"),
         ];
-        let mut cluster = Grown::new(1);
+        let mut cluster = Builder::new(1).build();
         cluster.origin = postgres.url().into();
         let groups = groups.concat().replace("'60s'", "'1h'");
         Self {
@@ -203,7 +204,7 @@ impl Drop for BlockedLoads<'_> {
     }
 }
 
-async fn start_node(mut cluster: Grown, groups: &str, set: &[&str]) -> Grown {
+async fn start_node(mut cluster: Processes, groups: &str, set: &[&str]) -> Processes {
     cluster.set = set.iter().map(|&set| set.to_owned()).collect();
     cluster.set_nodes = LONG_TIMEOUTS.map(str::to_owned).into();
     cluster.write("groups.toml", groups);

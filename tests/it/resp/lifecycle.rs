@@ -10,10 +10,11 @@ use super::fixture::{Fixture, assert_usable};
 use crate::harness::control::logs;
 use crate::harness::dev::Dev;
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::{self, Client, Reply, encode_all};
+use crate::testkit::rows::group;
 use crate::testkit::wait::{in_time, until};
 
 #[tokio::test]
@@ -108,7 +109,7 @@ async fn old_connections_are_closed(f: &Fixture) {
 }
 
 /// Repeats `GET scores:Tom` on new connections until the reply is `expected`, or an error that starts with it.
-async fn until_reply(cluster: &Grown, expected: &str) -> Client {
+async fn until_reply(cluster: &Processes, expected: &str) -> Client {
     until(&format!("a read gets {expected}"), async || {
         let exchange = async {
             let mut client = Client::open(cluster.resp(0)).await?;
@@ -129,7 +130,7 @@ async fn a_frontend_reports_loading_at_first_and_closes_connections_when_isolate
     let sql =
         "create table rows (k text primary key, v text); insert into rows values ('Tom', '630')";
     let (_folder, mut postgres) = server(sql, &[], None);
-    let mut cluster = Grown::new(3);
+    let mut cluster = Builder::new(3).build();
     cluster.origin = postgres.url().into();
     cluster.set_frontends = vec![resp::ENABLE.into(), "resp.deadline=200ms".into()];
     cluster.front();

@@ -10,11 +10,11 @@ use super::fixture::{BIG_BYTES, Fixture, ok};
 use super::security::{connect_tls, install_certificate};
 use crate::harness::claims::claims;
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
-use crate::harness::setup::{ROWS, group, value};
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, request};
 use crate::testkit::resp::{Client, Reply, encode_all};
+use crate::testkit::rows::{ROWS, group, value};
 use crate::testkit::wait::{in_time, until};
 
 const ACTIVE: &str = "gcache_process_active_workers";
@@ -27,7 +27,7 @@ const TOKEN: &str = "app-0123456789abcdef";
 
 #[tokio::test]
 async fn clients_do_not_notice_when_their_connections_move() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     let created = cluster.operate(&["certs", "new", "certs"]).await;
     assert_eq!(created.code, Some(0), "{}", created.stderr);
     cluster.bundle = Some("certs/operator.pem");

@@ -8,8 +8,8 @@ use gcache::security::new_bundles;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 
 use crate::harness::fronted::{dev, server, table};
-use crate::harness::grown::Grown;
 use crate::harness::metrics;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::postgres::Tls;
 use crate::testkit::process::{Ended, Start};
@@ -65,7 +65,7 @@ async fn run(folder: &Path, env: &[(&str, &str)], command: &str) -> Ended {
 
 #[tokio::test]
 async fn a_ca_is_trusted_only_within_its_validity_period() {
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     let (current, expired, future) = (Ca::new("current"), Ca::new("expired"), Ca::new("future"));
     current.issue(grown.folder(), "node").unwrap();
     let trusted = [

@@ -4,12 +4,12 @@ use nix::sys::signal::Signal::SIGTERM;
 use serde_json::Value;
 
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
 use crate::harness::load::Load;
 use crate::harness::metrics;
-use crate::harness::setup::group;
 use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::{until, until_in};
 
 /// A lifetime so short that certificates are renewed constantly.
@@ -19,13 +19,13 @@ const SHORT: &str = "tls.lifetime=10s";
 const RENEWALS: f64 = 3.0;
 
 /// The files of a cluster whose processes have bundles.
-fn bundled(nodes: usize, more: &[&str]) -> Grown {
+fn bundled(nodes: usize, more: &[&str]) -> Processes {
     let builder = Builder::new(nodes).set_nodes(more).set_frontends(more);
-    Grown::build(builder.mtls())
+    builder.mtls().build()
 }
 
 /// Runs its nodes and this many frontends until they serve `scores`.
-async fn serve(grown: &mut Grown, frontends: usize) {
+async fn serve(grown: &mut Processes, frontends: usize) {
     let nodes = grown.nodes.len();
     for node in 0..nodes {
         grown.run(node);
@@ -40,7 +40,7 @@ async fn serve(grown: &mut Grown, frontends: usize) {
     grown.apply(&group("scores", "ttl = '60s'")).await;
 }
 
-async fn refused(grown: &Grown, node: usize, port: &str, reason: &str) -> f64 {
+async fn refused(grown: &Processes, node: usize, port: &str, reason: &str) -> f64 {
     let (port, reason) = (format!("port=\"{port}\""), format!("reason=\"{reason}\""));
     let name = "gcache_tls_refused_connections_total";
     metrics::sum(grown.node_admin(node), name, &[&port, &reason]).await
@@ -132,10 +132,9 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
 
 /// Restarts the processes of a cluster one by one, with another TLS mode. Frontends that are not restarted keep serving
 /// throughout.
-async fn roll(grown: &mut Grown, mode: &str) {
+async fn roll(grown: &mut Processes, mode: &str) {
     let nodes = grown.nodes.len();
-    let processes = &mut **grown;
-    for settings in [&mut processes.set_nodes, &mut processes.set_frontends] {
+    for settings in [&mut grown.set_nodes, &mut grown.set_frontends] {
         settings.retain(|set| !set.starts_with("tls.mode"));
         settings.push(format!("tls.mode={mode}"));
     }
@@ -229,7 +228,7 @@ async fn cas_are_rotated_while_the_cluster_serves() {
 #[tokio::test]
 async fn processes_use_and_reload_certificates_from_an_external_ca() {
     let mut grown = bundled(1, &[]);
-    let issue = async |grown: &Grown, role: &str, name: &str| {
+    let issue = async |grown: &Processes, role: &str, name: &str| {
         let bundle = format!("certs/{role}.pem");
         let made = grown
             .operate(&["certs", "issue", &bundle, name, "--out", name])

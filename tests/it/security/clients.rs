@@ -1,16 +1,17 @@
 //! gcache's own commands as clients of a frontend that uses TLS and requires tokens.
 
 use crate::harness::control::logs;
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const TOKEN: &str = "ops-0123456789abcdef";
 
 #[tokio::test]
 async fn commands_use_tls_and_send_a_token() {
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     let made = rcgen::generate_simple_self_signed(vec![grown.http(0).ip().to_string()]);
     let made = made.unwrap();
     // As Windows editors save them.
@@ -69,7 +70,7 @@ async fn commands_use_tls_and_send_a_token() {
     }
 }
 
-async fn loadgen_authenticates_over_resp(grown: &Grown) {
+async fn loadgen_authenticates_over_resp(grown: &Processes) {
     grown.write("unknown", "unknown-0123456789abcdef");
     let url = format!("rediss://{}", grown.resp(0));
     for (token, line) in [

@@ -11,10 +11,11 @@ use procfs::process::FDTarget;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::harness::grown::Grown;
-use crate::harness::setup::group;
 use crate::testkit::address::{ADMIN, HTTP};
+use crate::testkit::builder::Builder;
 use crate::testkit::process::{GCACHE, Process, Start};
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::{in_time, until};
 
 const ROOT: u32 = 0;
@@ -27,9 +28,9 @@ const TOKENS: &str = "[[frontend.tokens]]\nname = 'app'\nfile = 'token'\n";
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const SETTINGS_FRAME: u8 = 4;
 
-fn prepare() -> Grown {
+fn prepare() -> Processes {
     crate::testkit::privilege::require();
-    let cluster = Grown::new(1);
+    let cluster = Builder::new(1).build();
     cluster.write("groups.toml", &group("scores", "ttl = '1h'"));
     cluster.write("token", &"a".repeat(64));
     cluster.write("tokens.toml", TOKENS);
@@ -37,7 +38,7 @@ fn prepare() -> Grown {
 }
 
 /// Runs gcache as `user`, with access to the test's files.
-fn run_as(cluster: &Grown, user: u32, line: &str) -> Process {
+fn run_as(cluster: &Processes, user: u32, line: &str) -> Process {
     let line = format!(
         "--reuid {user} --inh-caps +dac_override --ambient-caps +dac_override {} {line}",
         *GCACHE
@@ -46,7 +47,7 @@ fn run_as(cluster: &Grown, user: u32, line: &str) -> Process {
     Start::new("gcache", cluster.folder()).program("setpriv", &args)
 }
 
-fn server(cluster: &Grown, command: &str) -> Process {
+fn server(cluster: &Processes, command: &str) -> Process {
     let (origin, host) = (&cluster.origin, cluster.hosts[0]);
     let line = format!("{command} --origin {origin} --host {host}");
     run_as(cluster, SERVICE, &line)
@@ -100,7 +101,7 @@ async fn speaks_http2(user: u32, server: SocketAddr) -> bool {
     exchange(user, server, HTTP2).await.get(3) == Some(&SETTINGS_FRAME)
 }
 
-async fn until_healthy(cluster: &Grown, arguments: &str) -> String {
+async fn until_healthy(cluster: &Processes, arguments: &str) -> String {
     until("doctor succeeds", async || {
         let ended = run_as(cluster, ROOT, &format!("doctor {arguments}"))
             .ended()

@@ -7,9 +7,9 @@ use ring::hmac::{HMAC_SHA256, Key, sign};
 use tokio::net::TcpStream;
 
 use crate::harness::followed::{Followed, Options};
-use crate::harness::grown::Grown;
 use crate::harness::learning::{TOKEN, learning_group};
 use crate::harness::metrics::sum;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, request};
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
@@ -42,7 +42,7 @@ fn assert_proof(fields: &str, token: &str, server: SocketAddr, client_port: Opti
 
 #[tokio::test]
 async fn a_frontend_without_a_topology_calls_no_token_wrong() {
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     let entry = format!("frontend.tokens=name=all;sha256={}", "a".repeat(64));
     cluster.set_frontends = vec![resp::ENABLE.into(), entry];
     cluster.front();

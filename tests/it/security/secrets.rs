@@ -4,8 +4,9 @@
 use std::fs;
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::{ask_raw, get, request};
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 const PASSWORD: &str = "sesame-of-postgres";
@@ -31,7 +32,7 @@ ttl = '60s'
 ";
 
 /// All output of the processes, each with its source.
-async fn left_behind(grown: &Grown) -> Vec<(String, String)> {
+async fn left_behind(grown: &Processes) -> Vec<(String, String)> {
     let mut left = Vec::new();
     let processes = grown.nodes.iter().flatten().chain(&grown.frontends);
     for process in processes {
@@ -63,7 +64,7 @@ async fn left_behind(grown: &Grown) -> Vec<(String, String)> {
 #[tokio::test]
 async fn no_secret_key_or_value_is_leaked() {
     let (_folder, postgres) = server(ROWS, &[], None);
-    let mut grown = Grown::new(1);
+    let mut grown = Builder::new(1).build();
     let made = grown.operate(&["certs", "new", "certs"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     let bundle = |role: &str| {

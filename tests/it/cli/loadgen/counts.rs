@@ -4,14 +4,15 @@ use serde_json::Value;
 
 use super::{number, read, report, run};
 use crate::harness::claims::claims;
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics;
-use crate::harness::setup::{ROWS, Setup};
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Ended;
+use crate::testkit::processes::Processes;
+use crate::testkit::rows::ROWS;
 
 #[tokio::test]
 async fn loadgen_counts_and_verifies_against_one_cluster() {
-    claims!(Cluster::start(Setup::default()).await;
+    claims!(Builder::new(3).frontends(2).serve().await;
         an_open_loop_counts_what_the_frontends_count,
         a_closed_loop_counts_what_the_frontends_count,
         the_warm_up_is_sent_and_not_counted,
@@ -22,7 +23,7 @@ async fn loadgen_counts_and_verifies_against_one_cluster() {
 }
 
 /// Arguments for all frontends of a cluster and its default rows. `key-0` is never requested.
-fn rows_of(cluster: &Cluster) -> String {
+fn rows_of(cluster: &Processes) -> String {
     let urls: String = cluster
         .all_http()
         .iter()
@@ -34,12 +35,12 @@ fn rows_of(cluster: &Cluster) -> String {
     )
 }
 
-async fn frontend_requests(cluster: &Cluster, index: usize) -> f64 {
+async fn frontend_requests(cluster: &Processes, index: usize) -> f64 {
     let admin = cluster.frontend_admin(index);
     metrics::sum(admin, "gcache_frontend_requests_total", &[]).await
 }
 
-async fn an_open_loop_counts_what_the_frontends_count(cluster: &Cluster) {
+async fn an_open_loop_counts_what_the_frontends_count(cluster: &Processes) {
     let before = [0, 1].map(|index| frontend_requests(cluster, index));
     let before = futures_util::future::join_all(before).await;
     let loaded = cluster.loaded_keys().await;
@@ -77,7 +78,7 @@ async fn an_open_loop_counts_what_the_frontends_count(cluster: &Cluster) {
     );
 }
 
-async fn a_closed_loop_counts_what_the_frontends_count(cluster: &Cluster) {
+async fn a_closed_loop_counts_what_the_frontends_count(cluster: &Processes) {
     let before = frontend_requests(cluster, 0).await + frontend_requests(cluster, 1).await;
     let rows = rows_of(cluster);
     let args =
@@ -96,7 +97,7 @@ async fn a_closed_loop_counts_what_the_frontends_count(cluster: &Cluster) {
     assert!(ended.stdout.contains("service time"), "{}", ended.stdout);
 }
 
-async fn the_warm_up_is_sent_and_not_counted(cluster: &Cluster) {
+async fn the_warm_up_is_sent_and_not_counted(cluster: &Processes) {
     let rows = rows_of(cluster);
     let args = format!(
         "{rows} --rate 400 --arrivals poisson --distribution hot:20 --warmup 1s --duration 500ms --json report.json"
@@ -108,7 +109,7 @@ async fn the_warm_up_is_sent_and_not_counted(cluster: &Cluster) {
     assert_eq!(report["hit_ratio"], 1.0, "20 keys were warm: {report:#}");
 }
 
-async fn the_timeline_has_every_second_and_adds_up_to_the_report(cluster: &Cluster) {
+async fn the_timeline_has_every_second_and_adds_up_to_the_report(cluster: &Processes) {
     let rows = rows_of(cluster);
     let args =
         format!("{rows} --rate 400 --duration 2500ms --json report.json --timeline timeline.jsonl");
@@ -144,7 +145,7 @@ async fn the_timeline_has_every_second_and_adds_up_to_the_report(cluster: &Clust
 }
 
 /// The cluster's rows are in its folder as `rows.jsonl`, and its groups as `groups.toml`.
-async fn verify(cluster: &Cluster) -> (Ended, Value) {
+async fn verify(cluster: &Processes) -> (Ended, Value) {
     let rows = rows_of(cluster);
     let args = format!(
         "{rows} --rate 1000 --duration 1s --distribution hot:50 --json report.json \
@@ -155,7 +156,7 @@ async fn verify(cluster: &Cluster) -> (Ended, Value) {
     (ended, report)
 }
 
-async fn what_was_served_is_what_the_origin_has(cluster: &Cluster) {
+async fn what_was_served_is_what_the_origin_has(cluster: &Processes) {
     let (ended, report) = verify(cluster).await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     let verification = &report["verification"];
@@ -169,7 +170,7 @@ async fn what_was_served_is_what_the_origin_has(cluster: &Cluster) {
 }
 
 /// Must be last: it changes rows that the nodes have already loaded and do not reload.
-async fn a_row_that_differs_is_found_and_ends_the_run_with_1(cluster: &Cluster) {
+async fn a_row_that_differs_is_found_and_ends_the_run_with_1(cluster: &Processes) {
     let path = cluster.folder().join("rows.jsonl");
     let rows = std::fs::read_to_string(&path).unwrap();
     let rows = rows.replace("\"value-7\"", "\"other value\"");

@@ -9,9 +9,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
 use super::{number, read, run, spawn};
-use crate::harness::cluster::Cluster;
 use crate::harness::dev::Dev;
-use crate::harness::setup::Setup;
+use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::wait::until;
 
@@ -107,7 +106,7 @@ fn strings(value: &Value) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_experiment_kills_and_restarts_a_process_and_reports_what_clients_saw() {
-    let cluster = Cluster::start(Setup::default()).await;
+    let cluster = Builder::new(3).frontends(2).serve().await;
     let scenario = KILLED.replacen('\n', GROUPS, 1);
     std::fs::write(cluster.folder().join("killed.toml"), scenario).unwrap();
     let (http, seeds) = (cluster.http(0), cluster.seeds());

@@ -8,9 +8,9 @@ use tokio::net::TcpListener;
 
 use super::{number, read, report, run};
 use crate::harness::claims::claims;
-use crate::harness::cluster::Cluster;
 use crate::harness::metrics;
-use crate::harness::setup::Setup;
+use crate::testkit::builder::Builder;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::{self, encode_all};
 use crate::testkit::wait::in_time;
 
@@ -22,12 +22,10 @@ const OPEN_LOOP: &str = "--rate 200 --duration 200ms";
 
 #[tokio::test]
 async fn loadgen_counts_and_verifies_over_resp() {
-    let setup = Setup {
-        nodes: 1,
-        frontends: 1,
-        ..Setup::with(&[resp::ENABLE, "resp.deadline=10s"])
-    };
-    claims!(Cluster::start(setup).await;
+    let builder = Builder::new(1)
+        .frontends(1)
+        .set(&[resp::ENABLE, "resp.deadline=10s"]);
+    claims!(builder.serve().await;
         the_default_command_reports_hits_and_nulls,
         a_pipeline_of_plain_gets_is_counted_per_command,
         deletes_are_acknowledged_over_both_protocols,
@@ -38,22 +36,22 @@ async fn loadgen_counts_and_verifies_over_resp() {
     );
 }
 
-fn url(cluster: &Cluster) -> String {
+fn url(cluster: &Processes) -> String {
     format!("--url redis://{}", cluster.resp(0))
 }
 
-async fn load(cluster: &Cluster, args: &str) -> Value {
+async fn load(cluster: &Processes, args: &str) -> Value {
     let ended = run(cluster.folder(), &format!("{args} --json report.json")).await;
     report(cluster.folder(), &ended)
 }
 
-async fn resp_requests(cluster: &Cluster, op: &str) -> u64 {
+async fn resp_requests(cluster: &Processes, op: &str) -> u64 {
     let labels = ["protocol=\"resp\"", &format!("op=\"{op}\"")];
     let admin = cluster.frontend_admin(0);
     metrics::sum(admin, "gcache_frontend_request_seconds_count", &labels).await as u64
 }
 
-async fn the_default_command_reports_hits_and_nulls(cluster: &Cluster) {
+async fn the_default_command_reports_hits_and_nulls(cluster: &Processes) {
     let args = format!("{} {KEYS} {OPEN_LOOP} {VERIFY}", url(cluster));
     let cold = load(cluster, &args).await;
     let count = |path| number(&cold, path);
@@ -68,7 +66,7 @@ async fn the_default_command_reports_hits_and_nulls(cluster: &Cluster) {
     );
 }
 
-async fn a_pipeline_of_plain_gets_is_counted_per_command(cluster: &Cluster) {
+async fn a_pipeline_of_plain_gets_is_counted_per_command(cluster: &Processes) {
     let before = resp_requests(cluster, "get").await;
     let pacing = "--connections 2 --pipeline 16 --command get --duration 1s";
     let report = load(
@@ -86,7 +84,7 @@ async fn a_pipeline_of_plain_gets_is_counted_per_command(cluster: &Cluster) {
     assert_eq!(report["workload"], workload);
 }
 
-async fn deletes_are_acknowledged_over_both_protocols(cluster: &Cluster) {
+async fn deletes_are_acknowledged_over_both_protocols(cluster: &Processes) {
     let args = format!("{KEYS} {OPEN_LOOP} --delete-ratio 0.5 {VERIFY}");
     let over_resp = load(cluster, &format!("{} {args}", url(cluster))).await;
     let deletes = number(&over_resp, "/statuses/204");
@@ -97,7 +95,7 @@ async fn deletes_are_acknowledged_over_both_protocols(cluster: &Cluster) {
     assert_eq!(number(&over_http, "/replies/untold"), 0);
 }
 
-async fn an_unknown_group_is_a_named_error(cluster: &Cluster) {
+async fn an_unknown_group_is_a_named_error(cluster: &Processes) {
     let args = format!("{} --group typo --keys 9 {OPEN_LOOP}", url(cluster));
     let ended = run(cluster.folder(), &args).await;
     for line in [
@@ -108,7 +106,7 @@ async fn an_unknown_group_is_a_named_error(cluster: &Cluster) {
     }
 }
 
-async fn the_http_port_is_refused_before_the_run(cluster: &Cluster) {
+async fn the_http_port_is_refused_before_the_run(cluster: &Processes) {
     let args = format!("--url redis://{} {KEYS} --duration 1h", cluster.http(0));
     let ended = run(cluster.folder(), &args).await;
     assert_eq!(ended.code, Some(1));
@@ -116,7 +114,7 @@ async fn the_http_port_is_refused_before_the_run(cluster: &Cluster) {
     assert!(ended.stderr.contains(reason), "{ended:?}");
 }
 
-async fn an_experiment_runs_over_resp(cluster: &Cluster) {
+async fn an_experiment_runs_over_resp(cluster: &Processes) {
     let scenario = r#"
 name = "steady"
 question = "?"
@@ -138,7 +136,7 @@ hypothesis = [{ claim = "No failure", of = "literal", measure = "failed-percent"
 }
 
 /// Must be last: it changes the origin that verification reads.
-async fn a_changed_row_is_found_in_an_mget(cluster: &Cluster) {
+async fn a_changed_row_is_found_in_an_mget(cluster: &Processes) {
     let rows = std::fs::read_to_string(cluster.folder().join("rows.jsonl")).unwrap();
     cluster.write(
         "rows.jsonl",

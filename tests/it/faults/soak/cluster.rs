@@ -13,9 +13,9 @@ use super::oracle::LOAD_TIMEOUT;
 use super::plan::{FRONTENDS, Features, JOINER, NODES, PLAIN_FRONTEND, Plan};
 use super::report::{Kind, Report, Violation};
 use super::resources::Monitor;
-use crate::harness::grown::Grown;
 use crate::testkit::builder::Builder;
 use crate::testkit::process::Process;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp;
 
 /// The data directory of the node that joins and leaves.
@@ -25,7 +25,7 @@ const NEAR_CACHE: &str = "hot.max_age=500ms";
 
 pub(super) struct MonitoredCluster {
     pub(super) monitor: Monitor,
-    pub(super) grown: Grown,
+    pub(super) grown: Processes,
     pub(super) database: Database,
     features: Features,
     report: Arc<Report>,
@@ -35,7 +35,7 @@ impl MonitoredCluster {
     /// Returns once every frontend serves the plan's groups.
     pub(super) async fn start(plan: &Plan, report: &Arc<Report>) -> Self {
         let database = Database::start(plan).await;
-        let mut grown = Grown::build(configure(plan.features));
+        let mut grown = configure(plan.features).build();
         for node in 0..NODES {
             run_node(&mut grown, node, plan.features, &database);
         }
@@ -164,7 +164,7 @@ fn configure(features: Features) -> Builder {
         .data_dir(JOINER, JOINER_DATA)
 }
 
-fn run_node(grown: &mut Grown, node: usize, features: Features, database: &Database) {
+fn run_node(grown: &mut Processes, node: usize, features: Features, database: &Database) {
     let is_pooled = features.is_pooled(node);
     grown.origin = database.origin_url(is_pooled);
     let mut settings = Vec::new();

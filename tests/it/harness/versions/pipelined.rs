@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use super::{EXCUSED, Seen, Versions, note};
-use crate::harness::grown::Grown;
+use crate::testkit::processes::Processes;
 use crate::testkit::resp::{Client, Reply, encode_all};
 use crate::testkit::wait::in_time;
 
 impl Versions {
     /// Deletes every third key over RESP, and reads it in the same pipeline.
-    pub(crate) fn with_resp(self, grown: &Grown) -> Self {
+    pub(crate) fn with_resp(self, grown: &Processes) -> Self {
         let addresses = (0..grown.frontends.len()).map(|index| grown.resp(index));
         self.seen.resp.get_or_init(|| addresses.collect());
         self

@@ -1,12 +1,12 @@
 //! The checks before the first change, and the verification after the last.
 
 use super::site::{MAIN, READY, Site, assert_ended};
-use crate::harness::grown::Grown;
 use crate::harness::pgbouncer::PgBouncer;
+use crate::testkit::builder::Builder;
 
 #[tokio::test]
 async fn a_pooler_is_refused_and_keeps_its_settings() {
-    let (site, cluster) = (Site::start(""), Grown::new(1));
+    let (site, cluster) = (Site::start(""), Builder::new(1).build());
     let pooler = PgBouncer::with_sessions(&site.postgres, site.folder(), cluster.hosts[0], 1).await;
     let settings = || site.psql(&pooler.url(), "show all").unwrap();
     let initial = (site.state(), settings());

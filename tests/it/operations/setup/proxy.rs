@@ -6,8 +6,8 @@ use tokio_postgres::{Client, NoTls};
 
 use super::{SQL, administrator, healthy, serve, setup};
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
 use crate::testkit::address::RESP;
+use crate::testkit::builder::Builder;
 use crate::testkit::process::Start;
 use crate::testkit::wait::{until, until_eq};
 use crate::testkit::{http, metrics};
@@ -22,7 +22,7 @@ async fn name(client: &Client) -> String {
 #[tokio::test]
 async fn tokio_postgres_gets_current_hits_and_outlasts_gcache() {
     let (_folder, postgres) = server(SQL, &["wal_level=logical", "synchronous_commit=on"], None);
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     let ended = setup(cluster.folder(), &administrator(&postgres), &["--yes"]).await;
     assert_eq!(ended.code, Some(0), "{ended:?}");
     cluster.nodes[0] = Some(serve(&cluster));

@@ -1,10 +1,10 @@
 //! The database's owner cannot make gcache run its code, by hiding the catalog's objects behind its own.
 
 use super::site::{EVENTS, MAIN, Site, assert_ended};
-use crate::harness::grown::Grown;
 use crate::harness::learning::Application;
 use crate::operations::healthy;
 use crate::testkit::address::RESP;
+use crate::testkit::builder::Builder;
 
 const TRAPPED: &str = "TRAPPED";
 
@@ -59,7 +59,7 @@ async fn no_command_runs_the_owners_operators_functions_or_domains() {
     site.sql("grant select on recent to gcache");
     let by_key = "[groups.t]\ntable = 'keyed'\nkey_column = 'id'\nvalue_column = 'v'\nttl = '1h'\n\
         [groups.n]\ntable = 'keyed'\nkey_column = 'n'\nvalue_column = 'v'\nttl = '1h'\n";
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.write("gcache.toml", &site.read("gcache.toml"));
     cluster.write("groups.toml", &(site.read("groups.toml") + by_key));
     let host = cluster.hosts[0];

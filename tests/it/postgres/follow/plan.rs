@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use crate::harness::followed::{Options, followed_table, is_old_minor, logical_server, origin_url};
 use crate::harness::fronted::{query, server, table};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::Processes;
 
 const SCHEMA: &str = include_str!("plan.sql");
 
@@ -173,7 +174,7 @@ fn accepted() -> Vec<String> {
 }
 
 /// The findings of one severity for each of `groups`, from one plan.
-async fn findings(cluster: &Grown, groups: &[String], severity: &str) -> Vec<Vec<String>> {
+async fn findings(cluster: &Processes, groups: &[String], severity: &str) -> Vec<Vec<String>> {
     let named = groups.iter().enumerate();
     let file: Vec<_> = named
         .map(|(at, group)| group.replace("NAME", &format!("g{at}")))
@@ -199,7 +200,7 @@ async fn findings(cluster: &Grown, groups: &[String], severity: &str) -> Vec<Vec
     (0..groups.len()).map(of_group).collect()
 }
 
-async fn errors(cluster: &Grown, group: &str) -> Vec<String> {
+async fn errors(cluster: &Processes, group: &str) -> Vec<String> {
     findings(cluster, &[group.to_owned()], "error")
         .await
         .remove(0)
@@ -231,7 +232,10 @@ async fn definitions_that_would_miss_changes_are_refused_with_the_reason() {
         ..Options::default()
     };
     let (_folder, postgres) = logical_server(&options);
-    let cluster = Grown::start_over(&origin_url(&[&postgres]), 1, 0).await;
+    let cluster = Builder::new(1)
+        .origin(&origin_url(&[&postgres]))
+        .start()
+        .await;
     for refused in [refused_definitions(), refused_mappings()] {
         let (groups, expected): (Vec<_>, Vec<_>) = refused.into_iter().unzip();
         for (found, words) in findings(&cluster, &groups, "error")
@@ -288,7 +292,10 @@ async fn each_table_or_publication_error_has_sql_that_solves_it() {
         ..Options::default()
     };
     let (_folder, postgres) = logical_server(&options);
-    let cluster = Grown::start_over(&origin_url(&[&postgres]), 1, 0).await;
+    let cluster = Builder::new(1)
+        .origin(&origin_url(&[&postgres]))
+        .start()
+        .await;
     let mut cases = vec![
         (
             "",
@@ -375,7 +382,10 @@ async fn each_missing_server_setting_is_named() {
         "synchronous_commit=local",
     ];
     let (_folder, postgres) = server(sql, &settings, None);
-    let cluster = Grown::start_over(&origin_url(&[&postgres]), 1, 0).await;
+    let cluster = Builder::new(1)
+        .origin(&origin_url(&[&postgres]))
+        .start()
+        .await;
     let found = errors(&cluster, &own("t", "id")).await;
     let expected = [
         "ALTER SYSTEM SET wal_level = logical;",
@@ -421,7 +431,7 @@ async fn the_plan_checks_the_connection_that_the_reader_will_use() {
             Some("cannot use a connection pooler"),
         ),
     ] {
-        let mut cluster = Grown::new(1);
+        let mut cluster = Builder::new(1).build();
         cluster.origin.clone_from(origin);
         cluster.set = vec![setting];
         cluster.run(0);
@@ -431,7 +441,7 @@ async fn the_plan_checks_the_connection_that_the_reader_will_use() {
             expected.as_slice(),
         );
     }
-    let cluster = Grown::start(1, 0).await;
+    let cluster = Builder::new(1).start().await;
     let group = table("NAME", "scores", "name", "score") + "follow = true\n";
     let found = errors(&cluster, &group).await;
     assert!(

@@ -3,9 +3,10 @@
 use serde_json::Value;
 
 use crate::harness::followed::{Followed, Options, followed_table, logical_server, origin_url};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Start;
+use crate::testkit::processes::Processes;
 use crate::testkit::wait::until;
 
 const SQL: &str = "create table t (k int primary key, v text); insert into t values (1, 'old')";
@@ -27,7 +28,7 @@ fn refuse(postgres: &Postgres, name: &str, arguments: &str, result: &str) {
 }
 
 /// The only error of `group plan`, which `changes sql` must print too.
-async fn only_error(cluster: &Grown, url: &str) -> String {
+async fn only_error(cluster: &Processes, url: &str) -> String {
     let plan = cluster
         .operate(&["group", "plan", "groups.toml", "--json"])
         .await;
@@ -50,7 +51,7 @@ async fn only_error(cluster: &Grown, url: &str) -> String {
 async fn a_revoked_function_is_named_with_its_grant_and_a_refused_one_with_the_servers_error() {
     let (_folder, postgres) = logical_server(&options());
     let url = origin_url(&[&postgres]);
-    let cluster = Grown::start_over(&url, 1, 0).await;
+    let cluster = Builder::new(1).origin(&url).start().await;
     cluster.write("groups.toml", &followed_table("t", "t", "k", "v"));
     for name in [
         "pg_control_system",

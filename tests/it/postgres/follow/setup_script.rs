@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio_postgres::NoTls;
 
 use crate::harness::fronted::server;
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Ended, Start};
 
@@ -142,7 +142,10 @@ async fn the_script_makes_the_plan_pass_and_undo_restores_the_database() {
     let database = Database::start();
     let (postgres, superuser) = (&database.postgres, database.postgres.url());
     let before = postgres.sql(STATE);
-    let cluster = Grown::start_over(&database.url(ROLE_IN_URL), 1, 0).await;
+    let cluster = Builder::new(1)
+        .origin(&database.url(ROLE_IN_URL))
+        .start()
+        .await;
     cluster.write("groups.toml", &groups(&FOLLOWED));
     let refused = cluster.operate(&["group", "plan", "groups.toml"]).await;
     assert_eq!(refused.code, Some(1), "{refused:?}");

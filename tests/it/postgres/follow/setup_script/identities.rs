@@ -3,7 +3,7 @@
 use tokio_postgres::{Client, NoTls};
 
 use super::{Database, FOLLOWED, INDEXED, ROLE_IN_URL, STATE, groups};
-use crate::harness::grown::Grown;
+use crate::testkit::builder::Builder;
 
 const BY_TEAM: [(&str, &str); 1] = [("'users'", "'team'")];
 
@@ -74,7 +74,10 @@ async fn the_indexes_of_a_released_setup_still_work_and_are_converted() {
     postgres.sql(RELEASED_SETUP);
     assert!(!updates_beside_a_reference(&database).await);
     let tables = [BY_TEAM[0], ("'unique_only'", "'id'")];
-    let cluster = Grown::start_over(&database.url(ROLE_IN_URL), 1, 0).await;
+    let cluster = Builder::new(1)
+        .origin(&database.url(ROLE_IN_URL))
+        .start()
+        .await;
     cluster.write("groups.toml", &groups(&tables));
     let plan = cluster.json(&["group", "plan", "groups.toml"]).await;
     assert!(plan.to_string().contains("prints the conversion"), "{plan}");

@@ -7,9 +7,9 @@ use tokio_postgres::NoTls;
 
 use super::{group, start};
 use crate::harness::followed::{Followed, Options, is_hit, logical_server, origin_url};
-use crate::harness::grown::Grown;
 use crate::harness::pgbouncer::PgBouncer;
 use crate::testkit::address::{Block, RESP};
+use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::Start;
 use crate::testkit::resp::{self, Client, Reply};
@@ -155,7 +155,7 @@ async fn a_single_process_adopts_the_settings_of_its_role() {
         sql: SQL,
         ..Options::default()
     });
-    let mut cluster = Grown::new(1);
+    let mut cluster = Builder::new(1).build();
     cluster.write("groups.toml", &groups());
     let (url, host) = (origin_url(&[&postgres]), cluster.hosts[0]);
     let args = format!(

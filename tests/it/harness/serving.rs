@@ -1,93 +1,62 @@
-//! A serving cluster that starts with its groups applied and in a steady state.
+//! Starts a cluster with its groups applied and in a steady state, and counts the calls that it serves.
 //!
 //! Its nodes find each other through seeds, as usual. The first one bootstraps the cluster, so that no node waits for
 //! enough others to start.
 
 use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
 
 use gcache::rpc::control;
 use gcache::topology::model::member::MemberStatus;
 use gcache::topology::state::State;
 
-use crate::harness::layout::Layout;
-use crate::harness::metrics;
-use crate::harness::setup::Setup;
 use crate::testkit::builder::Builder;
 use crate::testkit::cluster::{RPC_TIMEOUT, STATE_POLL, VOTERS, summary};
 use crate::testkit::http::{get, try_ask};
+use crate::testkit::metrics;
 use crate::testkit::process::Process;
 use crate::testkit::processes::Processes;
+use crate::testkit::rows::group;
 use crate::testkit::wait::{poll, until};
 
-/// The processes, and the partition ownership of the last steady state.
-pub(crate) struct Cluster {
-    processes: Processes,
-    pub(crate) layout: Layout,
-}
-
-impl Deref for Cluster {
-    type Target = Processes;
-
-    fn deref(&self) -> &Processes {
-        &self.processes
+impl Builder {
+    /// As [`Self::serve_groups`], with the group `scores`, whose TTL is 60 s.
+    pub(crate) async fn serve(self) -> Processes {
+        self.serve_groups(&group("scores", "ttl = '60s'")).await
     }
-}
 
-impl DerefMut for Cluster {
-    fn deref_mut(&mut self) -> &mut Processes {
-        &mut self.processes
-    }
-}
-
-impl Cluster {
     /// Starts all processes and applies the groups. Returns once the nodes form one cluster and serve their partitions,
     /// and every frontend reaches every node and uses the latest topology.
-    pub(crate) async fn start(setup: Setup) -> Self {
-        let processes = Builder::new(setup.nodes)
-            .frontends(setup.frontends)
-            .set(&setup.set)
-            .file("groups.toml", &setup.groups)
-            .file("rows.jsonl", &setup.all_rows())
-            .bootstrap()
-            .spawn();
-        let mut cluster = Self {
-            processes,
-            layout: Layout::none(),
-        };
-        for node in 0..setup.nodes {
+    pub(crate) async fn serve_groups(self, groups: &str) -> Processes {
+        let mut cluster = self.file("groups.toml", groups).bootstrap().spawn();
+        let nodes = cluster.nodes.len();
+        for node in 0..nodes {
             cluster.ready_node(node).await;
         }
         // Balance the ring first: the command then returns when every node serves its partitions.
-        cluster.complete().await;
+        cluster.until_at_rest().await;
         // Unchecked: some tests want groups that the origin lacks.
         cluster
             .must(&["group", "apply", "groups.toml", "--unchecked"])
             .await;
         // Wait again, now with the groups.
-        cluster.complete().await;
-        for frontend in 0..setup.frontends {
+        cluster.until_at_rest().await;
+        for frontend in 0..cluster.frontends.len() {
             let admin = cluster.frontend_admin(frontend);
             ready(&mut cluster.frontends[frontend], admin).await;
         }
-        cluster.reached(setup.nodes).await;
+        cluster.reached(nodes).await;
         cluster
     }
+}
 
-    /// Waits until every node is up and serves its share of the partitions, and every frontend knows that. Then updates
-    /// the layout.
-    pub(crate) async fn complete(&mut self) {
-        let state = poll(
-            STATE_POLL,
-            "the nodes are one cluster at rest",
-            async || {
-                let state = self.whole().await?;
-                self.settled(&state).await?;
-                Ok::<_, String>(state)
-            },
-        )
+impl Processes {
+    /// Waits until every node is up and serves its share of the partitions, and every frontend knows that.
+    pub(crate) async fn until_at_rest(&self) {
+        let claim = "the nodes are one cluster at rest";
+        poll(STATE_POLL, claim, async || {
+            self.is_in_use(&self.whole().await?).await
+        })
         .await;
-        self.layout = Layout::of(&state);
     }
 
     /// The state of all nodes, if they agree on it and no change is pending.
@@ -117,7 +86,7 @@ impl Cluster {
     }
 
     /// Checks that all lease holders and all frontends use this state.
-    async fn settled(&self, state: &State) -> Result<(), String> {
+    async fn is_in_use(&self, state: &State) -> Result<(), String> {
         let (mut is_settled, mut frontends) = (false, 0);
         for node in 0..self.nodes.len() {
             let target = self.target(node);
@@ -185,7 +154,11 @@ impl Cluster {
 
     /// The number of calls that one node has received, with any outcome. 0 if the node is dead.
     pub(crate) async fn calls(&self, node: usize) -> f64 {
-        metrics::sum(self.node_admin(node), "gcache_node_calls_total", &[]).await
+        metrics::sum(
+            &self.node_metrics(node).await,
+            "gcache_node_calls_total",
+            &[],
+        )
     }
 }
 
