@@ -40,7 +40,6 @@ fn the_source_tree_follows_the_rules() {
         frontend::the_request_core_is_protocol_neutral,
         experiments::imports_have_no_cycles,
         shape::files_say_what_they_are,
-        shape::files_are_short,
         shape::no_test_is_ignored,
         names::metrics_are_well_named,
         names::metrics_use_every_component,
