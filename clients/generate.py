@@ -6,7 +6,7 @@ import textwrap
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-SOURCE = "src/statements/learning/functions.txt"
+SOURCE = "src/statements/matching/functions.txt"
 NOTICE = f"Generated from {SOURCE} by clients/generate.py. Do not edit."
 BYPASSES = "src/statements/usage/bypasses.txt"
 

@@ -39,7 +39,7 @@
 //
 // A result is cached under the *versions* of its dependencies: entries with random bits, which a changed row deletes.
 //
-// 1. `src/frontend/resp/query.rs` parses the command, and `src/statements/matching.rs` finds the statement of its SQL.
+// 1. `src/frontend/resp/query.rs` parses the command, and `src/statements/matching/index.rs` finds the statement of its SQL.
 // 2. `src/frontend/route/statements.rs` reads the versions, and then the result under their digest. Each read takes
 //    steps 2 to 4 of a GET. In `gcache serve`, `src/node/request/read/statement_hit.rs` serves hits without a message.
 // 3. On every path, `src/node/request/read/decision.rs` classifies the key as a row, a version or a result
@@ -49,7 +49,7 @@
 // 5. For a missing result, `src/frontend/payoff.rs` has decided whether a load pays. The owner tries to revalidate the
 //    previous result (`src/node/request/loader/revalidate.rs`), and otherwise runs the statement in
 //    `src/origin/postgres/load/results.rs`.
-// 6. The frontend returns the result if its versions vouch for it (`src/statements/versions.rs`). Otherwise it replies
+// 6. The frontend returns the result if its versions vouch for it (`src/statements/model/versions.rs`). Otherwise it replies
 //    with null, and the hook queries the database.
 //
 // ## A read through the proxy

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use super::Lsn;
 use crate::ids::GroupId;
-use crate::statements::key_plan::KeyColumns;
+use crate::statements::dependencies::key_plan::KeyColumns;
 
 /// The old and new rows as JSON objects, each followed by a comma.
 pub(crate) type RowLogs = Logs<String, { 256 << 10 }>;

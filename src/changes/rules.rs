@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use crate::keys::KeyFormat;
-use crate::statements::key_plan::KeyColumns;
-pub(crate) use crate::statements::keys::DependencyId;
+use crate::statements::dependencies::key_plan::KeyColumns;
+pub(crate) use crate::statements::model::keys::DependencyId;
 
 /// How the changes of one table affect one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

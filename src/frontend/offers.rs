@@ -20,7 +20,7 @@ use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;
 use crate::statements::learning::sightings::Sightings;
 use crate::statements::learning::variants;
-use crate::statements::shape::Shape;
+use crate::statements::matching::shape::Shape;
 use crate::statements::{Derivation, MAX_STATEMENTS, Statements};
 use crate::task::{boxed, join_all};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::property::{Property, texts};
 use crate::sql_lexer::tokenize;
-use crate::statements::derive::{self, STACK_BYTES, Symbols};
+use crate::statements::dependencies::derive::{self, STACK_BYTES, Symbols};
 use crate::statements::fuzz::shop;
 use crate::statements::learning::allowlist::{Schema, check};
 use crate::statements::learning::{name_of, variants};

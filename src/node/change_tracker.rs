@@ -15,7 +15,7 @@ use crate::changes::{Coverage, GroupStart, KeyScope, Lsn};
 use crate::clock::Clock;
 use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
-use crate::statements::revalidation::Records;
+use crate::statements::dependencies::revalidation::Records;
 
 /// Maximum changed keys retained for the checker.
 const MAX_RECENT_KEYS: usize = 256;

@@ -47,8 +47,8 @@ use crate::entry_key::EntryKind;
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::statements::dependencies::row_filter::RowTest;
 use crate::statements::learning::Learning;
-use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::learning::Learning;
 use super::learning::allowlist::{Relation, Schema};
-use super::request::Request;
-use super::shape::{Generality, Shape, generalize};
+use super::matching::request::Request;
+use super::matching::shape::{Generality, Shape, generalize};
 use super::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, TextRead, ValueType,
 };

@@ -24,8 +24,8 @@ use crate::origin::{Backend, BoxFuture, RowCallback};
 use crate::rpc::pipeline::local::LocalNode;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
-use crate::statements::admission::Admission;
-use crate::statements::versions::result_header;
+use crate::statements::model::admission::Admission;
+use crate::statements::model::versions::result_header;
 use crate::statements::{
     ARGUMENTS_VERSION, Binding, Dependency, Derivation, Derived, ParameterType, ValueType,
 };

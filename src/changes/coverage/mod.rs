@@ -19,7 +19,7 @@ use self::group::{GroupCoverage, Progress, Start};
 use self::table::GroupTable;
 use super::{Barrier, Position};
 use crate::ids::{Epoch, GroupId, Millis, Partition, as_millis};
-use crate::statements::revalidation::Checkpoint;
+use crate::statements::dependencies::revalidation::Checkpoint;
 use crate::topology::model::changes::Following;
 use crate::topology::model::follow::{Consistency, OnBehind};
 use crate::topology::view::View;

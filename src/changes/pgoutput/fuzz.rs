@@ -10,7 +10,7 @@ use crate::hash::MAX_KEY_BYTES;
 use crate::ids::GroupId;
 use crate::keys::{KeyFormat, check_formats, parts};
 use crate::property::{Property, take, texts};
-use crate::statements::key_plan::KeyColumns;
+use crate::statements::dependencies::key_plan::KeyColumns;
 
 pub(crate) const PROPERTIES: &[Property] = &[
     Property {

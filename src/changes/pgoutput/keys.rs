@@ -10,7 +10,7 @@ use super::row::{Operation, Row, Tuple, Value};
 use crate::changes::rules::{DependencyId, KeyConversion};
 use crate::hash::MAX_KEY_BYTES;
 use crate::keys::joined;
-use crate::statements::keys::version_key;
+use crate::statements::model::keys::version_key;
 
 /// The row may affect a cached key that cannot be determined.
 pub(super) struct Undecodable;

@@ -6,7 +6,7 @@ use super::encoding::Encoding;
 use super::keys::is_unaffected;
 use super::relations::{Logged, LoggedKey, Plan};
 use super::row::{Operation, Row, Tuple, Value};
-use crate::statements::key_plan::{KeyDigest, KeyEvent};
+use crate::statements::dependencies::key_plan::{KeyDigest, KeyEvent};
 
 /// The stream lacks a value.
 struct Unknown;

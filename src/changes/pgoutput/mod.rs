@@ -35,7 +35,7 @@ use super::row_log::{KeyLogs, RowLogs};
 use super::rules::TableRule;
 use super::{Event, Lsn, Work};
 use crate::ids::GroupId;
-use crate::statements::keys::{DependencyId, version_key};
+use crate::statements::model::keys::{DependencyId, version_key};
 use crate::topology::model::follow::ResetReason;
 
 /// Extracts events from the bytes that the server sends after `START_REPLICATION`. Each stream needs its own extractor,

@@ -7,7 +7,7 @@ use super::error::DecodeError;
 use super::message::{Column, Relation};
 use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, Shape, TableRule};
 use crate::ids::GroupId;
-use crate::statements::key_plan::{KeyColumns, KeyDigest};
+use crate::statements::dependencies::key_plan::{KeyColumns, KeyDigest};
 use crate::topology::model::follow::ResetReason;
 
 /// Memory limit for table descriptions: enough for 50,000 partitions of 25 columns.

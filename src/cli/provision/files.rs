@@ -17,8 +17,8 @@ use crate::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
 use crate::file;
 use crate::origin::{Administrator, Reader};
 use crate::security::read_token_file;
-use crate::statements::keys::sha256_hex;
 use crate::statements::learning::Learning;
+use crate::statements::model::keys::sha256_hex;
 use crate::topology::model::group::GroupDefinition;
 
 /// The first line of a configuration whose role the setup has created, and may therefore change and drop.

@@ -9,7 +9,7 @@ use crate::origin::catalog::{Kind, RowSecurity, Table};
 use crate::origin::follow::Effects;
 use crate::sql_names::TableName;
 use crate::statements::learning::Learning;
-use crate::statements::secrets::is_credential_table;
+use crate::statements::learning::secrets::is_credential_table;
 
 /// The tables of `learn`, and why others are not cached.
 #[derive(Default)]

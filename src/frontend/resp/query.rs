@@ -12,9 +12,9 @@ use crate::frontend::payoff::{Advice, Skip};
 use crate::frontend::request::Core;
 use crate::ids::{Epoch, as_millis};
 use crate::origin::OUTPUT_SETTINGS;
-use crate::statements::comparison::{Comparison, IGNORED_PREFIXES};
-use crate::statements::keys::{IntervalStyle, MAX_LONG_REQUEST_BYTES};
-use crate::statements::rows::rows_range;
+use crate::statements::model::comparison::{Comparison, IGNORED_PREFIXES};
+use crate::statements::model::keys::{IntervalStyle, MAX_LONG_REQUEST_BYTES};
+use crate::statements::model::rows::rows_range;
 use crate::statements::{SESSION_SETTINGS, TextRead};
 use crate::topology::model::group::CacheGroup;
 

@@ -8,8 +8,8 @@ use super::query::Query;
 use crate::changes::tags::{Cursor, SyncPoint, bulk_tag, seed, slot};
 use crate::frontend::request::Core;
 use crate::statements::TextRead;
-use crate::statements::recipe::describe;
-use crate::statements::request::Request;
+use crate::statements::matching::recipe::describe;
+use crate::statements::matching::request::Request;
 use crate::topology::model::group::CacheGroup;
 
 /// The cursor of a client without results.

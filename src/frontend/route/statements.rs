@@ -18,9 +18,9 @@ use crate::rpc::pipeline::local::{StatementEntry, into_reply};
 use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::statements::TextRead;
-use crate::statements::keys::{Format, ResultKey, Stamp, cached_hash};
-use crate::statements::request::{Request, RequestError};
-use crate::statements::versions::{RESULT_HEADER_BYTES, Version, Versions};
+use crate::statements::matching::request::{Request, RequestError};
+use crate::statements::model::keys::{Format, ResultKey, Stamp, cached_hash};
+use crate::statements::model::versions::{RESULT_HEADER_BYTES, Version, Versions};
 use crate::topology::model::group::CacheGroup;
 
 /// How a client reads a statement.

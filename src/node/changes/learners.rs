@@ -10,8 +10,8 @@ use crate::rpc::changes::wire::{
     GetRefusalsResponse, LearnRequest, QueuedStatement, RefusedStatement,
 };
 use crate::statements::learning::learner::{Candidate, Learner};
-use crate::statements::learning::literals::is_private;
 use crate::statements::learning::{MAX_SHORT_SQL_BYTES, MAX_SQL_BYTES, name_of};
+use crate::statements::matching::shape::literals::is_private;
 use crate::topology::view::View;
 
 /// Keeps a response within gRPC's limit of 4 MiB.

@@ -21,9 +21,9 @@ use crate::node::local_id::LocalId;
 use crate::rpc::changes::statements::peek_versions;
 use crate::rpc::changes::wire::{PeekVersionsRequest, PeekVersionsResponse};
 use crate::rpc::pipeline::Target;
-use crate::statements::keys::ResultKey;
-use crate::statements::request::Request;
-use crate::statements::versions::{Version, Versions};
+use crate::statements::matching::request::Request;
+use crate::statements::model::keys::ResultKey;
+use crate::statements::model::versions::{Version, Versions};
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{self, View};
 

@@ -36,7 +36,7 @@ use crate::origin::{Backend, Row, redacted};
 use crate::overload::queues::{Class, EnqueueResult, QueueId, QueueLimits, Queued, Queues};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::shutdown::Shutdown;
-use crate::statements::versions::Version;
+use crate::statements::model::versions::Version;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 use crate::trace::{Span, SpanKind};

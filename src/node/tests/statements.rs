@@ -11,8 +11,8 @@ use crate::changes::After;
 use crate::node::topology_source::cover_fixed_view;
 use crate::rpc::pipeline::local::StatementEntry;
 use crate::rpc::proto::Via;
-use crate::statements::admission::Admission;
-use crate::statements::keys::{DependencyId, Format, ResultKey, Stamp, version_key};
+use crate::statements::model::admission::Admission;
+use crate::statements::model::keys::{DependencyId, Format, ResultKey, Stamp, version_key};
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::GroupSource;
 

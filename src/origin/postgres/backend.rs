@@ -29,8 +29,8 @@ use crate::origin::request::FallbackRequest;
 use crate::origin::timelines::Timelines;
 use crate::origin::{Backend, BoxFuture};
 use crate::ownership::replica_fences::{Position, ServerRequirement};
+use crate::statements::dependencies::row_filter::RowTest;
 use crate::statements::learning::Learning;
-use crate::statements::row_filter::RowTest;
 use crate::statements::{Derivation, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 

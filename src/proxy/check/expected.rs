@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::statements::comparison::is_compared;
-use crate::statements::keys::sha256_hex;
+use crate::statements::model::comparison::is_compared;
+use crate::statements::model::keys::sha256_hex;
 
 /// The settings that are judged individually. The others follow them in [`Expected::names`].
 const OWN_SETTINGS: [&str; 7] = [

@@ -13,7 +13,7 @@ use super::values::cast_name;
 use crate::ids::as_millis;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::MAX_IDENTIFIER_BYTES;
-use crate::statements::shape::Shape;
+use crate::statements::matching::shape::Shape;
 
 /// The OID with which a client may leave a type to the server, besides 0.
 const UNKNOWN: u32 = 705;

@@ -7,7 +7,7 @@ use raft::eraftpb::Entry;
 use super::{Driver, Fatal};
 use crate::raft::disk::Disk;
 use crate::raft::snapshot;
-use crate::statements::learning::literals::is_private;
+use crate::statements::matching::shape::literals::is_private;
 use crate::topology::commands::Command;
 use crate::topology::state::State;
 

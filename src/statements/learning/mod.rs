@@ -1,21 +1,19 @@
 //! Groups that learn the statements which their clients repeat. Pure.
 //!
 //! A frontend counts unmatched shapes (`sightings`), and offers the repeated ones to the change reader without their
-//! values (`literals`). The reader queues them (`learner`), checks them (`allowlist`), analyzes them like listed
+//! values (`shape::literals`). The reader queues them (`learner`), checks them (`allowlist`), analyzes them like listed
 //! statements, and commits the accepted texts.
 
 pub(crate) mod allowlist;
-mod constants;
-pub(crate) mod functions;
 pub mod learner;
-pub(crate) mod literals;
+pub(crate) mod secrets;
 pub(crate) mod sightings;
 
 use std::collections::BTreeSet;
 
-use self::literals::has_private_literals;
-use super::keys::sha256_hex;
-use super::shape::{Generality, generalize, tokens};
+use super::matching::shape::literals::has_private_literals;
+use super::matching::shape::{Generality, generalize, tokens};
+use super::model::keys::sha256_hex;
 use super::{Derivation, Statements};
 use crate::sql_lexer::{Kind, Token};
 use crate::sql_names::{TableName, words};

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::allowlist::check;
 use super::learner::{Candidate, Learner, Size};
 use super::*;
-use crate::statements::derive::STACK_BYTES;
+use crate::statements::dependencies::derive::STACK_BYTES;
 use crate::statements::fuzz::shop;
-use crate::statements::shape::Shape;
+use crate::statements::matching::functions;
+use crate::statements::matching::shape::Shape;
+use crate::statements::matching::shape::literals;
 use crate::statements::{Binding, Dependency, Derived};
 
 const HOUR_MS: u64 = 3_600_000;

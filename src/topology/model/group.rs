@@ -71,7 +71,7 @@ impl CacheGroup {
     /// A cached key as an operator may see it: without arguments if the group has a token.
     pub(crate) fn displayed_key<'a>(&self, key: &'a [u8]) -> Cow<'a, [u8]> {
         if self.definition.has_token() {
-            crate::statements::keys::redacted(key).into()
+            crate::statements::model::keys::redacted(key).into()
         } else {
             key.into()
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
-use crate::statements::key_plan::SETTLED_TERMS_VERSION;
+use crate::statements::dependencies::key_plan::SETTLED_TERMS_VERSION;
 use crate::topology::model::identity::DatabaseIdentity;
 
 use crate::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
@@ -193,7 +193,7 @@ impl View {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
         self.allows_any_arguments = version >= crate::statements::ARGUMENTS_VERSION;
         self.allows_interval_styles =
-            version >= crate::statements::request::INTERVAL_STYLES_VERSION;
+            version >= crate::statements::matching::request::INTERVAL_STYLES_VERSION;
         self.allows_long_sql = version >= crate::statements::learning::LONG_SQL_VERSION;
         self.has_settled_terms = version >= SETTLED_TERMS_VERSION;
         self

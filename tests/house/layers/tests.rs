@@ -45,7 +45,11 @@ fn an_import_upwards_or_sideways_is_caught() {
             false,
         ),
         ("src/cache/shard.rs", "use super::entry::Entry;", false),
-        ("src/statements/list.rs", "use crate::topology::View;", true),
+        (
+            "src/statements/matching/list.rs",
+            "use crate::topology::View;",
+            true,
+        ),
         ("src/keys.rs", "use crate::topology::View;", true),
         ("src/topology/mod.rs", "use crate::statements;", false),
         ("src/novel.rs", "", true),

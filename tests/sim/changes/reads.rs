@@ -12,7 +12,7 @@ use gcache::changes::{After, ReadPlan};
 use gcache::entry_key::EntryKind;
 use gcache::hash::KeyHash;
 use gcache::ids::{Generation, GroupId, Partition};
-use gcache::statements::versions::{RESULT_HEADER_BYTES, Version};
+use gcache::statements::model::versions::{RESULT_HEADER_BYTES, Version};
 
 use super::bugs::Bug;
 use super::database::ROWS;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::entry_key::id_of;
-use crate::statements::keys::{DependencyId, version_key};
+use crate::statements::model::keys::{DependencyId, version_key};
 
 fn version(dependency: u64, row: u32) -> Work {
     let key = version_key(

@@ -12,7 +12,7 @@ use crate::config::{SourceFile, parse_groups};
 use crate::keys::MAX_KEY_COLUMNS;
 use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
 use crate::sql_names::{quote_identifier, spelling};
-use crate::statements::secrets::is_credential_table;
+use crate::statements::learning::secrets::is_credential_table;
 use crate::topology::model::group::GroupDefinition;
 
 /// Without `follow`, the TTL limits how long a value is stale.

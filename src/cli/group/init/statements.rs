@@ -14,7 +14,7 @@ use crate::origin::catalog::{Catalog, Table};
 use crate::origin::follow::SetupOptions;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::{TableName, spelling};
-use crate::statements::secrets::is_credential_table;
+use crate::statements::learning::secrets::is_credential_table;
 use crate::statements::{Derivation, Derived, MAX_STATEMENTS};
 use crate::topology::model::group::GroupDefinition;
 use crate::{escape, file};

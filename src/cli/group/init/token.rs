@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 use crate::cli::private_file::{create_private, make_private};
 use crate::config::{TokenList, redact_path};
 use crate::security::read_token_file;
-use crate::statements::keys::sha256_hex;
+use crate::statements::model::keys::sha256_hex;
 use crate::telemetry::complain;
 use crate::topology::model::group::MAX_GROUP_TOKENS;
 

@@ -2,8 +2,9 @@
 
 use crate::rpc::changes::wire::GetRefusalsResponse;
 use crate::sql_lexer::{Token, tokenize};
-use crate::statements::learning::{Learning, MAX_SQL_BYTES, functions, name_of};
-use crate::statements::secrets::is_secret_name;
+use crate::statements::learning::secrets::is_secret_name;
+use crate::statements::learning::{Learning, MAX_SQL_BYTES, name_of};
+use crate::statements::matching::functions;
 use crate::statements::usage::Outcome;
 use crate::statements::{Derivation, Derived};
 

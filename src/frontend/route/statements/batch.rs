@@ -18,7 +18,7 @@ use crate::rpc::pipeline::inbox::{Delivery, Inbox};
 use crate::rpc::pipeline::{Batch, MAX_BATCH_CALLS, Pipeline};
 use crate::rpc::proto::{Role, Status};
 use crate::rpc::wire::{CallItem, Reply};
-use crate::statements::keys::cached_hash;
+use crate::statements::model::keys::cached_hash;
 use crate::topology::view::MemberIndex;
 
 /// A key that is sent to its owner.

@@ -11,8 +11,8 @@ use crate::frontend::payoff::{Advice, Outcome, Read, Skip};
 use crate::frontend::request::{ReadMode, RouteError};
 use crate::frontend::route::Routed;
 use crate::rpc::proto::{Status, Via};
-use crate::statements::keys::{Format, Stamp, cached_hash};
-use crate::statements::request::Request;
+use crate::statements::matching::request::Request;
+use crate::statements::model::keys::{Format, Stamp, cached_hash};
 use crate::task::spawn;
 use crate::trace::Span;
 

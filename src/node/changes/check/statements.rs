@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{CheckResults, ConsistencyChecker};
 use crate::cache::Entry;
 use crate::node::changes::versions::parse_result;
-use crate::statements::rows::sorted_rows;
+use crate::statements::model::rows::sorted_rows;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 

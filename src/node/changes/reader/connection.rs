@@ -20,8 +20,8 @@ use crate::origin::follow::{
     self, FollowError, MappingError, ResolvedGroup, ResolvedStatements, SchemaMonitor,
     SchemaVerdict, Writers,
 };
+use crate::statements::dependencies::roster::TableWriters;
 use crate::statements::learning::learner::Violation;
-use crate::statements::roster::TableWriters;
 use crate::statements::{Derivation, Statements};
 use crate::task::boxed;
 use crate::topology::model::databases::History;

@@ -11,7 +11,7 @@ use super::context::{KnownSettings, StreamContext};
 use super::statements::can_admit;
 use crate::origin::changes::SettingsVersion;
 use crate::origin::follow::FollowError;
-use crate::statements::comparison::{COMPARISON_VERSION, Comparison};
+use crate::statements::model::comparison::{COMPARISON_VERSION, Comparison};
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
 

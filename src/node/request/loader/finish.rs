@@ -10,7 +10,7 @@ use crate::node::moves::Peek;
 use crate::origin::Row;
 use crate::overload::queues::Class;
 use crate::rpc::transfer::ReceivedEntry;
-use crate::statements::versions::Version;
+use crate::statements::model::versions::Version;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::rules::MAX_TTL;
 

@@ -26,10 +26,10 @@ use crate::origin::Row;
 use crate::rpc::changes::statements::get_changed_rows;
 use crate::rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use crate::rpc::pipeline::Target;
-use crate::statements::key_plan::SharedPlan;
-use crate::statements::keys::{ResultKey, Stamp};
-use crate::statements::revalidation::{Checkpoint, KeyPlans, Record};
-use crate::statements::row_filter::RowTest;
+use crate::statements::dependencies::key_plan::SharedPlan;
+use crate::statements::dependencies::revalidation::{Checkpoint, KeyPlans, Record};
+use crate::statements::dependencies::row_filter::RowTest;
+use crate::statements::model::keys::{ResultKey, Stamp};
 use crate::topology::model::group::CacheGroup;
 
 /// The parts of a node that revalidation needs.

@@ -12,7 +12,7 @@ use crate::ids::Millis;
 use crate::ownership::LeaseState;
 use crate::ownership::read_action::{self, Detail, ReadAction};
 use crate::rpc::proto::Status;
-use crate::statements::keys::ResultKey;
+use crate::statements::model::keys::ResultKey;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{PartitionRole, View};
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use crate::node::tests::{groups, members};
     use crate::statements::Derivation;
-    use crate::statements::keys::{DependencyId, Format, Stamp, version_key};
+    use crate::statements::model::keys::{DependencyId, Format, Stamp, version_key};
     use crate::topology::view::fixed::static_view;
 
     #[test]

@@ -8,8 +8,8 @@ use postgres_types::{Format as WireFormat, IsNull, ToSql, Type, to_sql_checked};
 use crate::origin::postgres::error::{PgError, statement_error, unavailable};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::one_shot::Parameter;
+use crate::statements::model::rows::Column;
 use crate::statements::parameter_count;
-use crate::statements::rows::Column;
 
 /// The array of the column names of the row `r`.
 const NAMES: &str = "ARRAY(SELECT pg_catalog.json_object_keys(pg_catalog.row_to_json(r.*)))";

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::origin::postgres::analysis::key_column::{BaseType, KeyColumn};
 use crate::sql_names::{TableName, quote_identifier};
-use crate::statements::secrets::{is_credential_table, is_secret_among};
+use crate::statements::learning::secrets::{is_credential_table, is_secret_among};
 
 /// A table or view. Privileges are those of the role that read the catalog.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -14,7 +14,7 @@ use crate::origin::postgres::error::{PgError, bad_statement, statement_error, un
 use crate::origin::postgres::load::settings::DIGEST;
 use crate::origin::postgres::pool::catalog_path::CATALOG_PATH;
 use crate::origin::postgres::pool::dial::dedicated::Purpose;
-use crate::statements::comparison::{Comparison, EMPTY_DIGEST, custom_names, is_compared};
+use crate::statements::model::comparison::{Comparison, EMPTY_DIGEST, custom_names, is_compared};
 
 /// Limits the replicated state and the hooks' query. PostgreSQL itself contributes fewer than 100.
 const MAX_SETTINGS: usize = 1024;

@@ -12,7 +12,7 @@ use super::prepared_forms::{for_single_elements, list_length, with_constant_limi
 use super::profiles::Profile;
 use super::unique_keys::{UNIQUE_KEY_LIFETIME, UniqueKeys, is_unique_lookup};
 use crate::origin::postgres::pool::connections::Connection;
-use crate::statements::request::Request;
+use crate::statements::matching::request::Request;
 use crate::task::boxed;
 
 /// A generic plan is made for ten elements, and compares each row with all of them.

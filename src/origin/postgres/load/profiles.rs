@@ -15,7 +15,7 @@ use super::unique_keys::UniqueKeys;
 use crate::ids::Generation;
 use crate::overload::slots::{FAST, Speed};
 use crate::statements::MAX_STATEMENTS;
-use crate::statements::request::Request;
+use crate::statements::matching::request::Request;
 
 /// Beyond this many profiles, which include those of replaced statements, all are discarded.
 const MAX_PROFILES: usize = 4 * MAX_STATEMENTS;

@@ -31,8 +31,8 @@ use crate::origin::postgres::error::{Failure, PgError, bad_statement, is_lock_ti
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::server::Lane;
 use crate::overload::slots::{SLOW, Speed};
-use crate::statements::keys::{Format, ResultKey};
-use crate::statements::request::{Request, RequestError};
+use crate::statements::matching::request::{Request, RequestError};
+use crate::statements::model::keys::{Format, ResultKey};
 use crate::statements::usage::costs::Load;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;

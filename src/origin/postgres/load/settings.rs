@@ -17,7 +17,7 @@ use crate::origin::postgres::error::{Cause, Failure, PgError};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::origin::postgres::pool::server::Server;
-use crate::statements::comparison::{Comparison, custom_names};
+use crate::statements::model::comparison::{Comparison, custom_names};
 
 /// An SQL expression for the digest of the setting in the column `name`.
 pub(in crate::origin::postgres) const DIGEST: &str = "('x' OPERATOR(pg_catalog.||) pg_catalog.encode(pg_catalog.sha256(pg_catalog.convert_to(\

@@ -5,8 +5,8 @@ use pg_query::protobuf::{AExpr, AExprKind, Node, TypeName, WindowDef};
 
 use super::{Checker, Violation, require, unsupported};
 use crate::sql_names::spelling;
-use crate::statements::derive::{child, last_name, names};
-use crate::statements::learning::functions::is_learnable;
+use crate::statements::dependencies::derive::{child, last_name, names};
+use crate::statements::matching::functions::is_learnable;
 
 const OPERATORS: &str = "= <> < > <= >= + - * / % ^ & | # << >> <<= >>= || ~~ !~~ ~~* !~~* ~ !~ ~* !~* ^@ -> ->> #> #>> \
     @> <@ && -|- ? ?| ?& @? @@ <-> <=> <#>";

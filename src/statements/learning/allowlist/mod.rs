@@ -13,13 +13,15 @@ use pg_query::protobuf::{Alias, JoinExpr, Node, RangeVar, SelectStmt};
 use serde::Deserialize;
 
 use super::learner::Violation;
-use super::literals::has_private_literals;
+use super::secrets::{is_credential_table, is_secret_among};
 use super::{Learning, MAX_SQL_BYTES};
 use crate::sql_lexer::{Kind, Token};
 use crate::sql_names::{MAX_IDENTIFIER_BYTES, TableName, spelling};
-use crate::statements::derive::{check_read_only, child, last_name, names, parse_read_only};
-use crate::statements::secrets::{is_credential_table, is_secret_among};
-use crate::statements::shape::tokens;
+use crate::statements::dependencies::derive::{
+    check_read_only, child, last_name, names, parse_read_only,
+};
+use crate::statements::matching::shape::literals::has_private_literals;
+use crate::statements::matching::shape::tokens;
 
 /// The limit of references to tables, subqueries and CTEs.
 const MAX_RANGES: usize = 256;
@@ -49,7 +51,7 @@ pub(crate) struct Relation {
     pub(crate) columns: Vec<(String, char)>,
 }
 
-/// Checks a generalized statement. Needs a stack of [`STACK_BYTES`](crate::statements::derive::STACK_BYTES).
+/// Checks a generalized statement. Needs a stack of [`STACK_BYTES`](crate::statements::dependencies::derive::STACK_BYTES).
 pub(crate) fn check(sql: &str, learning: &Learning, schema: &Schema) -> Result<(), Violation> {
     check_text(sql)?;
     check_view(sql, learning, schema)

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::error::{DecodeError, bad_field};
 use super::{changes, decode_all, pb};
 use crate::ids::Epoch;
-use crate::statements::admission::Admission;
-use crate::statements::comparison::Comparison;
 use crate::statements::learning::Learning;
 use crate::statements::learning::learner::Update;
+use crate::statements::model::admission::Admission;
+use crate::statements::model::comparison::Comparison;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
 };

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use gcache::changes::Work;
 use gcache::ids::{Epoch, GroupId};
-use gcache::statements::admission::{Admission, Admissions};
-use gcache::statements::roster::{Analysis, ColumnSet, Roster};
+use gcache::statements::dependencies::roster::{Analysis, ColumnSet, Roster};
+use gcache::statements::model::admission::{Admission, Admissions};
 use gcache::topology::model::follow::ResetReason;
 
 use super::name;

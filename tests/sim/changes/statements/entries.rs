@@ -10,7 +10,7 @@ use gcache::changes::ReadPlan;
 use gcache::changes::entry_plan::Requirement;
 use gcache::entry_key::EntryKind;
 use gcache::ids::Generation;
-use gcache::statements::versions::{Version, result_header};
+use gcache::statements::model::versions::{Version, result_header};
 
 use super::derivation;
 use super::frontend::{Mark, Response, Step, Target};

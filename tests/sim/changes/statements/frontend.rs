@@ -2,7 +2,7 @@
 
 use gcache::changes::After;
 use gcache::ids::Epoch;
-use gcache::statements::versions::Versions;
+use gcache::statements::model::versions::Versions;
 
 use super::{VERSION_ROWS, derivation, version_key};
 use crate::changes::bugs::Bug;

@@ -9,7 +9,7 @@ use crate::ids::GroupId;
 use crate::origin::follow::ResolvedGroup;
 use crate::rpc::changes::wire::changed_rows_request::Wanted;
 use crate::rpc::changes::wire::{ChangedKeys, ChangedRowsRequest, ChangedRowsResponse};
-use crate::statements::row_filter::RowTest;
+use crate::statements::dependencies::row_filter::RowTest;
 
 /// The limit of a response's rows or keys, which keeps it within the size limit of a message.
 const MAX_RESPONSE_BYTES: u64 = 256 << 10;

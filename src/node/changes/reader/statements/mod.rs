@@ -166,7 +166,7 @@ impl StatementGroup {
         timeout(WITHDRAWAL_WAIT, committed).await.is_ok()
     }
 
-    /// See [`Roster::committed`](crate::statements::roster::Roster::committed).
+    /// See [`Roster::committed`](crate::statements::dependencies::roster::Roster::committed).
     pub(super) fn committed(&self, revision: u64) {
         self.0.send_modify(|state| state.roster.committed(revision));
     }

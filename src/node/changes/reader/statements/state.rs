@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use crate::changes::rules::{DependencyId, RuleAction, TableRule};
 use crate::ids::Millis;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
-use crate::statements::key_plan::KeyColumns;
-use crate::statements::roster::{Analysis, ColumnSet, Roster};
-use crate::statements::sharing::Budget;
+use crate::statements::dependencies::key_plan::KeyColumns;
+use crate::statements::dependencies::roster::{Analysis, ColumnSet, Roster};
+use crate::statements::dependencies::sharing::Budget;
 use crate::statements::{Derivation, Statements};
 
 /// The backoff range for a statement whose table is locked.

@@ -11,10 +11,10 @@ use crate::origin::Row;
 use crate::rpc::changes::wire::ChangedRowsRequest;
 use crate::rpc::changes::wire::changed_rows_request::Wanted;
 use crate::sql_lexer::tokenize;
-use crate::statements::key_plan::SharedPlan;
-use crate::statements::request::Request;
-use crate::statements::revalidation::Record;
-use crate::statements::rows::parse_rows;
+use crate::statements::dependencies::key_plan::SharedPlan;
+use crate::statements::dependencies::revalidation::Record;
+use crate::statements::matching::request::Request;
+use crate::statements::model::rows::parse_rows;
 use crate::task::boxed;
 
 /// How long a load waits for its statement's plan.

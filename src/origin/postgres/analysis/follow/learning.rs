@@ -14,7 +14,7 @@ use super::statements::{check_followable, value_type};
 use super::widening::LoggedColumns;
 use crate::origin::postgres::error::PgError;
 use crate::statements::learning::Learning;
-use crate::statements::secrets::is_credential_table;
+use crate::statements::learning::secrets::is_credential_table;
 
 /// The tables of a `learn` list.
 #[derive(Default)]

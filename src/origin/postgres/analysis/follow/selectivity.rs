@@ -7,7 +7,7 @@ use postgres_types::Type;
 use super::catalog::{Relation, Relations};
 use super::publish::RequiredTable;
 use super::session::Session;
-use crate::statements::sharing::Selectivity;
+use crate::statements::dependencies::sharing::Selectivity;
 
 /// The distinct values of the analyzed columns of the tables in `$1`. A negative estimate is a share of the rows.
 /// Autovacuum does not analyze a partitioned table, so its largest child stands in.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::catalog::{Kind as RelationKind, Relations};
 use super::rules::Definition;
-use crate::statements::derive::Refusal;
-use crate::statements::syntax::references::References;
+use crate::statements::dependencies::derive::Refusal;
+use crate::statements::dependencies::syntax::references::References;
 use crate::topology::model::group::{GroupSource, GroupValue};
 
 /// What a group reads of its tables.

@@ -9,8 +9,8 @@ use crate::origin::postgres::load::OriginState;
 use crate::origin::postgres::load::listed::Listed;
 use crate::origin::postgres::pool::server::Lane;
 use crate::overload::slots::{SLOW, Speed};
-use crate::statements::row_filter::RowTest;
-use crate::statements::versions::RESULT_HEADER_BYTES;
+use crate::statements::dependencies::row_filter::RowTest;
+use crate::statements::model::versions::RESULT_HEADER_BYTES;
 use crate::topology::model::group::CacheGroup;
 
 /// Enough for the query's only row.

@@ -19,7 +19,7 @@ use crate::origin::postgres::error::{Cause, PgError};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::sql_lexer::{Token, tokenize};
 use crate::sql_names::spelling;
-use crate::statements::derive::Refusal;
+use crate::statements::dependencies::derive::Refusal;
 use crate::statements::{MAX_REASON_BYTES, Statements};
 use crate::topology::model::audit_log::shortened;
 

@@ -6,7 +6,7 @@ use super::ResolvedGroup;
 use crate::changes::rules::RuleAction;
 use crate::origin::postgres::analysis::follow::fingerprint;
 use crate::statements::Derivation;
-use crate::statements::sharing::Budget;
+use crate::statements::dependencies::sharing::Budget;
 
 impl ResolvedGroup {
     /// The number of columns that would narrow its dependencies without a limit.

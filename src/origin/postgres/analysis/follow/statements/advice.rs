@@ -15,8 +15,8 @@ use crate::origin::postgres::error::PgError;
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::sql_names::spelling;
 use crate::statements::Derivation;
-use crate::statements::derive::Narrowed;
-use crate::statements::sharing::Budget;
+use crate::statements::dependencies::derive::Narrowed;
+use crate::statements::dependencies::sharing::Budget;
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 
 /// The row changes per minute of each dependency in `$1`, whose tables are in `$2`, if that is at least 10. Statistics

@@ -14,7 +14,7 @@ use crate::origin::postgres::analysis::follow::catalog::{
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
-use crate::statements::derive::{self, Analysis, Refusal, STACK_BYTES, Symbols};
+use crate::statements::dependencies::derive::{self, Analysis, Refusal, STACK_BYTES, Symbols};
 use crate::statements::{ParameterType, ValueType};
 
 /// Built-in functions and operators that are stable only because of settings, which clients must share with loads, or

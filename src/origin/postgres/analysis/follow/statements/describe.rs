@@ -12,8 +12,8 @@ use crate::origin::postgres::analysis::follow::error::is_invalid;
 use crate::origin::postgres::analysis::follow::session::{OnLock, Session};
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::sql_lexer::{Kind, tokenize};
-use crate::statements::derive::{Refusal, check_syntax};
-use crate::statements::syntax::grouping;
+use crate::statements::dependencies::derive::{Refusal, check_syntax};
+use crate::statements::dependencies::syntax::grouping;
 use crate::statements::{MAX_PARAMETERS, ParameterType, ValueType, parameter_count};
 
 /// Masking a literal can parse the whole statement.

@@ -12,8 +12,8 @@ use crate::origin::postgres::analysis::follow::server::Server;
 use crate::origin::postgres::analysis::follow::session::Session;
 use crate::origin::postgres::analysis::follow::wal_cost;
 use crate::origin::postgres::error::PgError;
-use crate::statements::derive::{Analysis, Conjunct};
-use crate::statements::row_filter::{FilterColumn, RowFilter};
+use crate::statements::dependencies::derive::{Analysis, Conjunct};
+use crate::statements::dependencies::row_filter::{FilterColumn, RowFilter};
 
 /// A table with fewer rows is scanned too quickly for revalidation.
 const MIN_ROWS: f64 = 10_000.0;

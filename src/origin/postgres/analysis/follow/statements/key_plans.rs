@@ -3,8 +3,8 @@
 use super::Batch;
 use super::catalog::primary_key;
 use crate::origin::postgres::analysis::follow::fingerprint::Watched;
-use crate::statements::derive::{Analysis, Narrowed};
-use crate::statements::key_plan::{KeyColumns, KeyPlan, KeyValues, WatchedKey};
+use crate::statements::dependencies::derive::{Analysis, Narrowed};
+use crate::statements::dependencies::key_plan::{KeyColumns, KeyPlan, KeyValues, WatchedKey};
 
 impl Batch {
     /// The plan of a statement that reads these tables. `None` unless a lookup would otherwise depend on any change.

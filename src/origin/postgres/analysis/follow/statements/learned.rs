@@ -11,7 +11,7 @@ use crate::origin::postgres::analysis::follow::session::Session;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::sql_lexer::tokenize;
 use crate::statements::Statements;
-use crate::statements::derive::{Analysis, Refusal};
+use crate::statements::dependencies::derive::{Analysis, Refusal};
 use crate::statements::learning::Learning;
 use crate::statements::learning::allowlist::{self, Schema};
 use crate::statements::learning::learner::Violation;

@@ -24,9 +24,9 @@ use super::server::Server;
 use super::session::{OnLock, Session};
 use super::widening::{LoggedColumns, Planner, Stage, Widening};
 use crate::origin::postgres::error::{PgError, unavailable};
-use crate::statements::derive::{self, Analysis, Refusal, Symbols};
-use crate::statements::key_plan::KeyPlan;
-use crate::statements::syntax::references::References;
+use crate::statements::dependencies::derive::{self, Analysis, Refusal, Symbols};
+use crate::statements::dependencies::key_plan::KeyPlan;
+use crate::statements::dependencies::syntax::references::References;
 use crate::statements::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, SESSION_SETTINGS, Statements,
 };
