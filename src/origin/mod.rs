@@ -48,8 +48,7 @@ use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::dependencies::row_filter::RowTest;
-use crate::statements::learning::Learning;
-use crate::statements::{Derivation, Statements};
+use crate::statements::{Derivation, Learning, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
 /// A boxed future, so that an origin can be chosen when the process starts.

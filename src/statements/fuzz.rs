@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::learning::Learning;
 use super::learning::allowlist::{Relation, Schema};
 use super::matching::request::Request;
 use super::matching::shape::{Generality, Shape, generalize};
 use super::{
-    Binding, Dependency, Derivation, Derived, ParameterType, Statements, TextRead, ValueType,
+    Binding, Dependency, Derivation, Derived, Learning, ParameterType, Statements, TextRead,
+    ValueType,
 };
 use crate::property::{Property, texts};
 

@@ -4,7 +4,7 @@ use super::apply::{commit_difference, difference};
 use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
-use crate::statements::learning::Learning;
+use crate::statements::Learning;
 use crate::topology::model::follow::OnBehind;
 use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
 

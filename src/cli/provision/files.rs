@@ -17,7 +17,7 @@ use crate::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
 use crate::file;
 use crate::origin::{Administrator, Reader};
 use crate::security::read_token_file;
-use crate::statements::learning::Learning;
+use crate::statements::Learning;
 use crate::statements::model::keys::sha256_hex;
 use crate::topology::model::group::GroupDefinition;
 

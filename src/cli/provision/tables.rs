@@ -8,7 +8,7 @@ use crate::cli::group::init::select::select;
 use crate::origin::catalog::{Kind, RowSecurity, Table};
 use crate::origin::follow::Effects;
 use crate::sql_names::TableName;
-use crate::statements::learning::Learning;
+use crate::statements::Learning;
 use crate::statements::learning::secrets::is_credential_table;
 
 /// The tables of `learn`, and why others are not cached.

@@ -7,7 +7,8 @@ use crate::config::loader::report::ErrorList;
 use crate::config::syntax::rule::{Rule, Switch};
 use crate::config::syntax::value::RawValue;
 use crate::sql_names::TableName;
-use crate::statements::learning::{Learning, MAX_ENTRIES};
+use crate::statements::Learning;
+use crate::statements::learning::MAX_ENTRIES;
 use crate::topology::model::rules::is_group_name;
 
 /// The rule for an array of names.

@@ -25,7 +25,7 @@ use crate::origin::Timelines;
 use crate::rpc::changes::wire::changes_server::Changes;
 use crate::rpc::changes::wire::node_message::Message as Upstream;
 use crate::rpc::changes::{NodeMessage, sync, usage, wire};
-use crate::statements::matching::shape::literals::mask_reported;
+use crate::statements::usage::masking::mask_reported;
 use crate::topology::view::View;
 
 /// How long a caller may take to send its `Hello`.

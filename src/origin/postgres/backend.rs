@@ -30,8 +30,7 @@ use crate::origin::timelines::Timelines;
 use crate::origin::{Backend, BoxFuture};
 use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::dependencies::row_filter::RowTest;
-use crate::statements::learning::Learning;
-use crate::statements::{Derivation, Statements};
+use crate::statements::{Derivation, Learning, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
 /// An origin backed by a PostgreSQL primary and its read replicas.

@@ -11,7 +11,7 @@ use super::presumed::PresumedShapes;
 use super::shapes::{ShapeMap, Shapes};
 use crate::proxy::check::expected::Cause;
 use crate::proxy::protocol::statement::Read;
-use crate::statements::matching::shape::literals::reported_sql;
+use crate::statements::usage::masking::reported_sql;
 use crate::statements::usage::{Outcome, Outcomes};
 
 /// Further causes of bypasses are dropped from a worker's part of a report.

@@ -14,8 +14,8 @@ use crate::proxy::policy::shapes::OFFER_INTERVAL;
 use crate::proxy::policy::usage::Usage;
 use crate::proxy::read::Offer;
 use crate::proxy::read::verify::{Comparison, Verdict};
-use crate::statements::matching::shape::literals::reported_sql;
 use crate::statements::usage::bypasses::Bypass;
+use crate::statements::usage::masking::reported_sql;
 
 /// How often the proxy reads gcache's session, and how long it waits for that or for a report's reply.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

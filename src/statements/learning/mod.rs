@@ -38,36 +38,6 @@ pub(crate) const MAX_SHORT_SQL_BYTES: usize = 16 << 10;
 const DIGEST_DIGITS: usize = 32;
 const MAX_PREFIX_BYTES: usize = 31;
 
-/// What a group may learn.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Learning {
-    /// Spelled as in a groups file.
-    pub(crate) tables: BTreeSet<String>,
-    /// Whether a statement may use tables and columns whose names suggest secrets.
-    pub(crate) includes_secrets: bool,
-    /// The names of statements that must not be learned.
-    pub(crate) excluded: BTreeSet<String>,
-}
-
-impl Learning {
-    /// Whether it has this table. `is_visible` is whether the table's unqualified name refers to it.
-    pub(crate) fn has_table(&self, schema: &str, name: &str, is_visible: bool) -> bool {
-        let has = |schema: Option<&str>| {
-            let (schema, name) = (schema.map(str::to_owned), name.to_owned());
-            self.tables
-                .contains(&TableName { schema, name }.to_string())
-        };
-        has(Some(schema)) || is_visible && has(None)
-    }
-
-    pub(crate) fn table_names(&self) -> Vec<TableName> {
-        self.tables
-            .iter()
-            .map(|it| TableName::parse_or_literal(it))
-            .collect()
-    }
-}
-
 /// The statements of `new`, with those learned ones of `old` that it certainly allows, up to `limit` in all.
 ///
 /// Raft entries apply this, so a change needs a new command version.

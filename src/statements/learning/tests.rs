@@ -9,7 +9,7 @@ use crate::statements::dependencies::derive::STACK_BYTES;
 use crate::statements::fuzz::shop;
 use crate::statements::matching::functions;
 use crate::statements::matching::shape::Shape;
-use crate::statements::matching::shape::literals;
+use crate::statements::usage::masking::mask_numbers;
 use crate::statements::{Binding, Dependency, Derived};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -286,7 +286,7 @@ fn a_private_number_is_neither_offered_nor_reported() {
     let cases = include_str!("../../../tests/data/literals.txt").lines();
     for (kind, condition) in cases.filter_map(|it| it.split_once(' ').filter(|it| it.0 != "#")) {
         let sql = format!("SELECT a FROM t WHERE {condition}");
-        let (offers, masked) = (offered(&sql), literals::mask_numbers(&sql));
+        let (offers, masked) = (offered(&sql), mask_numbers(&sql));
         let is_private = kind == "private";
         assert_eq!(
             [offers.is_empty(), masked.is_some()],

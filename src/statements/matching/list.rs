@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::index::{ShapeIndex, Source, TextRead};
 use crate::sql_lexer::{Kind, tokenize};
-use crate::statements::learning::Learning;
+use crate::sql_names::TableName;
 use crate::statements::model::derivation::Derivation;
 use crate::statements::model::long_requests::LongRequests;
 
@@ -146,4 +146,34 @@ pub(crate) fn parameter_count(sql: &str) -> usize {
         .filter(|token| token.kind == Kind::Parameter);
     let numbers = parameters.map(|token| token.text[1..].parse().unwrap_or(usize::MAX));
     numbers.max().unwrap_or(0)
+}
+
+/// What a group may learn.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Learning {
+    /// Spelled as in a groups file.
+    pub(crate) tables: BTreeSet<String>,
+    /// Whether a statement may use tables and columns whose names suggest secrets.
+    pub(crate) includes_secrets: bool,
+    /// The names of statements that must not be learned.
+    pub(crate) excluded: BTreeSet<String>,
+}
+
+impl Learning {
+    /// Whether it has this table. `is_visible` is whether the table's unqualified name refers to it.
+    pub(crate) fn has_table(&self, schema: &str, name: &str, is_visible: bool) -> bool {
+        let has = |schema: Option<&str>| {
+            let (schema, name) = (schema.map(str::to_owned), name.to_owned());
+            self.tables
+                .contains(&TableName { schema, name }.to_string())
+        };
+        has(Some(schema)) || is_visible && has(None)
+    }
+
+    pub(crate) fn table_names(&self) -> Vec<TableName> {
+        self.tables
+            .iter()
+            .map(|it| TableName::parse_or_literal(it))
+            .collect()
+    }
 }

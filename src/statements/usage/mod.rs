@@ -6,6 +6,7 @@
 pub(crate) mod bypasses;
 pub(crate) mod costs;
 pub(crate) mod ledger;
+pub(crate) mod masking;
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;

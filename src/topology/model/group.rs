@@ -9,8 +9,7 @@ use crate::entry_key::EntryKind;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::KeyType;
 pub use crate::keys::MAX_KEY_COLUMNS;
-use crate::statements::learning::Learning;
-use crate::statements::{Derivation, Statements};
+use crate::statements::{Derivation, Learning, Statements};
 
 /// A group in the topology: its definition and its assigned identity.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,8 +10,8 @@ use super::follow::OnChange;
 use super::group::OnPrimaryDown;
 use crate::keys::MAX_KEY_COLUMNS;
 use crate::sql_names::{TableName, is_identifier, is_quotable};
-use crate::statements::learning::{Learning, MAX_ENTRIES, MAX_SHORT_SQL_BYTES, MAX_SQL_BYTES};
-use crate::statements::{MAX_STATEMENTS, Statements};
+use crate::statements::learning::{MAX_ENTRIES, MAX_SHORT_SQL_BYTES, MAX_SQL_BYTES};
+use crate::statements::{Learning, MAX_STATEMENTS, Statements};
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, MAX_COPIES, MIN_MEMORY_SHARE,
 };

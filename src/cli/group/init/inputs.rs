@@ -8,8 +8,8 @@ use crate::origin::catalog::Catalog;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::words;
 use crate::statements::learning::first_table;
-use crate::statements::matching::shape::literals::mask_numbers;
 use crate::statements::matching::shape::{Generality, generalize};
+use crate::statements::usage::masking::mask_numbers;
 use crate::statements::{Derivation, MAX_STATEMENTS, Statements, TextRead, parameter_count};
 use crate::topology::model::rules::is_group_name;
 

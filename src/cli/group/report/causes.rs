@@ -3,10 +3,10 @@
 use crate::rpc::changes::wire::GetRefusalsResponse;
 use crate::sql_lexer::{Token, tokenize};
 use crate::statements::learning::secrets::is_secret_name;
-use crate::statements::learning::{Learning, MAX_SQL_BYTES, name_of};
+use crate::statements::learning::{MAX_SQL_BYTES, name_of};
 use crate::statements::matching::functions;
 use crate::statements::usage::Outcome;
-use crate::statements::{Derivation, Derived};
+use crate::statements::{Derivation, Derived, Learning};
 
 /// A listed statement as the reader has analyzed it.
 pub(super) type Analysis<'a> = (&'a Derivation, &'a Result<Derived, String>);

@@ -12,8 +12,7 @@ use crate::origin::postgres::analysis::follow::{
 };
 use crate::origin::postgres::error::PgError;
 use crate::sql_names::TableName;
-use crate::statements::learning::Learning;
-use crate::statements::{Derivation, Statements};
+use crate::statements::{Derivation, Learning, Statements};
 use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 

@@ -17,8 +17,7 @@ use crate::origin::postgres::load::plan_cache::SCHEMA_WATCH;
 use crate::origin::postgres::pool::discard::discard_on_cancel;
 use crate::origin::postgres::pool::server::Lane;
 use crate::origin::postgres::replication::error::{ChangeError, ChangeErrorKind};
-use crate::statements::learning::Learning;
-use crate::statements::{Derivation, Statements};
+use crate::statements::{Derivation, Learning, Statements};
 use crate::task::boxed;
 use crate::topology::model::group::GroupDefinition;
 

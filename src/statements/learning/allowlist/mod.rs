@@ -12,11 +12,12 @@ use pg_query::NodeEnum;
 use pg_query::protobuf::{Alias, JoinExpr, Node, RangeVar, SelectStmt};
 use serde::Deserialize;
 
+use super::MAX_SQL_BYTES;
 use super::learner::Violation;
 use super::secrets::{is_credential_table, is_secret_among};
-use super::{Learning, MAX_SQL_BYTES};
 use crate::sql_lexer::{Kind, Token};
 use crate::sql_names::{MAX_IDENTIFIER_BYTES, TableName, spelling};
+use crate::statements::Learning;
 use crate::statements::dependencies::derive::{
     check_read_only, child, last_name, names, parse_read_only,
 };

@@ -3,9 +3,8 @@
 //! The driver hooks apply the same rule. `tests/data/literals.txt` has the cases for all three.
 
 use super::constants::{is_format, is_interval, is_zone};
-use super::{Generality, generalize, is_number, tokens};
+use super::{is_number, tokens};
 use crate::sql_lexer::{Kind, Token};
-use crate::statements::Statements;
 
 /// More digits than these can identify someone.
 const MAX_PUBLIC_DIGITS: usize = 3;
@@ -217,7 +216,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-fn has_many_digits(text: &str) -> bool {
+pub(crate) fn has_many_digits(text: &str) -> bool {
     text.bytes().filter(u8::is_ascii_digit).count() > MAX_PUBLIC_DIGITS
 }
 
@@ -246,44 +245,4 @@ pub(crate) fn has_private_literals(tokens: &[Token<'_>]) -> bool {
 /// Like [`has_private_literals`], for a text that an older release may have offered or learned.
 pub(crate) fn is_private(sql: &str) -> bool {
     tokens(sql).is_some_and(|it| has_private_literals(&it))
-}
-
-/// The generalization of `sql` with `?` for each private number, also one in a string. `None` if it has none.
-pub(crate) fn mask_numbers(sql: &str) -> Option<String> {
-    let sql = generalize(sql, Generality::Widest)?;
-    let tokens = tokens(&sql)?;
-    let (outline, mut masked, mut end) = (Outline::new(&tokens), String::new(), 0);
-    for (index, token) in tokens.iter().enumerate() {
-        if outline.is_private(index) && (is_number(token) || has_many_digits(token.text)) {
-            // The spaces keep it apart from an operator.
-            masked.extend([&sql[end..token.start], " ? "]);
-            end = token.end();
-        }
-    }
-    (end > 0).then(|| masked + &sql[end..])
-}
-
-/// The SQL that the proxy reports: generalized, and with `?` for each literal if one of them is private.
-pub(crate) fn reported_sql(sql: &str) -> String {
-    let sql = generalize(sql, Generality::Widest).unwrap_or_default();
-    let Some(tokens) = tokens(&sql).filter(|it| has_private_literals(it)) else {
-        return sql;
-    };
-    let (mut masked, mut end) = (String::new(), 0);
-    for token in tokens
-        .iter()
-        .filter(|it| it.kind == Kind::Literal || is_number(it))
-    {
-        masked.extend([&sql[end..token.start], " ? "]);
-        end = token.end();
-    }
-    masked + &sql[end..]
-}
-
-/// Masks the private numbers in the SQL of a client's report, unless the group lists that statement.
-pub(crate) fn mask_reported(sql: &mut String, known: Option<&Statements>) {
-    let is_listed = |it: &Statements| it.name_of(sql).is_some_and(|name| !it.is_learned(name));
-    if let Some(masked) = mask_numbers(sql).filter(|_| !known.is_some_and(is_listed)) {
-        *sql = masked;
-    }
 }

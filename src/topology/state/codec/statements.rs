@@ -5,12 +5,11 @@ use std::sync::Arc;
 use super::error::{DecodeError, bad_field};
 use super::{changes, decode_all, pb};
 use crate::ids::Epoch;
-use crate::statements::learning::Learning;
 use crate::statements::learning::learner::Update;
 use crate::statements::model::admission::Admission;
 use crate::statements::model::comparison::Comparison;
 use crate::statements::{
-    Binding, Dependency, Derivation, Derived, ParameterType, Statements, ValueType,
+    Binding, Dependency, Derivation, Derived, Learning, ParameterType, Statements, ValueType,
 };
 use crate::topology::commands::{Command, LearnStatements, ReviseStatements, StartStatements};
 

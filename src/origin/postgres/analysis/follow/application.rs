@@ -16,7 +16,7 @@ use crate::origin::finding::Finding;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::origin::postgres::pool::one_shot::Parameter;
 use crate::sql_names::{TableName, spelling, split_search_path};
-use crate::statements::learning::Learning;
+use crate::statements::Learning;
 
 const NAME_THE_ROLE: &str = "repeat `gcache setup` or `gcache changes sql` with --app-role";
 

@@ -10,7 +10,7 @@ use super::server::Server;
 use super::session::Session;
 use crate::origin::finding::Finding;
 use crate::origin::postgres::error::PgError;
-use crate::statements::learning::Learning;
+use crate::statements::Learning;
 use crate::task::boxed;
 
 /// Checks the publication and the named learning groups, in a session of gcache's role. An error means that a token

@@ -13,7 +13,7 @@ use super::statements::advice::name_list;
 use super::statements::{check_followable, value_type};
 use super::widening::LoggedColumns;
 use crate::origin::postgres::error::PgError;
-use crate::statements::learning::Learning;
+use crate::statements::Learning;
 use crate::statements::learning::secrets::is_credential_table;
 
 /// The tables of a `learn` list.

@@ -10,11 +10,10 @@ use crate::origin::postgres::analysis::follow::catalog::{Kind, Relation};
 use crate::origin::postgres::analysis::follow::session::Session;
 use crate::origin::postgres::error::{PgError, unavailable};
 use crate::sql_lexer::tokenize;
-use crate::statements::Statements;
 use crate::statements::dependencies::derive::{Analysis, Refusal};
-use crate::statements::learning::Learning;
 use crate::statements::learning::allowlist::{self, Schema};
 use crate::statements::learning::learner::Violation;
+use crate::statements::{Learning, Statements};
 
 /// The learned statements that the allowlist refuses, by name. PostgreSQL receives only their identifiers, as data.
 pub(in crate::origin::postgres::analysis::follow) async fn violations(
