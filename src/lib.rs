@@ -29,7 +29,7 @@
 //    the key (`src/ownership/`) and that a followed group is current. `read/lookup.rs` looks the key up in
 //    `src/cache/`. A hit ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
-//    `loader/call.rs` passes them to the `Backend`: `src/origin/postgres/backend.rs`, which queries in
+//    `loader/call.rs` passes them to the `Backend`: `src/origin/database.rs`, which queries in
 //    `load/execute.rs`.
 // 6. `src/cache/load_permit.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs`
 //    completes.
@@ -48,7 +48,7 @@
 // 4. `src/node/request/loader.rs` creates a missing version without a query.
 // 5. For a missing result, `src/frontend/payoff.rs` has decided whether a load pays. The owner tries to revalidate the
 //    previous result (`src/node/request/loader/revalidate.rs`), and otherwise runs the statement in
-//    `src/origin/postgres/load/results.rs`.
+//    `src/origin/load/results.rs`.
 // 6. The frontend returns the result if its versions vouch for it (`src/statements/model/versions.rs`). Otherwise it replies
 //    with null, and the hook queries the database.
 //
@@ -60,7 +60,7 @@
 //
 // ## A WAL change (groups with `follow`)
 //
-// 1. `src/node/changes/roles.rs` starts the reader on one node. `src/origin/postgres/replication/stream.rs` receives
+// 1. `src/node/changes/roles.rs` starts the reader on one node. `src/origin/replication/stream.rs` receives
 //    logical replication and decodes it (`src/changes/pgoutput/`) for the event loop,
 //    `src/node/changes/reader/driver/`.
 // 2. The state machine in `src/changes/reader/` waits until the commit is visible. A row then yields keys, a mapping

@@ -58,7 +58,7 @@ const TARGETS: [(&str, &[&[Property]]); 9] = [
             settings::PROPERTIES,
             security::fuzz::BUNDLES,
             origin::fuzz::CREDENTIALS,
-            origin::rows::fuzz::PROPERTIES,
+            origin::memory::rows::fuzz::PROPERTIES,
         ],
     ),
     ("pgoutput", &[changes::pgoutput::fuzz::PROPERTIES]),

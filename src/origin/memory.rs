@@ -1,5 +1,7 @@
 //! The embedded origin: in-memory rows with configurable latency and fault injection, for use without PostgreSQL.
 
+pub mod rows;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,8 +12,8 @@ use futures_util::FutureExt;
 use futures_util::future::Shared;
 use parking_lot::Mutex;
 
+use self::rows::{Index, Projection, Table, Tables};
 use super::keys::check_declared;
-use super::rows::{Index, Projection, Table, Tables};
 use super::{Backend, BoxFuture, Finding, RowCallback};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::sql_names::TableName;

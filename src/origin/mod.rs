@@ -1,28 +1,54 @@
-//! The `Backend` trait, which loads values on a cache miss, and its PostgreSQL and in-memory implementations.
+//! The origins that load values on a cache miss: PostgreSQL, and an embedded one in `memory`.
 //!
-//! A node's loader and the load generator's verification call it with batches of keys. Caching and request coalescing
-//! are the caller's responsibility.
+//! A node's loader and the load generator's verification call a `Backend` with batches of keys. Caching and request
+//! coalescing are the caller's responsibility. The modules for PostgreSQL, from the lowest layer:
+//!
+//! | Part | Modules | Job |
+//! |---|---|---|
+//! | Errors | `pg_error`, `error` | Classify failures |
+//! | Connections | `url`, `pool`, `replica` | Open and limit connections, and track read replicas |
+//! | Replication | `replication` | Create slots and stream the WAL |
+//! | Loads | `analysis`, `load` | Build and check a group's statement, route keys to servers, and run it |
+//! | Database state | `schema`, `publication` | Read the tables, and what they lack for being followed |
+//! | Followed groups | `statements`, `follow` | Find a group's dependencies, and detect schema changes |
+//! | Database setup | `setup` | Prepare the role, the publication and the replica identities, and undo that |
+//! | Entry points | `changes`, `database`, `catalog` | Serve the change reader, the node and the CLI |
 
+mod analysis;
 mod callback;
+pub(crate) mod catalog;
+pub(crate) mod changes;
+mod database;
+mod error;
 mod finding;
+pub(crate) mod follow;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod keys;
 mod limit;
+mod load;
 pub mod memory;
-mod postgres;
+mod pg_error;
+mod pool;
+mod publication;
+mod replica;
+mod replication;
 mod request;
-pub mod rows;
+mod schema;
+pub(crate) mod setup;
+mod statements;
 mod timelines;
+mod url;
 
-pub(crate) use self::postgres::analysis::follow;
-pub use self::postgres::changes::ChangeSource;
-#[cfg(any(test, feature = "fuzz"))]
-pub(crate) use self::postgres::fuzz;
-pub use self::postgres::role::Reader;
-pub(crate) use self::postgres::role::{
+pub use self::changes::ChangeSource;
+pub(crate) use self::pg_error::PgError;
+pub(crate) use self::pool::dial::upstream::{Duplex, Upstream};
+pub(crate) use self::pool::session::OUTPUT_SETTINGS;
+pub use self::setup::role::Reader;
+pub(crate) use self::setup::role::{
     Administrator, Progress, ReaderAccess, password, provision_reader, search_path_in,
     verify_reader, with_password, with_search_path,
 };
-pub(crate) use self::postgres::{Duplex, OUTPUT_SETTINGS, PgError, Upstream, catalog, changes};
 
 use std::future::Future;
 use std::path::Path;
@@ -33,13 +59,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::callback::{MarkedRowCallback, RowCallback};
+use self::database::Postgres;
+pub use self::error::OpenError;
 pub use self::finding::Finding;
 pub(crate) use self::keys::redacted;
 pub(crate) use self::limit::ValueLimit;
-pub use self::postgres::OpenError;
+use self::memory::rows::{self, RowsError};
 pub(crate) use self::request::FallbackRequest;
 pub use self::request::Row;
-use self::rows::RowsError;
 pub use self::timelines::Timelines;
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
@@ -458,7 +485,7 @@ pub(crate) fn open_database(
     name: &str,
     transport_bytes: u64,
 ) -> Result<Arc<dyn Backend>, OpenError> {
-    let postgres = postgres::Postgres::open(url, config, name, transport_bytes)?;
+    let postgres = Postgres::open(url, config, name, transport_bytes)?;
     Ok(Arc::new(postgres))
 }
 

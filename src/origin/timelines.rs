@@ -17,9 +17,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::identity::IdentityWatch;
-pub(super) use self::identity::ObservedIdentity;
-pub(super) use self::meter::Meter;
-pub(super) use self::shutdown::CHECK_INTERVAL as SHUTDOWN_CHECK_INTERVAL;
+pub(crate) use self::identity::ObservedIdentity;
+pub(crate) use self::meter::Meter;
+pub(crate) use self::shutdown::CHECK_INTERVAL as SHUTDOWN_CHECK_INTERVAL;
 use self::shutdown::ShutdownWatch;
 use crate::clock::unix_ms;
 use crate::metrics::Registry;

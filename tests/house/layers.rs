@@ -101,33 +101,6 @@ const EXCEPTIONS: [(&str, &str, &str); 2] = [
 /// Pure modules that may import only those before them. The topology stores statements, and both use keys and names.
 const PURE_ORDER: [&str; 4] = ["keys", "sql_names", "statements", "topology"];
 
-/// The modules of `src/origin/postgres`. Each may import only those before it.
-const POSTGRES_ORDER: [&str; 13] = [
-    "pg_error",
-    "error",
-    "url",
-    "pool",
-    "replica",
-    "replication",
-    "analysis",
-    "load",
-    "changes",
-    "backend",
-    "catalog",
-    "role",
-    "fuzz",
-];
-
-/// The modules of `src/origin` that are below `postgres`.
-const BELOW_POSTGRES: [&str; 6] = [
-    "callback",
-    "finding",
-    "keys",
-    "limit",
-    "request",
-    "timelines",
-];
-
 /// Crates that only one module may name, so that replacing them touches nothing else.
 const CONFINED: [(&str, &str); 8] = [
     ("openssl", "security"),
@@ -196,40 +169,6 @@ pub(crate) fn imports_go_downwards(files: &[File]) -> Vec<String> {
                     LAYERS[own].0,
                     LAYERS[other].0
                 ));
-            }
-        }
-    }
-    violations
-}
-
-/// The PostgreSQL origin's modules import only earlier ones, and name them directly: a re-export could hide a cycle.
-pub(crate) fn postgres_imports_go_one_way(files: &[File]) -> Vec<String> {
-    let mut violations = Vec::new();
-    for file in files.iter().filter(|file| !file.is_test()) {
-        let path = file.path.strip_prefix("src/origin/postgres/");
-        let Some(path) = path.filter(|path| *path != "mod.rs") else {
-            continue;
-        };
-        let from = path.split(['/', '.']).next().unwrap_or(path);
-        if !POSTGRES_ORDER.contains(&from) {
-            violations.push(format!("{}: {from} is not in POSTGRES_ORDER", file.path));
-            continue;
-        }
-        let is_allowed = |to: &str| {
-            ["postgres", from, ""].contains(&to)
-                || BELOW_POSTGRES.contains(&to)
-                || precedes(&POSTGRES_ORDER, to, from)
-                || ["Backend", "BoxFuture"].contains(&to)
-                    && !precedes(&POSTGRES_ORDER, from, "backend")
-        };
-        let depth = path.matches('/').count() + 1 - usize::from(path.ends_with("/mod.rs"));
-        let code = file.production();
-        for prefix in ["origin::", "postgres::", &"super::".repeat(depth)] {
-            for offset in find_words(&code, prefix) {
-                let names = first_names(&code[offset + prefix.len()..]);
-                for to in names.iter().filter(|to| !is_allowed(to)) {
-                    violations.push(format!("{}: {from} imports {to}", file.place(offset)));
-                }
             }
         }
     }

@@ -33,7 +33,6 @@ fn the_source_tree_follows_the_rules() {
     );
     let rules: [Rule; 15] = [
         layers::imports_go_downwards,
-        layers::postgres_imports_go_one_way,
         layers::pure_code_is_pure,
         layers::crates_stay_where_they_belong,
         layers::nodes_look_nothing_up_at_nodes,

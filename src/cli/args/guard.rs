@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::origin::follow::GuardChoice;
+use crate::origin::setup::GuardChoice;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct GuardFlags {

@@ -12,7 +12,7 @@ use crate::cli::setup::{Configured, configure, load_groups};
 use crate::config::{OriginUrl, RuntimeConfig};
 use crate::origin::PgError;
 use crate::origin::catalog::Catalog;
-use crate::origin::follow::{IdentityPreference, Readiness, Setup, SetupOptions};
+use crate::origin::setup::{IdentityPreference, Readiness, Setup, SetupOptions};
 use crate::task::boxed_local;
 use crate::topology::model::group::GroupDefinition;
 

@@ -25,7 +25,7 @@ use super::print::{warn, write};
 use super::setup::{Configured, configure};
 use crate::config::{OriginUrl, PostgresUrl, RuntimeConfig};
 use crate::origin::catalog::Catalog;
-use crate::origin::follow::{RoleAccess, SetupOptions};
+use crate::origin::setup::{RoleAccess, SetupOptions};
 use crate::origin::{Administrator, Progress};
 use crate::task::boxed_local;
 use crate::telemetry::complain;

@@ -10,7 +10,7 @@ use super::{Context, instructions, report_progress, without_header};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::origin::catalog::{Kind, Table};
-use crate::origin::follow::{Effects, GuardChoice, Readiness, RoleAccess, Setup, SetupOptions};
+use crate::origin::setup::{Effects, GuardChoice, Readiness, RoleAccess, Setup, SetupOptions};
 use crate::origin::{Administrator, PgError, verify_reader};
 use crate::sql_names::quote_identifier;
 use crate::task::boxed_local;

@@ -10,8 +10,8 @@ use crate::cli::group::init::token::random_hex;
 use crate::cli::password;
 use crate::escape;
 use crate::origin::catalog::{Kind, Table};
-use crate::origin::follow::{ApplicationRole, Roles};
 use crate::origin::password::{RolePassword, role_password};
+use crate::origin::setup::{ApplicationRole, Roles};
 use crate::origin::{Administrator, Reader, search_path_in, with_password, with_search_path};
 
 const DEFAULT_ROLE: &str = "gcache";

@@ -6,7 +6,7 @@ use super::roles::Application;
 use crate::cli::failure::Failure;
 use crate::cli::group::init::select::select;
 use crate::origin::catalog::{Kind, RowSecurity, Table};
-use crate::origin::follow::Effects;
+use crate::origin::setup::Effects;
 use crate::sql_names::TableName;
 use crate::statements::Learning;
 use crate::statements::learning::secrets::is_credential_table;

@@ -24,13 +24,13 @@ const UPTIME_MARGIN: Duration = Duration::from_millis(250);
 
 /// What a session reports about its database.
 #[derive(Clone, Debug)]
-pub(in crate::origin) struct ObservedIdentity {
-    pub(in crate::origin) identity: DatabaseIdentity,
+pub(crate) struct ObservedIdentity {
+    pub(crate) identity: DatabaseIdentity,
     /// The identity's schemas, quoted for `SET search_path`.
-    pub(in crate::origin) search_path: Arc<str>,
-    pub(in crate::origin) uptime: Duration,
+    pub(crate) search_path: Arc<str>,
+    pub(crate) uptime: Duration,
     /// When the query was sent.
-    pub(in crate::origin) sent_at: Instant,
+    pub(crate) sent_at: Instant,
 }
 
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl Timelines {
     ///
     /// # Errors
     /// A message for the operator if the cluster uses another database.
-    pub(in crate::origin) async fn admit(&self, observed: &ObservedIdentity) -> Result<(), String> {
+    pub(crate) async fn admit(&self, observed: &ObservedIdentity) -> Result<(), String> {
         let mut updates = self.subscribe();
         let deadline = {
             let watch = &mut self.0.inner.lock().identity;
@@ -149,12 +149,12 @@ impl Timelines {
     }
 
     /// The schemas that loads must search, quoted for `SET search_path`.
-    pub(in crate::origin) fn search_path(&self) -> Option<Arc<str>> {
+    pub(crate) fn search_path(&self) -> Option<Arc<str>> {
         self.0.inner.lock().identity.search_path.clone()
     }
 
     /// Records that a login that began at `started_at` found no identity, unless another one has since.
-    pub(in crate::origin) fn login_failed(&self, started_at: Instant) {
+    pub(crate) fn login_failed(&self, started_at: Instant) {
         let watch = &mut self.0.inner.lock().identity;
         if watch.observed_at < started_at {
             watch.tracker.observe_failure();
@@ -164,7 +164,7 @@ impl Timelines {
 
     /// Records that a direct connection to the primary, accepted at `accepted_at`, has responded to a request from
     /// `sent_at`.
-    pub(in crate::origin) fn record_response(&self, accepted_at: Instant, sent_at: Instant) {
+    pub(crate) fn record_response(&self, accepted_at: Instant, sent_at: Instant) {
         let mut inner = self.0.inner.lock();
         if accepted_at >= inner.valid_since {
             record_response(&mut inner.identity, sent_at);
@@ -172,7 +172,7 @@ impl Timelines {
     }
 
     /// Checks what an open connection through a pooler reports now. If that has changed, invalidates all connections.
-    pub(in crate::origin) fn confirm_pooled(&self, observed: &ObservedIdentity) -> bool {
+    pub(crate) fn confirm_pooled(&self, observed: &ObservedIdentity) -> bool {
         let mut inner = self.0.inner.lock();
         let (watch, found) = (&mut inner.identity, &observed.identity);
         let Some(in_use) = watch.tracker.in_use().filter(|it| !it.is_same(found)) else {
@@ -197,7 +197,7 @@ impl Timelines {
     ///
     /// # Errors
     /// A message for the operator.
-    pub(in crate::origin) fn admit_replica(&self, found: &DatabaseIdentity) -> Result<(), String> {
+    pub(crate) fn admit_replica(&self, found: &DatabaseIdentity) -> Result<(), String> {
         let watch = &mut self.0.inner.lock().identity;
         let primary = watch.tracker.reference();
         let Some(primary) = primary.filter(|it| it.oid == found.oid && it.schemas != found.schemas)
@@ -214,12 +214,12 @@ impl Timelines {
     }
 
     /// Connections to replicas that were accepted before this time must not be used.
-    pub(in crate::origin) fn replicas_valid_since(&self) -> Instant {
+    pub(crate) fn replicas_valid_since(&self) -> Instant {
         self.0.inner.lock().identity.replicas_valid_since
     }
 
     /// The identity of the connections that loads use.
-    pub(in crate::origin) fn identity_in_use(&self) -> Option<DatabaseIdentity> {
+    pub(crate) fn identity_in_use(&self) -> Option<DatabaseIdentity> {
         self.0.inner.lock().identity.tracker.in_use().cloned()
     }
 
@@ -230,7 +230,7 @@ impl Timelines {
     }
 
     /// Whether a new login should establish where `origin.url` leads now. Clears a request for that.
-    pub(in crate::origin) fn take_recheck(&self) -> bool {
+    pub(crate) fn take_recheck(&self) -> bool {
         let watch = &mut self.0.inner.lock().identity;
         std::mem::take(&mut watch.is_recheck_requested)
             || watch.tracker.is_contested(&watch.peer_identities)

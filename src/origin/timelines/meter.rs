@@ -22,21 +22,21 @@ fn as_micros(elapsed: Duration) -> u64 {
 }
 
 impl Meter {
-    pub(in crate::origin) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             estimator: Arc::default(),
             clock: Clock::start(),
         }
     }
 
-    pub(in crate::origin) fn add_own(&self, hash: u64, count: u64, elapsed: Duration) {
+    pub(crate) fn add_own(&self, hash: u64, count: u64, elapsed: Duration) {
         let (micros, now) = (as_micros(elapsed), self.clock.now());
         self.estimator
             .lock()
             .add_own(hash, Tally { count, micros }, now);
     }
 
-    pub(in crate::origin) fn add_load(&self, load: &Load<'_>, elapsed: Duration) {
+    pub(crate) fn add_load(&self, load: &Load<'_>, elapsed: Duration) {
         let (micros, now) = (as_micros(elapsed), self.clock.now());
         self.estimator.lock().add_load(load, micros, now);
     }
@@ -46,7 +46,7 @@ impl Meter {
     }
 
     /// Zero until it has been measured.
-    pub(in crate::origin) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_micros(self.estimator.lock().round_trip().unwrap_or_default())
     }
 

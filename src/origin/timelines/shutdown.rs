@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Inner, Timelines};
 
 /// A server that has not been seen accepting logins for this long is checked.
-pub(in crate::origin) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The same for the other nodes, in case the leader's node cannot log in.
 const DELEGATED_CHECK_INTERVAL: Duration = Duration::from_mins(1);
@@ -51,7 +51,7 @@ impl Timelines {
     }
 
     /// How old the evidence that a server accepts logins may be.
-    pub(in crate::origin) fn shutdown_check_interval(&self) -> Duration {
+    pub(crate) fn shutdown_check_interval(&self) -> Duration {
         let watch = &self.0.inner.lock().shutdown;
         if watch.is_alerted() {
             Duration::ZERO
@@ -63,7 +63,7 @@ impl Timelines {
     }
 
     /// Records that a server is shutting down.
-    pub(in crate::origin) fn record_shutdown(&self, is_primary: bool) {
+    pub(crate) fn record_shutdown(&self, is_primary: bool) {
         let watch = &mut self.0.inner.lock().shutdown;
         watch.is_unreported |= !watch.is_alerted();
         self.0.observed.send_replace(());
@@ -78,7 +78,7 @@ impl Timelines {
     }
 
     /// Notifies the receiver when the primary is found shutting down.
-    pub(in crate::origin) fn primary_shutdowns(&self) -> watch::Receiver<()> {
+    pub(crate) fn primary_shutdowns(&self) -> watch::Receiver<()> {
         self.0.primary_shutdown.subscribe()
     }
 }

@@ -166,24 +166,3 @@ fn impure_code_in_the_pure_layer_is_caught() {
         );
     }
 }
-
-#[test]
-fn an_import_against_the_postgres_order_is_caught() {
-    for (path, text, caught) in [
-        ("pool/a.rs", "use crate::origin::postgres::load::A;", true),
-        ("pool/mod.rs", "use super::{error, analysis::plan};", true),
-        ("analysis/a.rs", "use super::super::load::A;", true),
-        ("load/a.rs", "use crate::origin::postgres::Postgres;", true),
-        ("load/a.rs", "use crate::origin::ChangeSource;", true),
-        ("load/a.rs", "use crate::origin::Backend;", true),
-        ("novel.rs", "", true),
-        ("load/a.rs", "use crate::origin::postgres::pool::A;", false),
-        ("load/a.rs", "use super::OriginState;", false),
-        ("load/a.rs", "use tokio_postgres::Row;", false),
-        ("backend.rs", "use crate::origin::Backend;", false),
-    ] {
-        let file = File::new(&format!("src/origin/postgres/{path}"), text);
-        let violations = postgres_imports_go_one_way(&[file]);
-        assert_eq!(!violations.is_empty(), caught, "{path}: {text}");
-    }
-}

@@ -2,7 +2,7 @@
 
 use super::Options;
 use crate::escape;
-use crate::origin::follow::{Readiness, Setup};
+use crate::origin::setup::{Readiness, Setup};
 
 /// The maximum number of lines of a script that is included in a summary.
 const MAX_SCRIPT_LINES: usize = 40;

@@ -30,7 +30,7 @@ use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure};
 use crate::config::{OriginUrl, RuntimeConfig, read_duration};
 use crate::origin::catalog::{Catalog, Kind};
-use crate::origin::follow::SetupOptions;
+use crate::origin::setup::SetupOptions;
 use crate::task::boxed_local;
 use crate::telemetry::complain;
 use crate::topology::model::rules::{MAX_TTL, MIN_TTL};

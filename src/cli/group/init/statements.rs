@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 use crate::config::{RuntimeConfig, SourceFile, parse_groups};
 use crate::origin::PgError;
 use crate::origin::catalog::{Catalog, Table};
-use crate::origin::follow::SetupOptions;
+use crate::origin::setup::SetupOptions;
 use crate::sql_lexer::{Kind, Token, tokenize};
 use crate::sql_names::{TableName, spelling};
 use crate::statements::learning::secrets::is_credential_table;

@@ -1,0 +1,156 @@
+//! Runs the checks of a group's `follow` on a connection like the reader's.
+
+use std::sync::Arc;
+
+use super::source::ChangeSource;
+use crate::origin::error::{PgError, unavailable};
+use crate::origin::finding::Finding;
+use crate::origin::load::OriginState;
+use crate::origin::load::inspect::INSPECTIONS;
+use crate::origin::load::plan_cache::SCHEMA_WATCH;
+use crate::origin::pool::discard::discard_on_cancel;
+use crate::origin::pool::server::Lane;
+use crate::origin::publication::unwritable;
+use crate::origin::publication::widening::Stage;
+use crate::origin::replication::error::{ChangeError, ChangeErrorKind};
+use crate::origin::schema::session::{OnLock, Session};
+use crate::origin::setup::inspect::{findings, server_warnings};
+use crate::origin::setup::{application, audit, plan, wal_report};
+use crate::statements::{Derivation, Learning, Statements};
+use crate::task::boxed;
+use crate::topology::model::group::GroupDefinition;
+
+impl OriginState {
+    /// Checks a followed group as the role that the reader will use.
+    ///
+    /// # Errors
+    /// The database is unavailable, or a table stays locked.
+    pub(crate) async fn inspect_follow(
+        self: &Arc<Self>,
+        definition: &GroupDefinition,
+        can_widen: bool,
+    ) -> Result<Vec<Finding>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let publication = &self.changes.publication;
+        let can_use_pool = self.changes.url.is_none()
+            && !self.is_pooled
+            && self.primary.connections.dialer().wants_primary();
+        if !can_use_pool {
+            return boxed(self.inspect_as_reader(definition, can_widen)).await;
+        }
+        let attempt = |lane| async move {
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            discard_on_cancel(
+                &slot,
+                boxed(findings(
+                    Session::Load(&slot),
+                    definition,
+                    publication,
+                    can_widen,
+                )),
+            )
+            .await
+        };
+        let deadline = self.primary.deadline();
+        boxed(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
+    }
+
+    /// Implements `Backend::derive`.
+    pub(crate) async fn derive(&self, listed: &Statements) -> Result<Arc<Derivation>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let attempt = |lane| async move {
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            let (session, publication) = (Session::Load(&slot), &self.changes.publication);
+            let derive = plan::derive(session, listed, publication, Stage::Current, OnLock::Skip);
+            discard_on_cancel(&slot, derive).await
+        };
+        let derived = self
+            .primary
+            .retry_locked(INSPECTIONS, self.primary.deadline(), attempt);
+        boxed(derived).await
+    }
+
+    /// Implements `Backend::wal_warnings`.
+    pub(crate) async fn wal_warnings(
+        &self,
+        groups: &[GroupDefinition],
+    ) -> Result<Vec<String>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let report = wal_report::published(Session::Load(&slot), groups, &self.changes.publication);
+        discard_on_cancel(&slot, report).await
+    }
+
+    /// Implements `Backend::server_warnings`.
+    pub(crate) async fn server_warnings(&self) -> Result<Vec<String>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let warnings = server_warnings(Session::Load(&slot), &self.changes.publication);
+        discard_on_cancel(&slot, warnings).await
+    }
+
+    /// Implements `Backend::unwritable_tables`. It does not wait for inspections, which can outlast `max_staleness`.
+    pub(crate) async fn unwritable_tables(&self) -> Result<Vec<String>, PgError> {
+        let slot = self.primary.acquire(SCHEMA_WATCH).await;
+        let slot = slot.map_err(|failure| failure.error)?;
+        self.primary.timelines().count_probe();
+        let problems = unwritable::problems(Session::Load(&slot), &self.changes.publication);
+        discard_on_cancel(&slot, problems).await
+    }
+
+    /// Implements `Backend::audit`.
+    pub(crate) async fn audit(
+        &self,
+        groups: &[(&str, &Learning)],
+    ) -> Result<Vec<Finding>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let audit = audit::audit(Session::Load(&slot), &self.changes.publication, groups);
+        discard_on_cancel(&slot, boxed(audit)).await
+    }
+
+    /// Implements `Backend::unreadable_tables`.
+    pub(crate) async fn unreadable_tables(
+        &self,
+        group: &str,
+        names: &[String],
+    ) -> Result<Vec<String>, PgError> {
+        let _guard = self.inspecting.lock().await;
+        let slot = self
+            .acquire_slot(&self.primary, Lane::Group(INSPECTIONS))
+            .await?;
+        let (session, publication) = (Session::Load(&slot), &self.changes.publication);
+        let names = application::unreadable(session, publication, group, names);
+        discard_on_cancel(&slot, boxed(names)).await
+    }
+
+    /// Connects as the reader does, which also checks `changes.url`.
+    async fn inspect_as_reader(
+        self: &Arc<Self>,
+        definition: &GroupDefinition,
+        can_widen: bool,
+    ) -> Result<Vec<Finding>, PgError> {
+        let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
+            Ok(source) => source,
+            Err(error) => return Ok(vec![Finding::error(error.0)]),
+        };
+        let _reservation = source.reserve(1);
+        match source.probe_connection().await {
+            Ok(probe) => {
+                let session = Session::Dedicated(probe.client());
+                findings(session, definition, &self.changes.publication, can_widen).await
+            }
+            Err(ChangeError {
+                kind: ChangeErrorKind::Prerequisite,
+                message,
+            }) => Ok(vec![Finding::error(message)]),
+            Err(error) => Err(unavailable(error.message)),
+        }
+    }
+}

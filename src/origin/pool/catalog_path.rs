@@ -1,0 +1,66 @@
+//! Keeps the application's `search_path` out of gcache's own SQL.
+//!
+//! Whoever can create an operator, a function or a type in one of those schemas could otherwise run code as gcache's
+//! role, or as the administrator of a setup. A catalog query is therefore parsed under the catalog's path. It still runs
+//! under the application's, on which functions such as `pg_table_is_visible` and `current_schemas` depend.
+
+use tokio_postgres::{Error, Row};
+
+use super::connections::Connection;
+use super::one_shot::Parameter;
+
+/// Sets the catalog's path until the transaction ends. It also makes `regclass` print qualified names.
+pub(crate) const CATALOG_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
+
+/// Saves the application's path for [`catalog_query`], and sets the catalog's, for the transaction or the session.
+pub(crate) fn use_catalog_path(is_local: bool) -> String {
+    format!(
+        "SELECT pg_catalog.set_config('gcache.search_path', pg_catalog.current_setting('search_path'), {is_local}), \
+         pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', {is_local})"
+    )
+}
+
+/// Reverses [`use_catalog_path`], for the application's own SQL.
+pub(crate) fn use_application_path(is_local: bool) -> String {
+    format!(
+        "SELECT pg_catalog.set_config('search_path', pg_catalog.current_setting('gcache.search_path'), {is_local})"
+    )
+}
+
+/// Makes a query run under the application's path, after [`use_catalog_path`]. The condition is evaluated first.
+pub(crate) fn catalog_query(text: &str) -> String {
+    format!(
+        "SELECT * FROM (\n{text}\n) AS q WHERE ({}) IS NOT NULL",
+        use_application_path(true)
+    )
+}
+
+impl Connection {
+    /// Runs a catalog query.
+    ///
+    /// # Errors
+    /// See [`Self::execute`].
+    pub(crate) async fn catalog_rows(
+        &self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let begin = self.begin.as_deref().unwrap_or("BEGIN READ ONLY");
+        self.catalog_rows_after(begin, text, parameters).await
+    }
+
+    /// Like [`Self::catalog_rows`], in a transaction that begins with `begin`.
+    ///
+    /// # Errors
+    /// See [`Self::execute`].
+    pub(crate) async fn catalog_rows_after(
+        &self,
+        begin: &str,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let begin = format!("{begin}; {}", use_catalog_path(true));
+        self.rows_after(&begin, &catalog_query(text), parameters)
+            .await
+    }
+}
