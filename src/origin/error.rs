@@ -438,6 +438,14 @@ fn describe(db_error: &DbError) -> String {
     }
 }
 
+/// Whether an error is caused by a definition or a setting, so that a retry does not help.
+pub(crate) fn is_invalid(error: &PgError) -> bool {
+    matches!(
+        error.kind,
+        LoadErrorKind::BadStatement | LoadErrorKind::BadValue
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,7 +1,6 @@
 //! Distinguishes unsupported group definitions from transient database failures. Pure.
 
-use crate::cache::LoadErrorKind;
-use crate::origin::error::PgError;
+use crate::origin::error::{PgError, is_invalid};
 
 /// Why a group cannot be followed now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,12 +44,4 @@ impl From<PgError> for Rejection {
             Self::Failed(error)
         }
     }
-}
-
-/// Whether an error is caused by a definition or a setting, so that a retry does not help.
-pub(crate) fn is_invalid(error: &PgError) -> bool {
-    matches!(
-        error.kind,
-        LoadErrorKind::BadStatement | LoadErrorKind::BadValue
-    )
 }

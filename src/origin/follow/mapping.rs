@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use postgres_types::Type;
 
-use super::error::is_invalid;
 use crate::cache::LoadErrorKind;
 use crate::changes::reader::MappingFailure;
 use crate::hash::MAX_KEY_BYTES;
@@ -13,7 +12,7 @@ use crate::keys::{KeyFormat, KeyType, joined};
 use crate::origin::analysis::key_column::KeyColumn;
 use crate::origin::analysis::validate::lock_handlers;
 use crate::origin::analysis::validate::sql_text::{has_locking_clause, replace_parameters};
-use crate::origin::error::{PgError, is_lock_timeout};
+use crate::origin::error::{PgError, is_invalid, is_lock_timeout};
 use crate::origin::pool::one_shot::Parameter;
 use crate::origin::schema::relations::Column;
 use crate::origin::schema::session::Session;

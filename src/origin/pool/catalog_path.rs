@@ -4,10 +4,7 @@
 //! role, or as the administrator of a setup. A catalog query is therefore parsed under the catalog's path. It still runs
 //! under the application's, on which functions such as `pg_table_is_visible` and `current_schemas` depend.
 
-use tokio_postgres::{Error, Row};
-
-use super::connections::Connection;
-use super::one_shot::Parameter;
+use tokio_postgres::Error;
 
 /// Sets the catalog's path until the transaction ends. It also makes `regclass` print qualified names.
 pub(crate) const CATALOG_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
@@ -33,34 +30,4 @@ pub(crate) fn catalog_query(text: &str) -> String {
         "SELECT * FROM (\n{text}\n) AS q WHERE ({}) IS NOT NULL",
         use_application_path(true)
     )
-}
-
-impl Connection {
-    /// Runs a catalog query.
-    ///
-    /// # Errors
-    /// See [`Self::execute`].
-    pub(crate) async fn catalog_rows(
-        &self,
-        text: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        let begin = self.begin.as_deref().unwrap_or("BEGIN READ ONLY");
-        self.catalog_rows_after(begin, text, parameters).await
-    }
-
-    /// Like [`Self::catalog_rows`], in a transaction that begins with `begin`.
-    ///
-    /// # Errors
-    /// See [`Self::execute`].
-    pub(crate) async fn catalog_rows_after(
-        &self,
-        begin: &str,
-        text: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
-        let begin = format!("{begin}; {}", use_catalog_path(true));
-        self.rows_after(&begin, &catalog_query(text), parameters)
-            .await
-    }
 }

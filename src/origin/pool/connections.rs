@@ -1,6 +1,7 @@
 //! The PostgreSQL connection pool, with idle timeouts and connection lifetimes.
 
 use std::cell::RefCell;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,7 +17,6 @@ use super::credentials::Credentials;
 use super::dial::connector::Connector;
 use super::dial::{Dialer, LoginOutcome, OUTCOME, Role};
 use super::permits::{Permit, Permits};
-use super::server::Login;
 use super::session::Session;
 use crate::config;
 use crate::origin::error::{ConnectError, OpenError};
@@ -456,6 +456,28 @@ impl Drop for Connection {
             && let Some(object) = self.object.take()
         {
             drop(Object::take(object));
+        }
+    }
+}
+
+/// Per-server overrides of the login settings in `[origin]`.
+pub(crate) struct Login {
+    /// The `application_name`, unless the URL sets one.
+    pub(crate) name: String,
+    pub(crate) user: Option<String>,
+    pub(crate) password_file: Option<PathBuf>,
+    /// The role of a replica; none for `origin.url`.
+    pub(crate) role: Option<Role>,
+}
+
+impl Login {
+    /// A login with the application name `name` and no overrides.
+    pub(crate) fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            user: None,
+            password_file: None,
+            role: None,
         }
     }
 }

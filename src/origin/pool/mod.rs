@@ -8,10 +8,10 @@
 //! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same, less those that follow changes (`reservation`) |
 //! | `lanes` | Connections in use by statements | The same, less one for WAL position queries if there are replicas. Lower while the server refuses more, or has just recovered |
 //! | A group's lanes | The connections of one group, or of all statement groups | Three quarters of the lanes |
-//! | A lane's slots | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler and for statement groups (`exclusive`) |
-//! | `lock_retry` | Statements blocked by locks | One lane in PostgreSQL's lock queue, and paced retries for the others |
+//! | A lane's slots | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler and for statement groups (`server::exclusive`) |
+//! | `server::lock_retry` | Statements blocked by locks | One lane in PostgreSQL's lock queue, and paced retries for the others |
 //!
-//! By default, `server_limit` lowers the share to leave most of the server's connections to others. The node's loader limits
+//! By default, `server::limit` lowers the share to leave most of the server's connections to others. The node's loader limits
 //! how many loads of a group request a slot (`origin.max_concurrent_loads`).
 
 pub(crate) mod catalog_path;
@@ -21,9 +21,7 @@ pub(crate) mod credentials;
 pub(crate) mod dial;
 pub(crate) mod discard;
 mod dns_change;
-mod exclusive;
 pub(crate) mod lanes;
-mod lock_retry;
 pub(crate) mod one_shot;
 pub(crate) mod passfile;
 pub(crate) mod permits;
@@ -34,7 +32,6 @@ mod secrets_manager;
 #[path = "no_secrets_manager.rs"]
 mod secrets_manager;
 pub(crate) mod server;
-pub(crate) mod server_limit;
 pub(crate) mod session;
 mod socket;
 pub(crate) mod tls;

@@ -15,6 +15,7 @@ use tokio_postgres::{Error, Row, RowStream};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::connections::Connection;
+use crate::origin::pool::catalog_path::{catalog_query, use_catalog_path};
 
 /// A parameter with its type. Result types must be built-in too, because the driver looks up any other type with a
 /// named prepared statement.
@@ -158,4 +159,34 @@ async fn collect_rows((rows, commit): (RowStream, PendingCommit<'_>)) -> Result<
     let rows = rows.try_collect().await;
     finish(commit).await;
     rows
+}
+
+impl Connection {
+    /// Runs a catalog query.
+    ///
+    /// # Errors
+    /// See [`Self::execute`].
+    pub(crate) async fn catalog_rows(
+        &self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let begin = self.begin.as_deref().unwrap_or("BEGIN READ ONLY");
+        self.catalog_rows_after(begin, text, parameters).await
+    }
+
+    /// Like [`Self::catalog_rows`], in a transaction that begins with `begin`.
+    ///
+    /// # Errors
+    /// See [`Self::execute`].
+    pub(crate) async fn catalog_rows_after(
+        &self,
+        begin: &str,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let begin = format!("{begin}; {}", use_catalog_path(true));
+        self.rows_after(&begin, &catalog_query(text), parameters)
+            .await
+    }
 }

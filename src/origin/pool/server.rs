@@ -1,9 +1,11 @@
 //! One PostgreSQL server, with its connection pool, lanes and health checks.
 
+mod exclusive;
+pub(crate) mod limit;
+mod lock_retry;
 mod maintenance;
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -12,13 +14,13 @@ use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::connections::{Connection, Connections};
-use super::dial::{Role, WARMING_UP};
+use self::exclusive::ExtendedSessions;
+use self::limit::LimitCheck;
+use self::lock_retry::LockRetries;
+use super::connections::{Connection, Connections, Login};
+use super::dial::WARMING_UP;
 use super::discard::discard_on_cancel;
-use super::exclusive::ExtendedSessions;
 use super::lanes::{LaneSlot, Lanes, Limits};
-use super::lock_retry::LockRetries;
-use super::server_limit::LimitCheck;
 use super::session::with_lock_timeout;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
@@ -104,28 +106,6 @@ impl From<GroupId> for Lane {
 /// How long a statement may run in a load that ends after `timeout`.
 fn statement_timeout(timeout: Duration) -> Duration {
     timeout.saturating_sub(STATEMENT_MARGIN.min(timeout / 10))
-}
-
-/// Per-server overrides of the login settings in `[origin]`.
-pub(crate) struct Login {
-    /// The `application_name`, unless the URL sets one.
-    pub(crate) name: String,
-    pub(crate) user: Option<String>,
-    pub(crate) password_file: Option<PathBuf>,
-    /// The role of a replica; none for `origin.url`.
-    pub(crate) role: Option<Role>,
-}
-
-impl Login {
-    /// A login with the application name `name` and no overrides.
-    pub(crate) fn named(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            user: None,
-            password_file: None,
-            role: None,
-        }
-    }
 }
 
 impl Server {

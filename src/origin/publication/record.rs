@@ -12,7 +12,6 @@ use super::publish::Missing;
 use super::server::Server;
 use crate::origin::schema::quote::{identifier, literal};
 use crate::origin::schema::relations::{QualifiedName, Relation};
-use crate::origin::setup::privileges::Granted;
 
 /// The prefix of the record's line in the comment.
 pub(crate) const MARKER: &str = "gcache changes sql: ";
@@ -301,6 +300,14 @@ fn add<T: Clone + PartialEq>(list: &mut Vec<T>, item: &T) {
     if !list.contains(item) {
         list.push(item.clone());
     }
+}
+
+/// What setups have granted to a role that they did not create.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Granted {
+    pub(crate) connect: bool,
+    pub(crate) schemas: BTreeSet<String>,
+    pub(crate) tables: Vec<QualifiedName>,
 }
 
 #[cfg(test)]

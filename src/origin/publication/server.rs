@@ -9,7 +9,6 @@ use crate::origin::pool::one_shot::Parameter;
 use crate::origin::replication::old_minor::{fixed_release, lost_default_warning};
 use crate::origin::schema::quote::identifier;
 use crate::origin::schema::session::Session;
-use crate::origin::setup::guard::{self, GuardState, REPEAT_SETUP};
 
 /// The oldest supported `server_version_num`.
 const MIN_VERSION: u32 = 150_000;
@@ -92,7 +91,7 @@ impl Server {
         let parameters: [Parameter<'_>; 3] = [
             (&publication, Type::TEXT),
             (&role, Type::TEXT),
-            (&guard::VERSION, Type::TEXT),
+            (&GUARD_VERSION, Type::TEXT),
         ];
         let documents = session.documents(include_str!("server.sql"), &parameters);
         let server: Option<Self> = documents.await?.pop();
@@ -255,6 +254,49 @@ fn matches_gcache(setting: &str) -> bool {
         let name = name.trim().trim_matches('"');
         name == "*" || name.to_ascii_lowercase().starts_with("gcache/")
     })
+}
+
+/// A line of the guard's function. Change it with `setup/guard.sql`, so that a repeated setup replaces older functions.
+pub(crate) const GUARD_VERSION: &str = "gcache guard, version 2";
+
+pub(crate) const REPEAT_SETUP: &str =
+    "repeat `gcache setup`, or run the script of `gcache changes sql`";
+
+/// What a database has of the guard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum GuardState {
+    Absent,
+    /// One of its triggers is missing or disabled.
+    Broken,
+    /// An earlier release has installed it.
+    Outdated,
+    Current,
+}
+
+impl GuardState {
+    /// Why nothing may be cached: a setup has installed the guard, and it no longer works.
+    pub(crate) fn problem(self, recorded: Option<bool>) -> Option<String> {
+        (recorded == Some(true) && matches!(self, Self::Absent | Self::Broken)).then(|| {
+            format!(
+                "the database has lost its guard, as a restore or pg_upgrade does; {REPEAT_SETUP}"
+            )
+        })
+    }
+
+    /// The upgrade step of a publication that was set up without a decision on the guard, or with an older guard.
+    pub(crate) fn warning(self, recorded: Option<bool>) -> Option<String> {
+        let problem = match (self, recorded) {
+            (Self::Absent | Self::Broken, None) => {
+                "the database has no guard, so a migration can make writes fail or leave wrong rows cached"
+            }
+            (Self::Outdated, None | Some(true)) => {
+                "the database has an older guard, which misses some migrations and is part of dumps"
+            }
+            _ => return None,
+        };
+        Some(format!("{problem}; {REPEAT_SETUP}"))
+    }
 }
 
 #[cfg(test)]

@@ -40,6 +40,11 @@ fn escaped(text: &str, prefix: &str) -> String {
     escaped
 }
 
+/// A PL/pgSQL block that runs `statement` and ignores the error `condition`.
+pub(crate) fn ignoring(condition: &str, statement: &str) -> String {
+    format!("BEGIN {statement} EXCEPTION WHEN {condition} THEN NULL; END;")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,8 +9,7 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, Row};
 
 use crate::origin::analysis::describe::Untyped;
-use crate::origin::error::{PgError, is_lock_timeout, statement_error, unavailable};
-use crate::origin::follow::error::is_invalid;
+use crate::origin::error::{PgError, is_invalid, is_lock_timeout, statement_error, unavailable};
 use crate::origin::pool::catalog_path::{catalog_query, use_application_path};
 use crate::origin::pool::connections::Connection;
 use crate::origin::pool::one_shot::Parameter;

@@ -1,18 +1,10 @@
 //! The guard: event triggers that keep migrations from failing writes, and that announce them to the reader. Pure.
 
-use serde::Deserialize;
-
-use super::script::ignoring;
 use crate::changes::pgoutput::{ALL_OBJECTS, MAX_ANNOUNCED_OBJECTS, MIGRATION_PREFIX};
 use crate::origin::publication::record::MARKER;
+use crate::origin::publication::server::GUARD_VERSION;
 use crate::origin::publication::unwritable::TABLES;
-use crate::origin::schema::quote::{identifier, literal};
-
-/// A line of the guard's function. Change it with `guard.sql`, so that a repeated setup replaces older functions.
-pub(crate) const VERSION: &str = "gcache guard, version 2";
-
-pub(crate) const REPEAT_SETUP: &str =
-    "repeat `gcache setup`, or run the script of `gcache changes sql`";
+use crate::origin::schema::quote::{identifier, ignoring, literal};
 
 /// What the user has asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,43 +25,6 @@ impl GuardChoice {
             Self::Required => true,
             Self::Waived => false,
         }
-    }
-}
-
-/// What a database has of the guard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum GuardState {
-    Absent,
-    /// One of its triggers is missing or disabled.
-    Broken,
-    /// An earlier release has installed it.
-    Outdated,
-    Current,
-}
-
-impl GuardState {
-    /// Why nothing may be cached: a setup has installed the guard, and it no longer works.
-    pub(crate) fn problem(self, recorded: Option<bool>) -> Option<String> {
-        (recorded == Some(true) && matches!(self, Self::Absent | Self::Broken)).then(|| {
-            format!(
-                "the database has lost its guard, as a restore or pg_upgrade does; {REPEAT_SETUP}"
-            )
-        })
-    }
-
-    /// The upgrade step of a publication that was set up without a decision on the guard, or with an older guard.
-    pub(crate) fn warning(self, recorded: Option<bool>) -> Option<String> {
-        let problem = match (self, recorded) {
-            (Self::Absent | Self::Broken, None) => {
-                "the database has no guard, so a migration can make writes fail or leave wrong rows cached"
-            }
-            (Self::Outdated, None | Some(true)) => {
-                "the database has an older guard, which misses some migrations and is part of dumps"
-            }
-            _ => return None,
-        };
-        Some(format!("{problem}; {REPEAT_SETUP}"))
     }
 }
 
@@ -104,7 +59,7 @@ impl Guard<'_> {
         format!(
             "(SELECT pg_catalog.count(*) FROM pg_catalog.pg_event_trigger JOIN pg_catalog.pg_proc p \
              ON p.oid OPERATOR(pg_catalog.=) evtfoid WHERE evtname OPERATOR(pg_catalog.=) ANY (ARRAY[{}, {}]::pg_catalog.name[]) \
-             AND evtenabled OPERATOR(pg_catalog.=) 'A' AND prosrc OPERATOR(pg_catalog.~) '{VERSION}') OPERATOR(pg_catalog.=) 2",
+             AND evtenabled OPERATOR(pg_catalog.=) 'A' AND prosrc OPERATOR(pg_catalog.~) '{GUARD_VERSION}') OPERATOR(pg_catalog.=) 2",
             literal(&name),
             literal(&format!("drop_{name}"))
         )
@@ -127,7 +82,7 @@ impl Guard<'_> {
         let [name, on_drop] = self.trigger_names();
         let body = include_str!("guard.sql")
             .replace("$TABLES", TABLES)
-            .replace("$VERSION", VERSION)
+            .replace("$VERSION", GUARD_VERSION)
             .replace("$PREFIX", &literal(MIGRATION_PREFIX))
             .replace("$ALL", &ALL_OBJECTS.to_string())
             .replace("$LIMIT", &MAX_ANNOUNCED_OBJECTS.to_string())

@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use postgres_types::Type;
 use serde::Deserialize;
 
-use super::script::ignoring;
 use crate::origin::error::PgError;
 use crate::origin::pool::one_shot::Parameter;
 use crate::origin::publication::publish::Missing;
 use crate::origin::publication::record::Record;
 use crate::origin::publication::server::Server;
-use crate::origin::schema::quote::identifier;
+use crate::origin::schema::quote::{identifier, ignoring};
 use crate::origin::schema::session::Session;
 use crate::sql_names::spelling;
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_types::Type;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::script::Transaction;
 use crate::origin::error::PgError;
 use crate::origin::pool::one_shot::Parameter;
-use crate::origin::publication::record::Record;
+use crate::origin::publication::record::{Granted, Record};
 use crate::origin::schema::quote::identifier;
 use crate::origin::schema::relations::{Kind, QualifiedName, Relation, Relations};
 use crate::origin::schema::session::Session;
@@ -26,14 +26,6 @@ pub(crate) struct RoleAccess {
     pub(crate) denied: BTreeSet<u32>,
     /// Those of them that leave the group.
     pub(crate) withdrawn: Vec<u32>,
-}
-
-/// What setups have granted to a role that they did not create.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Granted {
-    connect: bool,
-    schemas: BTreeSet<String>,
-    pub(crate) tables: Vec<QualifiedName>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

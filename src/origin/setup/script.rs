@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use super::guard::{Guard, GuardChoice, GuardState};
+use super::guard::{Guard, GuardChoice};
 use super::privileges::Grants;
 use super::repair::Repairs;
 use crate::escape;
 use crate::origin::publication::identity::{Identity, IdentityChange};
 use crate::origin::publication::publish::{Missing, Step};
 use crate::origin::publication::record::Record;
-use crate::origin::publication::server::Server;
+use crate::origin::publication::server::{GuardState, Server};
 use crate::origin::publication::unwritable::{publish_generated, unpublish};
-use crate::origin::schema::quote::{identifier, literal};
+use crate::origin::schema::quote::{identifier, ignoring, literal};
 use crate::origin::schema::relations::QualifiedName;
 use crate::sql_names::TableName;
 
@@ -165,11 +165,6 @@ impl Script {
             format!("SET client_encoding = 'UTF8';\n{}", self.0)
         }
     }
-}
-
-/// A PL/pgSQL block that runs `statement` and ignores the error `condition`.
-pub(crate) fn ignoring(condition: &str, statement: &str) -> String {
-    format!("BEGIN {statement} EXCEPTION WHEN {condition} THEN NULL; END;")
 }
 
 /// The transactions of a setup, in their order.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::guard::Guard;
 use super::privileges::{Grants, Privileges, RoleAccess};
-use super::script::{Script, Transaction, ignoring, merge};
+use super::script::{Script, Transaction, merge};
 use crate::origin::publication::identity::Identity;
 use crate::origin::publication::locate::Inventory;
 use crate::origin::publication::record::{Record, RecordedIdentity};
 use crate::origin::publication::server::Server;
 use crate::origin::publication::unwritable::unpublish;
-use crate::origin::schema::quote::identifier;
+use crate::origin::schema::quote::{identifier, ignoring};
 use crate::origin::schema::relations::{IdentityKind, QualifiedName, Relation, Relations};
 use crate::origin::statements::advice::name_list;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::server::{Lane, Server};
+use super::{Lane, Server};
 use crate::ids::GroupId;
 use crate::origin::error::{Failure, PgError, is_lock_timeout};
 
@@ -40,7 +40,7 @@ const QUEUED_MIN_LANES: usize = 4;
 
 /// The blocked statements of one server.
 #[derive(Default)]
-pub(super) struct LockRetries {
+pub(crate) struct LockRetries {
     /// The earliest start of the next paced retry. The mutex serves waiters in order.
     next: tokio::sync::Mutex<Option<Instant>>,
     /// Held by the statement in PostgreSQL's lock queue. Stores the earliest start of the next lock wait.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connections::Connection;
-use super::server::Server;
+use super::Server;
 use crate::origin::error::{PgError, statement_error, unavailable};
+use crate::origin::pool::connections::Connection;
 use crate::topology::model::connections::{CONNECTIONS, NAME};
 
 /// Returns the lower of `max_connections` minus the reserved slots and the database's limit, the role's limit, and whether

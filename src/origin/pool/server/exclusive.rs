@@ -9,12 +9,12 @@ use deadpool_postgres::StatementCache;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use super::connections::Connection;
-use super::server::Server;
+use super::Server;
+use crate::origin::pool::connections::Connection;
 
 /// The direct connections whose sessions have the extended timeout, identified by their statement caches.
 #[derive(Default)]
-pub(super) struct ExtendedSessions(Mutex<Vec<Weak<StatementCache>>>);
+pub(crate) struct ExtendedSessions(Mutex<Vec<Weak<StatementCache>>>);
 
 impl Server {
     /// Gives a connection that was just checked out the extended or the ordinary statement timeout. A session keeps it
