@@ -12,10 +12,9 @@
 //! | Database state | `schema`, `publication` | Read the tables, and what they lack for being followed |
 //! | Followed groups | `statements`, `follow` | Find a group's dependencies, and detect schema changes |
 //! | Database setup | `setup` | Prepare the role, the publication and the replica identities, and undo that |
-//! | Entry points | `changes`, `database`, `catalog` | Serve the change reader, the node and the CLI |
+//! | Entry points | `changes`, `inspect`, `database`, `catalog` | Serve the change reader, the node and the CLI |
 
 mod analysis;
-mod callback;
 pub(crate) mod catalog;
 pub(crate) mod changes;
 mod database;
@@ -24,8 +23,8 @@ mod finding;
 pub(crate) mod follow;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod inspect;
 mod keys;
-mod limit;
 mod load;
 pub mod memory;
 mod pg_error;
@@ -58,15 +57,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use self::callback::{MarkedRowCallback, RowCallback};
 use self::database::Postgres;
 pub use self::error::OpenError;
 pub use self::finding::Finding;
-pub(crate) use self::keys::redacted;
-pub(crate) use self::limit::ValueLimit;
 use self::memory::rows::{self, RowsError};
-pub(crate) use self::request::FallbackRequest;
-pub use self::request::Row;
+pub use self::request::{MarkedRowCallback, Row, RowCallback};
 pub use self::timelines::Timelines;
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
@@ -77,6 +72,10 @@ use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::dependencies::row_filter::RowTest;
 use crate::statements::{Derivation, Learning, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
+
+pub(crate) use self::keys::redacted;
+pub(crate) use self::request::FallbackRequest;
+pub(crate) use self::request::ValueLimit;
 
 /// A boxed future, so that an origin can be chosen when the process starts.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

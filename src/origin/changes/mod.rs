@@ -2,7 +2,6 @@
 //!
 //! `source` opens the connections of `replication`, within the connection budget that they share with loads.
 
-mod inspect;
 mod settings;
 mod source;
 

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::keys::{InvalidKey, KeyFormat, check_formats};
-use crate::origin::callback::RowCallback;
 use crate::origin::error::PgError;
 use crate::origin::keys::bad_key;
-use crate::origin::request::Row;
+use crate::origin::request::{Row, RowCallback};
 use crate::ownership::replica_fences::ServerRequirement;
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.

@@ -5,7 +5,7 @@ use super::send::StatementSummary;
 use super::uncastable::{FailedKey, is_conversion_error};
 use crate::cache::LoadErrorKind;
 use crate::origin::error::{Failure, PgError, Scope, is_lock_timeout};
-use crate::origin::limit::ValueLimit;
+use crate::origin::request::ValueLimit;
 
 /// A failed batch of at most this many keys is retried key by key, which takes fewer statements than bisecting it.
 const SINGLES_MAX: usize = 4;

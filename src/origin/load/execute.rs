@@ -21,11 +21,10 @@ use super::{GroupState, OriginState, Route};
 use crate::cache::LoadErrorKind;
 use crate::origin::analysis::keys::array_types;
 use crate::origin::analysis::plan::Plan;
-use crate::origin::callback::RowCallback;
 use crate::origin::error::{Failure, PgError, Scope, blocked, is_lock_timeout};
-use crate::origin::limit::ValueLimit;
-use crate::origin::pool::discard::discard_on_cancel;
+use crate::origin::pool::server::discard_on_cancel;
 use crate::origin::replica::Replica;
+use crate::origin::request::{RowCallback, ValueLimit};
 use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 

@@ -4,7 +4,6 @@ mod batch;
 mod bisect;
 mod execute;
 mod generic_plans;
-pub(crate) mod inspect;
 pub(crate) mod key_casts;
 mod key_check;
 mod listed;

@@ -13,9 +13,8 @@ use super::OriginState;
 use super::batch::RowSink;
 use super::execute::Routing;
 use crate::cache::{Fallback, LoadErrorKind};
-use crate::origin::callback::MarkedRowCallback;
 use crate::origin::error::{PgError, unavailable};
-use crate::origin::request::{FallbackRequest, Row};
+use crate::origin::request::{FallbackRequest, MarkedRowCallback, Row};
 use crate::task;
 use crate::topology::model::group::CacheGroup;
 

@@ -11,8 +11,7 @@ use crate::cache::LoadErrorKind;
 use crate::ids::{Generation, GroupId};
 use crate::origin::analysis::plan::Plan;
 use crate::origin::error::PgError;
-use crate::origin::pool::discard::discard_on_cancel;
-use crate::origin::pool::server::Server;
+use crate::origin::pool::server::{Server, discard_on_cancel};
 use crate::task::boxed;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 

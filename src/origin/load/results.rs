@@ -3,8 +3,6 @@
 //! They always come from the primary, because a new result key has no fence that a replica could be checked against.
 //! Dropping a load closes its connection, which stops the statement.
 
-mod row_test;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::batch::{KeySet, RowSink};
 use super::listed::{Columns, Listed, Output};
@@ -25,14 +23,15 @@ use super::{GroupState, OriginState, Route};
 use crate::cache::LoadErrorKind;
 use crate::hash::KeyHash;
 use crate::origin::analysis::describe::{Untyped, describe_columns};
-use crate::origin::callback::RowCallback;
 use crate::origin::error::{Failure, PgError, bad_statement, is_lock_timeout};
-use crate::origin::limit::ValueLimit;
 use crate::origin::pool::connections::Connection;
 use crate::origin::pool::server::Lane;
+use crate::origin::request::{RowCallback, ValueLimit};
 use crate::overload::slots::{SLOW, Speed};
+use crate::statements::dependencies::row_filter::RowTest;
 use crate::statements::matching::request::{Request, RequestError};
 use crate::statements::model::keys::{Format, ResultKey};
+use crate::statements::model::versions::RESULT_HEADER_BYTES;
 use crate::statements::usage::costs::Load;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
@@ -435,4 +434,47 @@ fn no_slot() -> Failure {
     let message =
         "all database connections for statements of this speed are in use (origin.max_connections)";
     Failure::for_server(PgError::new(LoadErrorKind::Overloaded, message))
+}
+
+/// Enough for the query's only row.
+const MAX_RESULT_BYTES: u64 = 1_024;
+
+impl OriginState {
+    /// Implements `Backend::is_unaffected`. It leaves the statement's profile unchanged.
+    pub(crate) async fn is_unaffected(
+        &self,
+        group: &CacheGroup,
+        key: &[u8],
+        test: &RowTest,
+    ) -> Result<bool, PgError> {
+        let load = ResultLoad::new(self, group, key)?;
+        let slot = self.scheduler.acquire(Speed::Fast, self.execution_slots());
+        let _slot = timeout_at(load.deadline, slot)
+            .await
+            .map_err(|_| no_slot().error)?;
+        let lane = self
+            .acquire_slot(&self.primary, Lane::Exclusive(None))
+            .await?;
+        let rows = test.rows.iter().map(|it| Some(&**it));
+        let arguments = load.read.arguments().chain(rows);
+        let listed = Listed {
+            sql: test.query(load.read.sql).into(),
+            arguments: arguments.map(|it| Untyped(it.map(str::to_owned))).collect(),
+            is_fast: true,
+            max_value_bytes: MAX_RESULT_BYTES,
+            ..load.unprepared(None)
+        };
+        let (guard, started_at) = (self.primary.close_on_drop(&lane), Instant::now());
+        // A login is not limited here, because a cancelled one counts as a failure of the server.
+        let Ok(result) = timeout(SLOW, listed.run(&lane)).await else {
+            return Ok(false);
+        };
+        if (result.as_ref()).map_or_else(|it| !it.is_lost, |it| it.is_complete) {
+            guard.keep_open();
+        }
+        self.count_statement(started_at.elapsed());
+        let output = result.map_err(|Failure { error, .. }| error)?;
+        lane.count_own(&listed.sql, started_at);
+        Ok((output.value).is_ok_and(|it| it.get(RESULT_HEADER_BYTES..) == Some(b"[]")))
+    }
 }

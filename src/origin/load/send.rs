@@ -14,9 +14,9 @@ use super::statement::{self, KeyOutcome};
 use crate::cache::LoadErrorKind;
 use crate::origin::analysis::plan::Plan;
 use crate::origin::error::{Failure, PgError};
-use crate::origin::limit::ValueLimit;
 use crate::origin::pool::server::{Lane, Server};
 use crate::origin::replica::Replica;
+use crate::origin::request::ValueLimit;
 use crate::ownership::replica_fences::ServerRequirement;
 use crate::topology::model::group::CacheGroup;
 

@@ -10,33 +10,33 @@ pub(crate) mod identity;
 pub(crate) mod login_error;
 mod metered;
 mod opened;
-mod outcome;
-mod probe;
 pub(crate) mod replication;
 mod resolve;
 mod shutdown;
 pub(crate) mod upstream;
 
+use std::cell::RefCell;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use deadpool_postgres::Connect;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use metrics::Counter;
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
+use tokio_postgres::config::Host;
 use tokio_postgres::{Client, Config, Error};
 
 use self::connector::{Connected, Connector};
 use self::dedicated::Purpose;
-pub(crate) use self::hosts::Role;
 use self::login_error::timeout_error;
 use self::opened::Opened;
-use self::outcome::update_outcome;
-pub(crate) use self::outcome::{LoginOutcome, OUTCOME};
 use self::resolve::{resolve_endpoints, wrong_role};
 use self::shutdown::LastLogin;
 use super::circuit::Circuit;
@@ -48,6 +48,8 @@ use crate::metrics::Registry;
 use crate::origin::error::{ConnectError, unavailable};
 use crate::origin::url::{Address, Endpoint, TargetRole};
 use crate::task::boxed;
+
+pub(crate) use self::hosts::Role;
 
 /// The minimum timeout per address, if that much time remains. A TLS login takes several round trips.
 const MIN_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -495,4 +497,52 @@ impl Connect for Dialer {
 fn placeholder_error() -> Error {
     let result = "postgres://localhost?gcache=1".parse::<Config>();
     result.expect_err("the parameter is unknown")
+}
+
+/// The outcome of a login. It is passed to the caller in a task-local, because deadpool carries only driver errors.
+#[derive(Default)]
+pub(crate) struct LoginOutcome {
+    pub(crate) error: Option<ConnectError>,
+    /// Whether the login ended an outage.
+    pub(crate) has_recovered: bool,
+    /// When the login began; `None` if an idle connection was reused.
+    pub(crate) started_at: Option<Instant>,
+    /// When the server was accepted.
+    pub(crate) accepted_at: Option<Instant>,
+}
+
+/// Updates the current task's login outcome.
+fn update_outcome(change: impl FnOnce(&mut LoginOutcome)) {
+    // The task-local is unset for logins outside the pool.
+    let _recorded = OUTCOME.try_with(|outcome| change(&mut outcome.borrow_mut()));
+}
+
+tokio::task_local! {
+    /// The outcome of the login that this task is waiting for.
+    pub(crate) static OUTCOME: RefCell<LoginOutcome>;
+}
+
+impl Dialer {
+    /// Whether any host accepts a TCP connection within `limit`. PostgreSQL does not log a connection that sends
+    /// nothing.
+    pub(crate) async fn probe(&self, limit: Duration) -> bool {
+        let any_accepts = async {
+            let endpoints = resolve_endpoints(&self.0.address.endpoints)
+                .await
+                .unwrap_or_default();
+            let attempts: FuturesUnordered<_> = endpoints
+                .into_iter()
+                .map(|(_, endpoint)| accepts(endpoint))
+                .collect();
+            attempts.any(std::future::ready).await
+        };
+        timeout(limit, any_accepts).await == Ok(true)
+    }
+}
+
+async fn accepts(endpoint: Endpoint) -> bool {
+    match (endpoint.address, endpoint.host) {
+        (Some(address), _) => TcpStream::connect((address, endpoint.port)).await.is_ok(),
+        (None, host) => matches!(host, Host::Unix(_)),
+    }
 }

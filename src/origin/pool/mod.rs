@@ -19,7 +19,6 @@ mod circuit;
 pub(crate) mod connections;
 pub(crate) mod credentials;
 pub(crate) mod dial;
-pub(crate) mod discard;
 mod dns_change;
 pub(crate) mod lanes;
 pub(crate) mod one_shot;

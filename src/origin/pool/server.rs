@@ -19,7 +19,6 @@ use self::limit::LimitCheck;
 use self::lock_retry::LockRetries;
 use super::connections::{Connection, Connections, Login};
 use super::dial::WARMING_UP;
-use super::discard::discard_on_cancel;
 use super::lanes::{LaneSlot, Lanes, Limits};
 use super::session::with_lock_timeout;
 use crate::config::{self, Pooler};
@@ -457,5 +456,32 @@ impl Server {
     pub(crate) fn retire_older(&self, cutoff: Instant) {
         self.connections.retire_older(cutoff);
         self.lanes.retire_matching(Connection::discard_if_expired);
+    }
+}
+
+/// Runs `work` on the connection of `slot`, and discards the connection if the future is dropped early. The next
+/// statement would otherwise queue behind one that may never complete.
+pub(crate) async fn discard_on_cancel<T>(
+    slot: &LaneSlot<Connection, GroupId>,
+    work: impl Future<Output = Result<T, PgError>>,
+) -> Result<T, PgError> {
+    let mut guard = DiscardGuard(Some(slot));
+    let result = work.await;
+    guard.0 = None;
+    if slot.discard_if_expired() {
+        slot.retire();
+    }
+    result
+}
+
+/// Discards the connection when dropped.
+struct DiscardGuard<'a>(Option<&'a LaneSlot<Connection, GroupId>>);
+
+impl Drop for DiscardGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(slot) = self.0 {
+            slot.discard();
+            slot.retire();
+        }
     }
 }

@@ -7,10 +7,9 @@ use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
 
-use super::DialerState;
 use super::dedicated::Purpose;
 use super::opened::Opened;
-use super::outcome::update_outcome;
+use super::{DialerState, update_outcome};
 use crate::hash::content_hash;
 use crate::origin::error::{ConnectError, unavailable};
 use crate::origin::pool::catalog_path::{catalog_query, use_catalog_path};

@@ -1,15 +1,15 @@
-//! Runs the checks of a group's `follow` on a connection like the reader's.
+//! Runs the checks of `group plan`, `group apply` and `doctor`, on a connection of the pool or one like the reader's.
 
 use std::sync::Arc;
 
-use super::source::ChangeSource;
+use super::changes::ChangeSource;
+use crate::ids::GroupId;
+use crate::origin::analysis::validate::inspect::warnings;
 use crate::origin::error::{PgError, unavailable};
 use crate::origin::finding::Finding;
 use crate::origin::load::OriginState;
-use crate::origin::load::inspect::INSPECTIONS;
 use crate::origin::load::plan_cache::SCHEMA_WATCH;
-use crate::origin::pool::discard::discard_on_cancel;
-use crate::origin::pool::server::Lane;
+use crate::origin::pool::server::{Lane, discard_on_cancel};
 use crate::origin::publication::unwritable;
 use crate::origin::publication::widening::Stage;
 use crate::origin::replication::error::{ChangeError, ChangeErrorKind};
@@ -18,7 +18,7 @@ use crate::origin::setup::inspect::{findings, server_warnings};
 use crate::origin::setup::{application, audit, plan, wal_report};
 use crate::statements::{Derivation, Learning, Statements};
 use crate::task::boxed;
-use crate::topology::model::group::GroupDefinition;
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
 impl OriginState {
     /// Checks a followed group as the role that the reader will use.
@@ -151,6 +151,30 @@ impl OriginState {
                 message,
             }) => Ok(vec![Finding::error(message)]),
             Err(error) => Err(unavailable(error.message)),
+        }
+    }
+}
+
+/// The reserved group ID for the lane of inspections, so that no load waits behind them.
+pub(crate) const INSPECTIONS: GroupId = GroupId(0);
+
+impl OriginState {
+    /// Returns the findings for `group`. Inspections run one at a time, so that together they hold one connection.
+    pub(crate) async fn inspect(&self, group: &CacheGroup) -> Result<Vec<Finding>, PgError> {
+        // Statements are checked together with `follow`.
+        if group.definition.statements().is_some() {
+            return Ok(Vec::new());
+        }
+        let _guard = self.inspecting.lock().await;
+        let attempt = |lane| async move {
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            discard_on_cancel(&slot, warnings(&slot, &group.definition, self.is_read_only)).await
+        };
+        let deadline = self.primary.deadline();
+        let inspected = self.primary.retry_locked(INSPECTIONS, deadline, attempt);
+        match inspected.await {
+            Ok(warnings) => Ok(warnings.into_iter().map(Finding::warning).collect()),
+            Err(error) => error.into_findings(),
         }
     }
 }
