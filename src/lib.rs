@@ -29,7 +29,7 @@
 //    the key (`src/ownership/`) and that a followed group is current. `read/lookup.rs` looks the key up in
 //    `src/cache/`. A hit ends here.
 // 5. Concurrent misses share one load (`src/cache/flight.rs`). `src/node/request/loader.rs` batches loads, and
-//    `loader/call.rs` passes them to the `Backend`: `src/origin/database.rs`, which queries in
+//    `loader/call.rs` passes them to the origin: `src/origin/database.rs`, which queries in
 //    `load/execute.rs`.
 // 6. `src/cache/load_permit.rs` stores the row and wakes the waiters, whose responses `Deferred` in `read.rs`
 //    completes.

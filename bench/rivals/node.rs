@@ -15,7 +15,7 @@ use gcache::ids::NodeId;
 use gcache::metrics::Registry;
 use gcache::net::{BACKLOG, Cores, listen};
 use gcache::node;
-use gcache::origin::{Backend, BoxFuture, RowCallback};
+use gcache::origin::{Administration, BoxFuture, Loading, RowCallback};
 use gcache::rpc::pipeline::{Metrics, Pipeline, Target};
 use gcache::rpc::proto::Call;
 use gcache::shutdown::Shutdown;
@@ -37,7 +37,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct MadeUp;
 
-impl Backend for MadeUp {
+impl Loading for MadeUp {
     fn load<'a>(
         &'a self,
         _: &'a CacheGroup,
@@ -51,7 +51,9 @@ impl Backend for MadeUp {
             Ok(())
         })
     }
+}
 
+impl Administration for MadeUp {
     fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }

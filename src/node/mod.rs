@@ -43,7 +43,7 @@ use crate::config::{NodeAddress, RuntimeConfig};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::net::Cores;
-use crate::origin::Backend;
+use crate::origin::{Backend, Loading};
 use crate::rpc::pipeline::local::LocalService;
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::shutdown::Shutdown;
@@ -186,13 +186,14 @@ fn data_plane(
     let (me, view) = (control_state.me.clone(), control_state.view.clone());
     let cache = Cache::new(cache_limits(config));
     let ownership = fencing::Ownership::new(&control_state, clock);
-    let fencing = fencing::Fencing::start(origin, ownership, registry, shutdown);
+    let loading: Arc<dyn Loading> = origin.clone();
+    let fencing = fencing::Fencing::start(&loading, ownership, registry, shutdown);
     let moves = moves(&control_state, &cache, &fencing, shared);
     let unsent = unsent(config, registry);
     let tracker = change_tracker::ChangeTracker::new(clock);
     let revalidator = loader::Revalidator::new(&control_state, &cache, &tracker);
     let loader = loader::Loader::new(
-        (Arc::clone(origin), fencing),
+        (loading, fencing),
         view.clone(),
         clock,
         loader_settings(config),
@@ -270,7 +271,7 @@ fn follow_changes(
         let context = changes::roles::RolesContext {
             proposer: control.proposer(),
             views: control_state.view.clone(),
-            origin: Arc::clone(shared.origin),
+            origin: shared.origin.clone(),
             tracker: tracker.clone(),
             hub: hub.clone(),
             clock: shared.clock,
@@ -377,7 +378,7 @@ fn check_groups(
     let maintaining = pool_maintenance::run(Arc::clone(origin), shutdown.clone());
     shutdown.spawn_critical("origin connection maintenance", maintaining);
     let check_timeout = config.origin.timeout;
-    let checker = groups::Checker::new(me, Arc::clone(origin), view, check_timeout, registry);
+    let checker = groups::Checker::new(me, origin.clone(), view, check_timeout, registry);
     let unusable = Arc::clone(&checker.unusable);
     let stop = shutdown.clone();
     shutdown.spawn_critical("group checker", async move {

@@ -1,4 +1,4 @@
-//! Opens a PostgreSQL origin, and implements [`Backend`] for it.
+//! Opens a PostgreSQL origin, and implements [`Loading`] and [`Administration`] for it.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +28,7 @@ use crate::metrics::Registry;
 use crate::origin::finding::Finding;
 use crate::origin::request::FallbackRequest;
 use crate::origin::timelines::Timelines;
-use crate::origin::{Backend, BoxFuture};
+use crate::origin::{Administration, BoxFuture, Loading};
 use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::dependencies::row_filter::RowTest;
 use crate::statements::{Derivation, Learning, Statements};
@@ -85,7 +85,7 @@ impl Postgres {
     }
 }
 
-impl Backend for Postgres {
+impl Loading for Postgres {
     fn load<'a>(
         &'a self,
         group: &'a CacheGroup,
@@ -112,17 +112,6 @@ impl Backend for Postgres {
         )
     }
 
-    fn load_rewritten<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        key: &'a Bytes,
-        sql: &'a str,
-        on_row: &'a mut RowCallback<'_>,
-    ) -> BoxFuture<'a, Result<(), LoadError>> {
-        let keys = std::slice::from_ref(key);
-        Box::pin((self.shared.load_results(group, keys, Some(sql), on_row)).err_into())
-    }
-
     fn load_fenced<'a>(
         &'a self,
         group: &'a CacheGroup,
@@ -141,6 +130,74 @@ impl Backend for Postgres {
         Box::pin(self.shared.load_with_fallback(load, on_row).err_into())
     }
 
+    fn load_rewritten<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        key: &'a Bytes,
+        sql: &'a str,
+        on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        let keys = std::slice::from_ref(key);
+        Box::pin((self.shared.load_results(group, keys, Some(sql), on_row)).err_into())
+    }
+
+    fn is_unaffected<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        key: &'a [u8],
+        test: &'a RowTest,
+    ) -> BoxFuture<'a, Result<bool, LoadError>> {
+        Box::pin(self.shared.is_unaffected(group, key, test).err_into())
+    }
+
+    fn check_key<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        key: &'a [u8],
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        Box::pin(self.shared.check_key(group, key).err_into())
+    }
+
+    fn blocked(&self, group: &CacheGroup) -> Option<LoadError> {
+        let is_blocked = self.shared.primary.is_blocked(group.id);
+        is_blocked.then(|| error::blocked(&group.name).into())
+    }
+
+    fn execution_time(&self, group: &CacheGroup, key: &[u8]) -> Option<Duration> {
+        self.shared.execution_time(group, key)
+    }
+
+    fn running_time(&self, group: GroupId, key: &[u8]) -> Option<Duration> {
+        self.shared.scheduler.running_time(KeyHash::of(group, key))
+    }
+
+    fn is_ramping_up(&self) -> bool {
+        self.shared.primary.lanes.is_slow_start()
+    }
+
+    fn has_replicas(&self) -> bool {
+        !self.shared.replicas.is_empty()
+    }
+
+    fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
+        Box::pin(
+            self.shared
+                .replicas
+                .position(&self.shared.primary)
+                .err_into(),
+        )
+    }
+
+    fn watch_replicas(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.shared.replicas.watch(&self.shared.primary))
+    }
+
+    fn timelines(&self) -> Option<Timelines> {
+        Some(self.shared.primary.timelines().clone())
+    }
+}
+
+impl Administration for Postgres {
     fn replicas(&self) -> Vec<(String, Result<(), String>)> {
         self.shared.replicas.states()
     }
@@ -184,38 +241,8 @@ impl Backend for Postgres {
             .collect()
     }
 
-    fn blocked(&self, group: &CacheGroup) -> Option<LoadError> {
-        let is_blocked = self.shared.primary.is_blocked(group.id);
-        is_blocked.then(|| error::blocked(&group.name).into())
-    }
-
-    fn execution_time(&self, group: &CacheGroup, key: &[u8]) -> Option<Duration> {
-        self.shared.execution_time(group, key)
-    }
-
-    fn is_unaffected<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        key: &'a [u8],
-        test: &'a RowTest,
-    ) -> BoxFuture<'a, Result<bool, LoadError>> {
-        Box::pin(self.shared.is_unaffected(group, key, test).err_into())
-    }
-
-    fn running_time(&self, group: GroupId, key: &[u8]) -> Option<Duration> {
-        self.shared.scheduler.running_time(KeyHash::of(group, key))
-    }
-
     fn group_warnings(&self, group: GroupId) -> Vec<String> {
         self.shared.group_state(group).warnings.lock().clone()
-    }
-
-    fn is_ramping_up(&self) -> bool {
-        self.shared.primary.lanes.is_slow_start()
-    }
-
-    fn has_replicas(&self) -> bool {
-        !self.shared.replicas.is_empty()
     }
 
     fn desired_connections(&self) -> u32 {
@@ -248,28 +275,11 @@ impl Backend for Postgres {
         })
     }
 
-    fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
-        Box::pin(
-            self.shared
-                .replicas
-                .position(&self.shared.primary)
-                .err_into(),
-        )
-    }
-
-    fn timelines(&self) -> Option<Timelines> {
-        Some(self.shared.primary.timelines().clone())
-    }
-
     fn change_source(
         &self,
         url: Option<&config::PostgresUrl>,
     ) -> Option<Result<ChangeSource, OpenError>> {
         Some(ChangeSource::new(Arc::clone(&self.shared), url))
-    }
-
-    fn watch_replicas(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shared.replicas.watch(&self.shared.primary))
     }
 
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
@@ -285,14 +295,6 @@ impl Backend for Postgres {
 
     fn needs_check(&self, group: GroupId) -> Option<bool> {
         self.shared.needs_check(group)
-    }
-
-    fn check_key<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        key: &'a [u8],
-    ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.check_key(group, key).err_into())
     }
 
     fn inspect<'a>(

@@ -55,7 +55,7 @@ impl OriginState {
         boxed(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
     }
 
-    /// Implements `Backend::derive`.
+    /// Implements `Administration::derive`.
     pub(crate) async fn derive(&self, listed: &Statements) -> Result<Arc<Derivation>, PgError> {
         let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
@@ -70,7 +70,7 @@ impl OriginState {
         boxed(derived).await
     }
 
-    /// Implements `Backend::wal_warnings`.
+    /// Implements `Administration::wal_warnings`.
     pub(crate) async fn wal_warnings(
         &self,
         groups: &[GroupDefinition],
@@ -83,7 +83,7 @@ impl OriginState {
         discard_on_cancel(&slot, report).await
     }
 
-    /// Implements `Backend::server_warnings`.
+    /// Implements `Administration::server_warnings`.
     pub(crate) async fn server_warnings(&self) -> Result<Vec<String>, PgError> {
         let _guard = self.inspecting.lock().await;
         let slot = self
@@ -93,7 +93,7 @@ impl OriginState {
         discard_on_cancel(&slot, warnings).await
     }
 
-    /// Implements `Backend::unwritable_tables`. It does not wait for inspections, which can outlast `max_staleness`.
+    /// Implements `Administration::unwritable_tables`. It does not wait for inspections, which can outlast `max_staleness`.
     pub(crate) async fn unwritable_tables(&self) -> Result<Vec<String>, PgError> {
         let slot = self.primary.acquire(SCHEMA_WATCH).await;
         let slot = slot.map_err(|failure| failure.error)?;
@@ -102,7 +102,7 @@ impl OriginState {
         discard_on_cancel(&slot, problems).await
     }
 
-    /// Implements `Backend::audit`.
+    /// Implements `Administration::audit`.
     pub(crate) async fn audit(
         &self,
         groups: &[(&str, &Learning)],
@@ -115,7 +115,7 @@ impl OriginState {
         discard_on_cancel(&slot, boxed(audit)).await
     }
 
-    /// Implements `Backend::unreadable_tables`.
+    /// Implements `Administration::unreadable_tables`.
     pub(crate) async fn unreadable_tables(
         &self,
         group: &str,

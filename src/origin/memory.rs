@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use self::rows::{Index, Projection, Table, Tables};
 use super::keys::check_declared;
-use super::{Backend, BoxFuture, Finding, RowCallback};
+use super::{Administration, BoxFuture, Finding, Loading, RowCallback};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::sql_names::TableName;
 use crate::task::spawn_blocking;
@@ -254,7 +254,7 @@ async fn build_index(
     Ok(Arc::new(index))
 }
 
-impl Backend for Memory {
+impl Loading for Memory {
     fn load<'a>(
         &'a self,
         group: &'a CacheGroup,
@@ -275,7 +275,9 @@ impl Backend for Memory {
             Ok(())
         })
     }
+}
 
+impl Administration for Memory {
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             let lookup = self.resolve(&group.definition.source)?;

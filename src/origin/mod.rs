@@ -85,7 +85,7 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// # Errors
 /// The load failed, or returned no result for some key.
 pub(crate) async fn load_rows(
-    origin: &dyn Backend,
+    origin: &dyn Loading,
     group: &CacheGroup,
     keys: &[Bytes],
 ) -> Result<Vec<Row>, LoadError> {
@@ -107,8 +107,13 @@ pub(crate) fn incomplete_load(returned: usize, keys: usize) -> LoadError {
     LoadError::new(LoadErrorKind::Internal, message)
 }
 
-/// A source of values for the cache.
-pub trait Backend: Send + Sync + std::fmt::Debug {
+/// A source of values for the cache. Callers that need only one of its parts take that trait.
+pub trait Backend: Loading + Administration {}
+
+impl<T: Loading + Administration> Backend for T {}
+
+/// Loads rows and results, and tracks which servers are current enough to provide them.
+pub trait Loading: Send + Sync + std::fmt::Debug {
     /// Loads `keys` of `group` in one call. Passes each key's row to `on_row` once, in any order, before returning.
     ///
     /// The caller limits the duration and concurrency of calls. If it drops the future, the origin should cancel the
@@ -134,6 +139,130 @@ pub trait Backend: Send + Sync + std::fmt::Debug {
         self.load(group, keys, on_row)
     }
 
+    /// Like [`load`](Self::load), but reads each key from any server that meets its freshness requirement. `needs` is
+    /// in the order of `keys`.
+    ///
+    /// # Errors
+    /// See [`load`](Self::load).
+    fn load_fenced<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        keys: &'a [Bytes],
+        needs: &'a [ServerRequirement],
+        on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        let _ignored = needs;
+        self.load(group, keys, on_row)
+    }
+
+    /// Like [`load_fenced`](Self::load_fenced), but while the primary is unreachable, a replica serves the keys that
+    /// require the primary.
+    ///
+    /// # Errors
+    /// See [`load`](Self::load).
+    fn load_with_fallback<'a>(
+        &'a self,
+        load: FallbackRequest<'a>,
+        on_row: &'a mut MarkedRowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        Box::pin(async move {
+            let mut on_row = |index: usize, row: Row| on_row(index, row, Fallback::None);
+            self.load_fenced(load.group, load.keys, load.needs, &mut on_row)
+                .await
+        })
+    }
+
+    /// Loads a result key with `sql` in place of its statement, which has the same parameters and columns.
+    fn load_rewritten<'a>(
+        &'a self,
+        _group: &'a CacheGroup,
+        _key: &'a Bytes,
+        _sql: &'a str,
+        _on_row: &'a mut RowCallback<'_>,
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        Box::pin(async { Err(incomplete_load(0, 1)) })
+    }
+
+    /// Whether `test` returns no row for the arguments of a result key. False if it is slow.
+    ///
+    /// # Errors
+    /// As for a load of that key.
+    fn is_unaffected<'a>(
+        &'a self,
+        _group: &'a CacheGroup,
+        _key: &'a [u8],
+        _test: &'a RowTest,
+    ) -> BoxFuture<'a, Result<bool, LoadError>> {
+        Box::pin(async { Ok(false) })
+    }
+
+    /// Checks a key that is being invalidated by the rules that [`load`](Self::load) applies to it. A well-formed key
+    /// is accepted promptly, even if the origin is unreachable. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`BadKey`](LoadErrorKind::BadKey) with the accepted form, or [`Unavailable`](LoadErrorKind::Unavailable) if
+    /// the key looks misspelled and the group's key type cannot be determined.
+    fn check_key<'a>(
+        &'a self,
+        group: &'a CacheGroup,
+        key: &'a [u8],
+    ) -> BoxFuture<'a, Result<(), LoadError>> {
+        Box::pin(async { keys::check_declared(&group.definition.source, key) })
+    }
+
+    /// Returns the error to report if a lock in the origin is blocking the loads of `group`.
+    fn blocked(&self, _group: &CacheGroup) -> Option<LoadError> {
+        None
+    }
+
+    /// The longest recent execution time of the statement behind a result key, if this node has run it.
+    fn execution_time(&self, _group: &CacheGroup, _key: &[u8]) -> Option<Duration> {
+        None
+    }
+
+    /// How long the database has been executing the statement of a result key, under any versions.
+    fn running_time(&self, _group: GroupId, _key: &[u8]) -> Option<Duration> {
+        None
+    }
+
+    /// Whether the origin is in slow start after an outage. The caller should then prioritize the keys with the most
+    /// waiters.
+    fn is_ramping_up(&self) -> bool {
+        false
+    }
+
+    /// Whether the origin has read replicas.
+    fn has_replicas(&self) -> bool {
+        false
+    }
+
+    /// Returns the primary's system identifier and WAL position. The position covers every transaction that committed
+    /// before this call.
+    ///
+    /// Cancel-safe; the caller applies the timeout.
+    ///
+    /// # Errors
+    /// The origin has no WAL, or the primary is unavailable.
+    fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
+        Box::pin(async {
+            let message = "this origin has no WAL";
+            Err(LoadError::new(LoadErrorKind::Internal, message))
+        })
+    }
+
+    /// Polls the availability and lag of the replicas once. Returns when the next poll is due.
+    fn watch_replicas(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    /// The timelines that this origin shares with the node's control plane, if it has any.
+    fn timelines(&self) -> Option<Timelines> {
+        None
+    }
+}
+
+/// Checks groups against an origin, manages its connections, and reports its state.
+pub trait Administration: Send + Sync + std::fmt::Debug {
     /// Checks that `group` can be loaded, without reading its rows.
     ///
     /// # Errors
@@ -156,20 +285,6 @@ pub trait Backend: Send + Sync + std::fmt::Debug {
     /// that is unknown without a check.
     fn needs_check(&self, _group: GroupId) -> Option<bool> {
         None
-    }
-
-    /// Checks a key that is being invalidated by the rules that [`load`](Self::load) applies to it. A well-formed key
-    /// is accepted promptly, even if the origin is unreachable. Cancel-safe.
-    ///
-    /// # Errors
-    /// [`BadKey`](LoadErrorKind::BadKey) with the accepted form, or [`Unavailable`](LoadErrorKind::Unavailable) if
-    /// the key looks misspelled and the group's key type cannot be determined.
-    fn check_key<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        key: &'a [u8],
-    ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(async { keys::check_declared(&group.definition.source, key) })
     }
 
     /// Validates a group before it is applied, without reading its rows or retaining any state. The group's ID may be a
@@ -279,84 +394,6 @@ pub trait Backend: Send + Sync + std::fmt::Debug {
         Box::pin(async { Ok(()) })
     }
 
-    /// Like [`load`](Self::load), but reads each key from any server that meets its freshness requirement. `needs` is
-    /// in the order of `keys`.
-    ///
-    /// # Errors
-    /// See [`load`](Self::load).
-    fn load_fenced<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        keys: &'a [Bytes],
-        needs: &'a [ServerRequirement],
-        on_row: &'a mut RowCallback<'_>,
-    ) -> BoxFuture<'a, Result<(), LoadError>> {
-        let _ignored = needs;
-        self.load(group, keys, on_row)
-    }
-
-    /// Like [`load_fenced`](Self::load_fenced), but while the primary is unreachable, a replica serves the keys that
-    /// require the primary.
-    ///
-    /// # Errors
-    /// See [`load`](Self::load).
-    fn load_with_fallback<'a>(
-        &'a self,
-        load: FallbackRequest<'a>,
-        on_row: &'a mut MarkedRowCallback<'_>,
-    ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(async move {
-            let mut on_row = |index: usize, row: Row| on_row(index, row, Fallback::None);
-            self.load_fenced(load.group, load.keys, load.needs, &mut on_row)
-                .await
-        })
-    }
-
-    /// Returns the error to report if a lock in the origin is blocking the loads of `group`.
-    fn blocked(&self, _group: &CacheGroup) -> Option<LoadError> {
-        None
-    }
-
-    /// The longest recent execution time of the statement behind a result key, if this node has run it.
-    fn execution_time(&self, _group: &CacheGroup, _key: &[u8]) -> Option<Duration> {
-        None
-    }
-
-    /// Loads a result key with `sql` in place of its statement, which has the same parameters and columns.
-    fn load_rewritten<'a>(
-        &'a self,
-        _group: &'a CacheGroup,
-        _key: &'a Bytes,
-        _sql: &'a str,
-        _on_row: &'a mut RowCallback<'_>,
-    ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(async { Err(incomplete_load(0, 1)) })
-    }
-
-    /// Whether `test` returns no row for the arguments of a result key. False if it is slow.
-    ///
-    /// # Errors
-    /// As for a load of that key.
-    fn is_unaffected<'a>(
-        &'a self,
-        _group: &'a CacheGroup,
-        _key: &'a [u8],
-        _test: &'a RowTest,
-    ) -> BoxFuture<'a, Result<bool, LoadError>> {
-        Box::pin(async { Ok(false) })
-    }
-
-    /// How long the database has been executing the statement of a result key, under any versions.
-    fn running_time(&self, _group: GroupId, _key: &[u8]) -> Option<Duration> {
-        None
-    }
-
-    /// Whether the origin is in slow start after an outage. The caller should then prioritize the keys with the most
-    /// waiters.
-    fn is_ramping_up(&self) -> bool {
-        false
-    }
-
     /// Returns the number of connections per server that this process requests; 0 if the origin uses none.
     fn desired_connections(&self) -> u32 {
         0
@@ -372,11 +409,6 @@ pub trait Backend: Send + Sync + std::fmt::Debug {
     /// Waits until the number of open connections is within the limit. Cancel-safe.
     fn wait_for_connection_limit(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
-    }
-
-    /// Whether the origin has read replicas.
-    fn has_replicas(&self) -> bool {
-        false
     }
 
     /// Returns warnings for the operator, other than replica status. Each names the server and any setting to change.
@@ -423,25 +455,6 @@ pub trait Backend: Send + Sync + std::fmt::Debug {
         Vec::new()
     }
 
-    /// Returns the primary's system identifier and WAL position. The position covers every transaction that committed
-    /// before this call.
-    ///
-    /// Cancel-safe; the caller applies the timeout.
-    ///
-    /// # Errors
-    /// The origin has no WAL, or the primary is unavailable.
-    fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
-        Box::pin(async {
-            let message = "this origin has no WAL";
-            Err(LoadError::new(LoadErrorKind::Internal, message))
-        })
-    }
-
-    /// Polls the availability and lag of the replicas once. Returns when the next poll is due.
-    fn watch_replicas(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-
     /// Performs connection pool maintenance. Call it every few seconds.
     ///
     /// Cancel-safe; the caller applies the timeout.
@@ -450,11 +463,6 @@ pub trait Backend: Send + Sync + std::fmt::Debug {
     /// A connection could not be reopened.
     fn maintain(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
-    }
-
-    /// The timelines that this origin shares with the node's control plane, if it has any.
-    fn timelines(&self) -> Option<Timelines> {
-        None
     }
 
     /// Returns the source of this origin's changes, which connects to `url` or else to the origin's own address.

@@ -11,7 +11,7 @@ use crate::topology::model::group::{CacheGroup, GroupDefinition, OnOversize};
 /// The result of loading one key: its value, `None` if the key does not exist, or an error.
 pub type Row = Result<Option<Bytes>, LoadError>;
 
-/// The arguments of `Backend::load_with_fallback`.
+/// The arguments of `Loading::load_with_fallback`.
 #[derive(Clone, Copy, Debug)]
 pub struct FallbackRequest<'a> {
     pub(crate) group: &'a CacheGroup,

@@ -20,7 +20,7 @@ use crate::ids::{Epoch, Generation, GroupId, Millis, NodeId};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::node::{self, NodeContext, TopologySource};
-use crate::origin::{Backend, BoxFuture, RowCallback};
+use crate::origin::{Administration, BoxFuture, Loading, RowCallback};
 use crate::rpc::pipeline::local::LocalNode;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
@@ -162,7 +162,7 @@ fn derivation() -> Derivation {
 #[derive(Debug)]
 struct ConstantResult;
 
-impl Backend for ConstantResult {
+impl Loading for ConstantResult {
     fn load<'a>(
         &'a self,
         group: &'a CacheGroup,
@@ -177,7 +177,9 @@ impl Backend for ConstantResult {
             Ok(())
         })
     }
+}
 
+impl Administration for ConstantResult {
     fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }

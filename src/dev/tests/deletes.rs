@@ -10,6 +10,7 @@ use super::*;
 use crate::cache::LoadError;
 use crate::client::{ask, key_url};
 use crate::config::{Layers, SourceFile, load_layers, parse_groups};
+use crate::origin::{Administration, Loading};
 use crate::origin::{BoxFuture, RowCallback};
 use crate::topology::CacheGroup;
 
@@ -36,7 +37,7 @@ struct Versions {
     loads: AtomicU64,
 }
 
-impl Backend for Versions {
+impl Loading for Versions {
     fn load<'a>(
         &'a self,
         _: &'a CacheGroup,
@@ -57,7 +58,9 @@ impl Backend for Versions {
             Ok(())
         })
     }
+}
 
+impl Administration for Versions {
     fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }

@@ -69,7 +69,7 @@ pub(in crate::node) fn start(
         cache: context.cache,
         view: context.view.clone(),
         clock: context.clock,
-        origin: Arc::clone(&context.origin),
+        origin: context.origin.clone(),
         versions: versions.clone(),
         tracker: context.tracker.clone(),
         invalidator: invalidator.clone(),

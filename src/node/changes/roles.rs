@@ -17,7 +17,7 @@ use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::member::Proposer;
-use crate::origin::Backend;
+use crate::origin::Administration;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
 use crate::topology::view::View;
@@ -26,7 +26,7 @@ use crate::topology::view::View;
 pub(in crate::node) struct RolesContext {
     pub(in crate::node) proposer: Proposer,
     pub(in crate::node) views: watch::Receiver<Arc<View>>,
-    pub(in crate::node) origin: Arc<dyn Backend>,
+    pub(in crate::node) origin: Arc<dyn Administration>,
     pub(in crate::node) tracker: ChangeTracker,
     pub(in crate::node) hub: Hub,
     pub(in crate::node) clock: Clock,

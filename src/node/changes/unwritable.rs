@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::context::Context;
 use crate::changes::Snapshot;
 use crate::node::diagnostics::audit::abridged;
-use crate::origin::Backend;
+use crate::origin::Administration;
 use crate::topology::view::View;
 
 /// The longest pause between checks, which is otherwise half of the lowest `max_staleness`.
@@ -21,7 +21,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(30);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Checks the publication whenever this node is the reader.
-pub(super) async fn run(context: &Context, origin: &dyn Backend) -> Infallible {
+pub(super) async fn run(context: &Context, origin: &dyn Administration) -> Infallible {
     loop {
         context.until_view(|view| context.is_reader(view)).await;
         let mut monitor = Monitor::default();
@@ -53,7 +53,7 @@ struct Monitor {
 
 impl Monitor {
     /// Reads the catalog, unless the reader has seen that nothing was committed since the last checks.
-    async fn check(&mut self, context: &Context, origin: &dyn Backend) {
+    async fn check(&mut self, context: &Context, origin: &dyn Administration) {
         let snapshot = context.probed_snapshot.lock().take();
         if snapshot.is_some() && self.checked.iter().all(|it| *it == snapshot) {
             return;

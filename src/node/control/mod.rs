@@ -32,7 +32,7 @@ use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::diagnostics::inspect::Inspector;
 use crate::node::local_id::LocalId;
-use crate::origin::Backend;
+use crate::origin::{Administration, Backend};
 use crate::raft::driver::Settings;
 use crate::rpc::control::seed_monitor::SeedMonitor;
 use crate::shutdown::Shutdown;
@@ -81,14 +81,14 @@ fn seed_family(bind_address: IpAddr) -> IpAddr {
 }
 
 /// Prevents logins until the node has the cluster's state.
-fn hold_logins(origin: &Arc<dyn Backend>) -> Arc<dyn Backend> {
+fn hold_logins(origin: &Arc<dyn Backend>) -> Arc<dyn Administration> {
     if let Some(timelines) = origin.timelines() {
         // The node's own Raft log may lack a promotion.
         timelines.hold();
     }
     // The node has no share of the connections yet.
     origin.limit_connections(Some(0), 0);
-    Arc::clone(origin)
+    origin.clone()
 }
 
 /// Starts the control plane. The service is available immediately, and reports no cluster until the node has joined.

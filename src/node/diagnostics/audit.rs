@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::cache::LoadError;
-use crate::origin::{Backend, Finding};
+use crate::origin::{Administration, Finding};
 use crate::rpc::changes::wire::{Audit, RefusedStatement};
 use crate::topology::view::View;
 
@@ -17,7 +17,7 @@ const MAX_MESSAGES: usize = 20;
 const PRIVILEGES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Audits the publication and the view's learning groups. Cancel-safe; the caller applies the timeout.
-pub(super) async fn audit(origin: &dyn Backend, view: &View) -> Result<Audit, LoadError> {
+pub(super) async fn audit(origin: &dyn Administration, view: &View) -> Result<Audit, LoadError> {
     let unwritable_tables = abridged(origin.unwritable_tables().await?);
     let groups: Vec<_> = view
         .cache_groups()
@@ -42,7 +42,7 @@ pub(super) async fn audit(origin: &dyn Backend, view: &View) -> Result<Audit, Lo
 
 /// Keeps a report from suggesting tables that `gcache setup` would refuse. Does nothing if the origin fails.
 pub(in crate::node) async fn omit_unreadable_tables(
-    origin: &dyn Backend,
+    origin: &dyn Administration,
     group: &str,
     refused: &mut [RefusedStatement],
 ) {

@@ -7,13 +7,13 @@ use tokio::sync::watch;
 use crate::admin::{Probe, Readiness};
 use crate::node::control;
 use crate::node::maintenance::groups;
-use crate::origin::Backend;
+use crate::origin::Administration;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// Builds the readiness probe. A node is ready from the time it first becomes `up` until shutdown begins.
 pub(in crate::node) fn probe(
-    origin: Arc<dyn Backend>,
+    origin: Arc<dyn Administration>,
     view: watch::Receiver<Arc<View>>,
     unusable: groups::Unusable,
     control: Option<control::Service>,

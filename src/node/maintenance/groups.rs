@@ -19,7 +19,7 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::node::local_id::LocalId;
-use crate::origin::Backend;
+use crate::origin::Administration;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::MemberStatus;
@@ -51,7 +51,7 @@ pub(in crate::node) type Unusable = Arc<Mutex<BTreeMap<Arc<str>, String>>>;
 /// Checks the groups of the view against the origin.
 pub(in crate::node) struct Checker {
     me: LocalId,
-    origin: Arc<dyn Backend>,
+    origin: Arc<dyn Administration>,
     view: watch::Receiver<Arc<View>>,
     /// Timeout for checking one group.
     check_timeout: Duration,
@@ -72,7 +72,7 @@ impl Checker {
     /// Creates a checker with the given per-group timeout.
     pub(in crate::node) fn new(
         me: LocalId,
-        origin: Arc<dyn Backend>,
+        origin: Arc<dyn Administration>,
         view: watch::Receiver<Arc<View>>,
         check_timeout: Duration,
         registry: &Registry,

@@ -59,7 +59,7 @@ use crate::membership::origin_gate::Verdict;
 use crate::membership::seed_status::KnownLeader;
 use crate::net::{Caller, Gate, jittered};
 use crate::node::local_id::LocalId;
-use crate::origin::{Backend, Timelines};
+use crate::origin::{Administration, Timelines};
 use crate::raft::latch::Root;
 use crate::raft::log::Ident;
 use crate::raft::thread::Handle;
@@ -96,7 +96,7 @@ pub(in crate::node) struct MemberContext {
     /// Rejects callers with a different cluster name.
     pub(in crate::node) gate: Gate,
     /// The origin, unless it is shared with other nodes in this process.
-    pub(in crate::node) origin: Option<Arc<dyn Backend>>,
+    pub(in crate::node) origin: Option<Arc<dyn Administration>>,
     /// The timelines of the origin, if it has any.
     pub(in crate::node) timelines: Option<Timelines>,
     /// Whether this node's use of the origin allows it to own partitions.

@@ -9,7 +9,7 @@ use super::{ActiveMember, MemberContext};
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::origin_gate::{Failure, OriginGate, Step, Verdict, Witness};
 use crate::net::{jittered, race};
-use crate::origin::{Backend, Finding, Timelines};
+use crate::origin::{Administration, Finding, Timelines};
 use crate::rpc::control::check_groups;
 use crate::rpc::control::probe::{LOGIN_TIMEOUT, logs_in};
 use crate::rpc::pipeline::Target;
@@ -89,7 +89,11 @@ fn publish(shared: &MemberContext, verdict: &Verdict) {
     }
 }
 
-async fn attempt(origin: &dyn Backend, state: &State, gate: &OriginGate) -> Result<(), Failure> {
+async fn attempt(
+    origin: &dyn Administration,
+    state: &State,
+    gate: &OriginGate,
+) -> Result<(), Failure> {
     let login = match timeout(LOGIN_TIMEOUT, origin.connect()).await {
         Ok(result) => result.map_err(|error| error.message),
         Err(_) => Err(format!("no connection within {LOGIN_TIMEOUT:?}")),

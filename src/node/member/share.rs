@@ -11,7 +11,7 @@ use super::{ActiveMember, MemberContext};
 use crate::ids::{Epoch, NodeId};
 use crate::membership::obstacle::Obstacle;
 use crate::membership::origin_gate::Verdict;
-use crate::origin::Backend;
+use crate::origin::Administration;
 use crate::shutdown::Shutdown;
 use crate::topology::connections::{Connections, allowed};
 use crate::topology::model::connections::Share;
@@ -121,7 +121,7 @@ impl Quota {
 
 /// Opens origin connections before the node is `up`, so that the first requests do not wait for a login. An unavailable
 /// origin does not prevent startup.
-async fn prepare(origin: &dyn Backend) {
+async fn prepare(origin: &dyn Administration) {
     match timeout(PREPARE_TIMEOUT, origin.prepare()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%error, "failed to prepare origin connections"),

@@ -18,7 +18,7 @@ use crate::metrics::Registry;
 use crate::node::control_state::ControlState;
 use crate::node::lease::SharedLease;
 use crate::node::local_id::LocalId;
-use crate::origin::{Backend, Timelines};
+use crate::origin::{Loading, Timelines};
 use crate::ownership::Authority;
 use crate::ownership::replica_fences::{FENCED_KEYS_MAX, Fences, LoadKey, ServerRequirement};
 use crate::shutdown::Shutdown;
@@ -103,7 +103,7 @@ impl FencingState {
 impl Fencing {
     /// Starts the fencing tasks if `origin` has replicas.
     pub(in crate::node) fn start(
-        origin: &Arc<dyn Backend>,
+        origin: &Arc<dyn Loading>,
         ownership: Ownership,
         registry: &Registry,
         shutdown: &Shutdown,
@@ -181,7 +181,7 @@ impl Fencing {
 /// Queries the primary's WAL position whenever a fence needs one.
 async fn poll_position(
     (shared, ownership): (Arc<FencingState>, Ownership),
-    origin: Arc<dyn Backend>,
+    origin: Arc<dyn Loading>,
     shutdown: Shutdown,
 ) {
     let polling = async {
@@ -228,7 +228,7 @@ async fn poll_position(
     }
 }
 
-async fn monitor_replicas(origin: Arc<dyn Backend>, shutdown: Shutdown) {
+async fn monitor_replicas(origin: Arc<dyn Loading>, shutdown: Shutdown) {
     let watching = async {
         loop {
             origin.watch_replicas().await;

@@ -32,7 +32,7 @@ use crate::entry_key::EntryKind;
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::node::moves::Moves;
-use crate::origin::{Backend, Row, redacted};
+use crate::origin::{Loading, Row, redacted};
 use crate::overload::queues::{Class, EnqueueResult, QueueId, QueueLimits, Queued, Queues};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::shutdown::Shutdown;
@@ -151,7 +151,7 @@ pub(in crate::node) struct Loader {
 }
 
 struct LoaderState {
-    origin: Arc<dyn Backend>,
+    origin: Arc<dyn Loading>,
     fencing: Fencing,
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
@@ -172,7 +172,7 @@ impl Loader {
     /// Creates a loader for `origin`. Its loads are aborted on `shutdown`.
     #[must_use]
     pub(in crate::node) fn new(
-        (origin, fencing): (Arc<dyn Backend>, Fencing),
+        (origin, fencing): (Arc<dyn Loading>, Fencing),
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
         settings: Settings,
@@ -204,7 +204,7 @@ impl Loader {
         &self.shared.fencing
     }
 
-    /// See [`Backend::running_time`].
+    /// See [`Loading::running_time`].
     pub(super) fn running_time(&self, group: GroupId, key: &[u8]) -> Option<Duration> {
         self.shared.origin.running_time(group, key)
     }
@@ -213,7 +213,7 @@ impl Loader {
         &self.shared.shutdown
     }
 
-    /// Checks the key of an invalidation: see [`Backend::check_key`].
+    /// Checks the key of an invalidation: see [`Loading::check_key`].
     pub(in crate::node) async fn check_key(
         &self,
         group: &CacheGroup,

@@ -13,7 +13,7 @@ use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Generation, GroupId, NodeId};
 use crate::metrics::Registry;
 use crate::node::maintenance::groups::Checker;
-use crate::origin::{Backend, BoxFuture, RowCallback};
+use crate::origin::{Administration, BoxFuture, Loading, RowCallback};
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{CacheGroup, GroupSource};
 use crate::topology::place;
@@ -23,7 +23,7 @@ use crate::topology::view::View;
 #[derive(Debug)]
 struct RecordingOrigin(mpsc::UnboundedSender<String>);
 
-impl Backend for RecordingOrigin {
+impl Loading for RecordingOrigin {
     fn load<'a>(
         &'a self,
         _: &'a CacheGroup,
@@ -32,7 +32,9 @@ impl Backend for RecordingOrigin {
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(std::future::pending())
     }
+}
 
+impl Administration for RecordingOrigin {
     fn check<'a>(&'a self, group: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         let _sent = self.0.send(group.name.to_string());
         Box::pin(async {

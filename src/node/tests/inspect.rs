@@ -11,7 +11,7 @@ use super::groups;
 use crate::cache::LoadError;
 use crate::config::{Layers, RuntimeConfig, load_layers};
 use crate::node::diagnostics::inspect::Inspector;
-use crate::origin::{Backend, BoxFuture, RowCallback};
+use crate::origin::{Administration, Backend, BoxFuture, Loading, RowCallback};
 use crate::rpc::control_proto::CheckGroupsReply;
 use crate::topology::commands::{Command, GroupRef, SetGroups};
 use crate::topology::model::group::GroupDefinition;
@@ -24,7 +24,7 @@ struct HangingOrigin {
     called: Notify,
 }
 
-impl Backend for HangingOrigin {
+impl Loading for HangingOrigin {
     fn load<'a>(
         &'a self,
         _: &'a CacheGroup,
@@ -33,7 +33,9 @@ impl Backend for HangingOrigin {
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(std::future::pending())
     }
+}
 
+impl Administration for HangingOrigin {
     fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         self.called.notify_one();
         Box::pin(std::future::pending())

@@ -33,7 +33,7 @@ use crate::node::request::fencing::Fencing;
 use crate::node::request::loader::{self, Loader};
 use crate::node::request::near_cache::{Settings, Trackers};
 use crate::node::request::read::{self, Caller, Dispatch, ReadPath};
-use crate::origin::{Backend, BoxFuture, Row, RowCallback};
+use crate::origin::{Administration, BoxFuture, Loading, Row, RowCallback};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Call, Op, Role, Status};
 use crate::rpc::wire::ResponseItem;
@@ -120,7 +120,7 @@ impl std::fmt::Debug for MockOrigin {
     }
 }
 
-impl Backend for MockOrigin {
+impl Loading for MockOrigin {
     fn load<'a>(
         &'a self,
         _: &'a CacheGroup,
@@ -147,7 +147,9 @@ impl Backend for MockOrigin {
             Ok(())
         })
     }
+}
 
+impl Administration for MockOrigin {
     fn check<'a>(&'a self, _: &'a CacheGroup) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
@@ -249,7 +251,7 @@ fn node_with_max_age(
         max_waiters: 2000,
     });
     let (clock, registry, node_lease) = (Clock::start(), Registry::new(), SharedLease::unlimited());
-    let dyn_origin: Arc<dyn Backend> = Arc::<MockOrigin>::clone(&origin);
+    let dyn_origin: Arc<dyn Loading> = Arc::<MockOrigin>::clone(&origin);
     let loader = Loader::new(
         (dyn_origin, Fencing::default()),
         view.clone(),

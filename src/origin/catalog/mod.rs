@@ -21,7 +21,7 @@ use super::schema::session::{OnLock, Session};
 use crate::config;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::joined;
-use crate::origin::Backend;
+use crate::origin::Administration;
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 
 /// The time limit of a catalog query.

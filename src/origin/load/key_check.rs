@@ -73,7 +73,7 @@ impl KeyTypes {
 }
 
 impl OriginState {
-    /// Implements `Backend::check_key`.
+    /// Implements `Loading::check_key`.
     pub(crate) async fn check_key(
         self: &Arc<Self>,
         group: &CacheGroup,

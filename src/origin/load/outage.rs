@@ -43,7 +43,7 @@ fn may_be_outage(error: &PgError) -> bool {
 }
 
 impl OriginState {
-    /// Implements `Backend::load_with_fallback`.
+    /// Implements `Loading::load_with_fallback`.
     pub(crate) async fn load_with_fallback(
         self: &Arc<Self>,
         load: FallbackRequest<'_>,

@@ -98,7 +98,7 @@ impl OriginState {
         server.retry_locked(group.id, deadline, attempt).await
     }
 
-    /// Implements `Backend::detect_schema_changes`.
+    /// Implements `Administration::detect_schema_changes`.
     pub(crate) async fn detect_schema_changes(
         &self,
         groups: &[GroupId],
@@ -126,7 +126,7 @@ impl OriginState {
         Ok(watched.into_iter().map(|(group, _)| group).collect())
     }
 
-    /// Implements `Backend::needs_check`.
+    /// Implements `Administration::needs_check`.
     pub(crate) fn needs_check(&self, group: GroupId) -> Option<bool> {
         let state = self.group_state(group);
         let cached_plan = state.cached_plan.try_lock().ok()?;

@@ -101,7 +101,7 @@ impl OriginState {
         outcome
     }
 
-    /// Implements `Backend::execution_time`.
+    /// Implements `Loading::execution_time`.
     pub(crate) fn execution_time(&self, group: &CacheGroup, key: &[u8]) -> Option<Duration> {
         ResultLoad::new(self, group, key).ok()?.profile.lock().peak
     }
@@ -440,7 +440,7 @@ fn no_slot() -> Failure {
 const MAX_RESULT_BYTES: u64 = 1_024;
 
 impl OriginState {
-    /// Implements `Backend::is_unaffected`. It leaves the statement's profile unchanged.
+    /// Implements `Loading::is_unaffected`. It leaves the statement's profile unchanged.
     pub(crate) async fn is_unaffected(
         &self,
         group: &CacheGroup,

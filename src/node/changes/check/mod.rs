@@ -32,7 +32,7 @@ use crate::metrics::{ByGroup, Registry};
 use crate::node::change_tracker::ChangeTracker;
 use crate::node::local_id::LocalId;
 use crate::node::request::invalidate::Invalidator;
-use crate::origin::{Backend, load_rows};
+use crate::origin::{Loading, load_rows};
 use crate::rpc::changes::ChangedKey;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::{self, View};
@@ -61,7 +61,7 @@ pub(super) struct CheckerContext {
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,
-    pub(super) origin: Arc<dyn Backend>,
+    pub(super) origin: Arc<dyn Loading>,
     pub(super) versions: VersionLookup,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
