@@ -8,24 +8,13 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use triomphe::{Arc, ThinArc};
 
-use super::load::{LoadError, LoadErrorKind};
+use super::load::LoadError;
 use super::prefetch::prefetch;
 use super::request::Role;
-use super::shared_metadata::{FillSource, SharedMetadata};
+use super::shared_metadata::{FillSource, Kind, SharedMetadata};
 use crate::hash::{ContentHash, KeyHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
-use crate::topology::view::Stamps;
-
-/// The kind of result that an entry caches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The origin has the key; [`Entry::value`] is its value.
-    Value,
-    /// The origin has no such key; the value is empty.
-    Negative,
-    /// The load failed; the value is the message, see [`Entry::error`].
-    Error(LoadErrorKind),
-}
+use crate::topology::view::{Stamps, View};
 
 /// An entry's freshness at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -478,4 +467,47 @@ fn window_ms(window_ms: u32, fresh_ms: u32) -> u32 {
 /// Converts `ms` to `u32`, saturating.
 pub(super) fn saturated(ms: u64) -> u32 {
     u32::try_from(ms).unwrap_or(u32::MAX)
+}
+
+/// How a lookup treats entries of earlier generations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Retention {
+    /// The oldest retained generation.
+    pub(crate) from: Generation,
+    /// Whether this lookup may return a retained entry. Otherwise it is a miss, and the entry stays until it is
+    /// replaced.
+    pub(crate) serves_retained: bool,
+}
+
+impl Retention {
+    /// No retention, for a group without WAL invalidation.
+    pub(crate) const NONE: Self = Self {
+        from: Generation(u32::MAX),
+        serves_retained: false,
+    };
+
+    /// Returns the group's retention under `view`, for a lookup that accepts retained entries.
+    pub(crate) fn for_group(view: &View, group: GroupId) -> Self {
+        view.following(group).map_or(Self::NONE, |following| Self {
+            from: following.retained_from,
+            serves_retained: true,
+        })
+    }
+
+    /// Returns the stamps to validate `entry` against, if it is retained: from an earlier, retained generation, within
+    /// its TTL, and not an error.
+    pub(crate) fn stamps_for(self, entry: &Entry, stamps: &Stamps, now: Millis) -> Option<Stamps> {
+        let generation = entry.generation();
+        (generation < stamps.generation && self.retains(entry, now)).then_some(Stamps {
+            generation,
+            ..*stamps
+        })
+    }
+
+    /// Whether `entry` stays cached when its reload fails.
+    pub(super) fn retains(self, entry: &Entry, now: Millis) -> bool {
+        entry.generation() >= self.from
+            && entry.phase(now) == Phase::Fresh
+            && !matches!(entry.kind(), Kind::Error(_))
+    }
 }

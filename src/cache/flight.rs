@@ -11,10 +11,9 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
-use super::entry::Entry;
+use super::entry::{Entry, Retention};
 use super::load::Fallback;
 use super::request::{Request, Role, STANDBY_MS, WaiterLimit};
-use super::retained::Retention;
 use super::waiters::Waiters;
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Millis, SpanContext, Tenure};

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::entry::{Kind, saturated};
+use super::entry::saturated;
 use super::request::{Role, STANDBY_MS};
+use super::shared_metadata::Kind;
 use crate::ids::Millis;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::view::Stamps;

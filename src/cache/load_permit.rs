@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::Cache;
-use super::entry::{Entry, EntryParts, Kind};
+use super::entry::{Entry, EntryParts};
 use super::flight::{CompletedLoad, Flight, LoadOutcome, Token};
 use super::freshness::{Fill, Lifetimes};
 use super::load::{Fallback, LoadError, LoadErrorKind, Loaded};
 use super::request::Role;
+use super::shared_metadata::Kind;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, SpanContext};
 

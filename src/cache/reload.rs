@@ -1,9 +1,9 @@
 //! Reloads a hot key right after its invalidation, before a read causes a cache miss.
 
 use super::Cache;
+use super::entry::Retention;
 use super::load_permit::LoadPermit;
 use super::request::Request;
-use super::retained::Retention;
 use crate::hash::KeyHash;
 
 impl Cache {

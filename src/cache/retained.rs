@@ -5,57 +5,13 @@
 //! it.
 
 use super::Cache;
-use super::entry::{Entry, Kind, Phase};
+use super::entry::{Entry, Phase, Retention};
 use super::flight::Waiter;
 use super::load_permit::LoadPermit;
 use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
 use crate::entry_key::EntryKind;
-use crate::ids::{Generation, GroupId, Millis};
-use crate::topology::view::{Stamps, View};
-
-/// How a lookup treats entries of earlier generations.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Retention {
-    /// The oldest retained generation.
-    pub(crate) from: Generation,
-    /// Whether this lookup may return a retained entry. Otherwise it is a miss, and the entry stays until it is
-    /// replaced.
-    pub(crate) serves_retained: bool,
-}
-
-impl Retention {
-    /// No retention, for a group without WAL invalidation.
-    pub(crate) const NONE: Self = Self {
-        from: Generation(u32::MAX),
-        serves_retained: false,
-    };
-
-    /// Returns the group's retention under `view`, for a lookup that accepts retained entries.
-    pub(crate) fn for_group(view: &View, group: GroupId) -> Self {
-        view.following(group).map_or(Self::NONE, |following| Self {
-            from: following.retained_from,
-            serves_retained: true,
-        })
-    }
-
-    /// Returns the stamps to validate `entry` against, if it is retained: from an earlier, retained generation, within
-    /// its TTL, and not an error.
-    pub(crate) fn stamps_for(self, entry: &Entry, stamps: &Stamps, now: Millis) -> Option<Stamps> {
-        let generation = entry.generation();
-        (generation < stamps.generation && self.retains(entry, now)).then_some(Stamps {
-            generation,
-            ..*stamps
-        })
-    }
-
-    /// Whether `entry` stays cached when its reload fails.
-    pub(super) fn retains(self, entry: &Entry, now: Millis) -> bool {
-        entry.generation() >= self.from
-            && entry.phase(now) == Phase::Fresh
-            && !matches!(entry.kind(), Kind::Error(_))
-    }
-}
+use crate::ids::Millis;
 
 impl Cache {
     /// Opens a flight that reloads `entry`, which an owner's `request` has just found, while the entry is still served.

@@ -10,7 +10,7 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use triomphe::Arc;
 
-use super::entry::Kind;
+use super::load::LoadErrorKind;
 use crate::ids::{Generation, GroupId, Tenure};
 use crate::overload::permits::NumberHasher;
 
@@ -85,6 +85,17 @@ impl Interner {
         self.values.insert(Arc::clone(&new));
         new
     }
+}
+
+/// The kind of result that an entry caches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The origin has the key; [`Entry::value`](super::Entry::value) is its value.
+    Value,
+    /// The origin has no such key; the value is empty.
+    Negative,
+    /// The load failed; the value is the message, see [`Entry::error`](super::Entry::error).
+    Error(LoadErrorKind),
 }
 
 #[cfg(test)]

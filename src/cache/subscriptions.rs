@@ -9,8 +9,9 @@ use tokio::sync::watch;
 
 use super::Cache;
 use super::entries::ExportCursor;
-use super::entry::{Entry, Kind, Phase};
+use super::entry::{Entry, Phase};
 use super::feed::{Feed, Invalidation, Receipt, Usage};
+use super::shared_metadata::Kind;
 use crate::hash::{KeyHash, PARTITIONS, SHARDS};
 use crate::ids::{GroupId, Millis, NodeId, Partition};
 

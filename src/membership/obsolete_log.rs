@@ -7,7 +7,6 @@
 
 use std::fmt;
 
-use super::rollback::Staleness;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 
@@ -97,6 +96,60 @@ where
         node,
         why: evidence,
     })
+}
+
+/// Evidence that a member's Raft log is an outdated copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Staleness {
+    /// The cluster has already committed this incarnation.
+    Agreed(Incarnation),
+    /// Another process is running as this member, with this incarnation.
+    Runs(Incarnation),
+    /// A peer has already seen this incarnation.
+    Started(Incarnation),
+    /// A peer has seen a term, vote or acknowledgement that the log lacks.
+    Forgotten {
+        /// The term that the peer saw.
+        term: u64,
+        /// The last index acknowledged in that term.
+        index: u64,
+    },
+    /// The log lists no other voter, but a peer has a later term or a committed entry that the log lacks.
+    Outvoted {
+        /// The peer's term.
+        term: u64,
+        /// The peer's commit index.
+        commit: u64,
+    },
+}
+
+impl fmt::Display for Staleness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Agreed(incarnation) => write!(
+                f,
+                "the cluster has already committed its incarnation {incarnation}"
+            ),
+            Self::Runs(incarnation) => {
+                write!(
+                    f,
+                    "another process is running as this member, with incarnation {incarnation}"
+                )
+            }
+            Self::Started(incarnation) => {
+                write!(f, "a peer has already seen its incarnation {incarnation}")
+            }
+            Self::Forgotten { term, index } => write!(
+                f,
+                "a peer has received votes or acknowledgments from it (term {term}, up to entry {index}) that the \
+                 log does not contain"
+            ),
+            Self::Outvoted { term, commit } => write!(
+                f,
+                "the log lists no other voter, but a peer is at term {term} with entry {commit} committed"
+            ),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use triomphe::ThinArc;
 
 use super::{Covered, Key, Loan};
+use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 
 /// Hash table overhead per entry, at the average load factor of 50%.
@@ -139,4 +140,15 @@ impl<V> Entry<V> {
     fn header(&self) -> &Header<V> {
         &self.0.header.header
     }
+}
+
+/// A normalized key.
+#[derive(Clone, Copy, Debug)]
+pub struct Key<'a> {
+    /// Its group.
+    pub group: GroupId,
+    /// Its bytes.
+    pub key: &'a [u8],
+    /// `KeyHash::of(group, key)`.
+    pub hash: KeyHash,
 }

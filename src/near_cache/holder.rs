@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
-use super::entry::{Entry, Lease};
-use super::store::{Key, Store};
+use super::entry::{Entry, Key, Lease};
+use super::store::Store;
 use super::{Covered, Grant, Update};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};

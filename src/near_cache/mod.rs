@@ -26,11 +26,10 @@ mod tests;
 mod tracker;
 
 pub use self::covered::{Announcements, Covered};
-pub use self::entry::Entry;
+pub use self::entry::{Entry, Key};
 pub use self::holder::{Fill, Holder, Loan};
 pub(crate) use self::recall::Recall;
-pub use self::store::LookupResult;
-pub use self::store::{Key, Prefetch, Store};
+pub use self::store::{LookupResult, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};

@@ -8,10 +8,10 @@ use branches::prefetch_read_data;
 use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::entry::Entry;
+use super::entry::{Entry, Key};
 use super::table::{Slot, Table, home};
 use crate::hash::KeyHash;
-use crate::ids::{GroupId, Millis};
+use crate::ids::Millis;
 
 /// Minimum shard size in a multi-shard store. A value may fill half of a shard.
 const SHARD_MIN_BYTES: u64 = 4 << 20;
@@ -31,17 +31,6 @@ const PREFETCH_MIN_SLOTS: usize = 4_096;
 
 /// The number of slots that are prefetched before their entries are.
 const PREFETCH_KEYS: usize = 32;
-
-/// A normalized key.
-#[derive(Clone, Copy, Debug)]
-pub struct Key<'a> {
-    /// Its group.
-    pub group: GroupId,
-    /// Its bytes.
-    pub key: &'a [u8],
-    /// `KeyHash::of(group, key)`.
-    pub hash: KeyHash,
-}
 
 /// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Entry fields and phase transitions.
 
-use crate::cache::entry::{Entry, EntryParts, Kind, Phase};
+use crate::cache::entry::{Entry, EntryParts, Phase};
+use crate::cache::shared_metadata::Kind;
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 
