@@ -1,21 +1,18 @@
 //! The driver's inputs (events) and outputs (effects).
 
-mod status;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::status::DriverStatus;
 use super::envelope::{Envelope, Lane, Sender};
 use super::filter::MessageRefusal;
 use crate::ids::NodeId;
+use crate::membership::rollback::AckedState;
 use crate::membership::seed_status::KnownLeader;
-use crate::topology::Refusal;
 use crate::topology::commands::Change;
-use crate::topology::leader;
-use crate::topology::model::quorum::QuorumChange;
+use crate::topology::model::quorum::{Progress, QuorumChange};
 use crate::topology::state::State;
+use crate::topology::{Refusal, leader};
 
 /// Identifies a request to the driver. Chosen by the caller, and unique within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -129,6 +126,34 @@ impl From<Outcome> for leader::interface::Outcome {
             Outcome::Refused(why) => Self::Refused(why),
             Outcome::NotLeader(leader) => Self::NotLeader(leader),
             Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => Self::Unknown,
+        }
+    }
+}
+
+/// The driver's published status.
+#[derive(Clone, Debug, Default)]
+pub struct DriverStatus {
+    /// The current leader and term.
+    pub role: Role,
+    /// The last index that was applied.
+    pub applied: u64,
+    /// The last index that is known to be committed.
+    pub commit: u64,
+    /// Each peer's replication progress. Empty unless this node is the leader.
+    pub progress: Vec<Progress>,
+    /// The votes and acknowledgments received from each peer since this node started.
+    pub promised: Vec<(NodeId, AckedState)>,
+}
+
+impl DriverStatus {
+    /// Returns the part of the status that the leader's planning uses.
+    #[must_use]
+    pub fn leading(&self) -> leader::RaftStatus {
+        leader::RaftStatus {
+            leads: self.role.is_leader.then_some(self.role.term),
+            commit: self.commit,
+            applied: self.applied,
+            progress: self.progress.clone(),
         }
     }
 }

@@ -10,10 +10,9 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 use crate::membership::open_log::OpenOutcome;
 use crate::raft::disk::{Column, Disk, DiskError, Row};
 
-use super::ident::Ident;
+use super::Ident;
 use super::invariants::{self, LogBounds, Position};
-use super::rows::FORMAT;
-use super::rows::{self, BadRow};
+use super::rows::{self, BadRow, FORMAT};
 
 /// A Raft log cannot be opened or created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,6 @@
 pub mod conformance;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
-mod ident;
 mod invariants;
 mod load;
 mod persist;
@@ -20,14 +19,13 @@ mod tests;
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 
-use crate::ids::Incarnation;
+use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::metrics::Registry;
 
 use super::disk::{Batch, Disk, DiskError};
 use invariants::LogBounds;
 use load::Loaded;
 
-pub use ident::Ident;
 pub use invariants::Position;
 pub use load::OpenError;
 pub use rows::FORMAT;
@@ -333,4 +331,15 @@ fn applied_from_snapshot(snapshot: &Snapshot) -> Option<Applied> {
         conf_state: metadata.get_conf_state().clone(),
         encode: Box::new(move || data.clone()),
     })
+}
+
+/// Identifies the owner of a Raft log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ident {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The node ID. Every new log has a new one.
+    pub node: NodeId,
+    /// The number of times that the log has been opened.
+    pub incarnation: Incarnation,
 }

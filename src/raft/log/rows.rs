@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::raft::disk::{Batch, Column, Row};
 
-use super::ident::Ident;
+use super::Ident;
 use super::invariants::Position;
 
 /// The version of the row layout. A log with another version is rejected.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use super::exit_reason::ExitReason;
+use super::ExitReason;
 use crate::ids::NodeId;
 use crate::raft::envelope::Envelope;
 use crate::raft::event::{DriverStatus, Event, Outcome, RequestId};

@@ -7,10 +7,8 @@
 //! The thread terminates permanently on a [`Fatal`](super::driver::Fatal) error, a panic, a write that blocks for
 //! [`STALL_MAX`], or a stop request. It sends no messages afterwards, and [`ExitReason`] gives the reason.
 
-mod exit_reason;
 mod handle;
 mod metrics;
-mod sink;
 mod watchdog;
 
 use std::collections::BTreeMap;
@@ -24,17 +22,16 @@ use tokio::time::Instant;
 
 use self::handle::Input;
 use self::metrics::Metrics;
-pub use self::sink::MessageSink;
 use self::watchdog::Watchdog;
 use super::disk::Disk;
-use super::driver::{Driver, ELECTION_TICKS};
+use super::driver::{Driver, ELECTION_TICKS, Fatal};
+use super::envelope::{Envelope, Lane, Sender};
 use super::event::{Effect, Event, Outcome, RequestId};
+use super::filter::MessageRefusal;
 use crate::metrics::Registry;
 use crate::topology::leader::TICK_MS;
 use crate::topology::state::State;
 
-pub use self::exit_reason::ExitReason;
-pub use self::exit_reason::STALL_MAX;
 pub use self::handle::{Handle, Inbox};
 pub use self::watchdog::STALL_NOTICED;
 pub(crate) use super::event::DriverStatus;
@@ -277,3 +274,32 @@ fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
 
 #[cfg(test)]
 mod tests;
+
+/// The outbound message sink. Its methods must not block.
+pub trait MessageSink: Send {
+    /// Sends a message, or reports the failure to the [`Inbox`].
+    fn send(&mut self, lane: Lane, envelope: Envelope);
+
+    /// Notifies a sender that its messages are rejected.
+    fn refuse(&mut self, sender: Sender, refusal: MessageRefusal);
+}
+
+/// Maximum duration of a turn.
+pub const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// The reason why a Raft thread terminated.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExitReason {
+    /// A stop was requested.
+    #[error("the raft thread was stopped")]
+    Stopped,
+    /// The driver failed.
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+    /// The thread panicked.
+    #[error("the raft thread panicked: {0}")]
+    Panicked(String),
+    /// A turn exceeded the stall timeout, typically on a hung disk.
+    #[error("the raft thread stalled for more than {} seconds", STALL_MAX.as_secs())]
+    Stalled,
+}

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::exit_reason::ExitReason;
+use super::ExitReason;
 
 /// Duration of a turn after which a warning is logged: one election timeout.
 pub const STALL_NOTICED: Duration = Duration::from_secs(1);
@@ -122,8 +122,8 @@ fn until_next_check(started_at: u64, now: u64, max: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use super::super::exit_reason::STALL_MAX;
     use super::*;
+    use crate::raft::thread::STALL_MAX;
 
     #[test]
     fn the_watchdog_sleeps_until_a_turn_could_cross_a_limit() {

@@ -30,7 +30,6 @@ mod connect;
 pub(crate) mod fuzz;
 mod lane;
 mod limits;
-mod local;
 mod metrics;
 mod peer;
 #[expect(
@@ -60,7 +59,6 @@ use tokio::runtime::Handle;
 
 use self::address_book::{Address, AddressEntry};
 pub use self::limits::max_bytes;
-use self::local::LocalNode;
 use self::metrics::Metrics;
 pub use self::report::{Full, Inbox, Report, Reporter};
 use self::state::TransportState;
@@ -183,4 +181,14 @@ impl Transport {
         }
         is_sent
     }
+}
+
+/// Context shared by the sender tasks of all peers.
+struct LocalNode {
+    report: Reporter,
+    metrics: Metrics,
+    /// Source address and credentials for outgoing connections.
+    from: Caller,
+    /// The Raft address announced to peers.
+    address: Option<Address>,
 }

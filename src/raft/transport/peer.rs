@@ -6,10 +6,10 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::sleep;
 
+use super::LocalNode;
 use super::address_book::Address;
 use super::lane::LaneSender;
 use super::limits::{APPEND_QUEUE, HEARTBEAT_QUEUE, REPORT_INTERVAL, max_bytes};
-use super::local::LocalNode;
 use super::metrics::DropReason;
 use super::queue::{Queue, QueueLimits};
 use super::report::Report;

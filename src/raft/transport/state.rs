@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
+use super::LocalNode;
 use super::address_book::{AddressBook, AddressEntry};
-use super::local::LocalNode;
 use super::metrics::DropReason;
 use super::peer::Peer;
 use super::report::Report;
