@@ -1,16 +1,14 @@
 // Sends commands to gcache, behind a circuit breaker.
 const freshness = require("./freshness.cjs");
-const { counts, warnOnce } = require("./report.cjs");
+const { counts } = require("./report.cjs");
 const { ProofError, ReplyError, RespPool } = require("./resp.cjs");
-const { Expected } = require("./settings.cjs");
+const { parseSession } = require("./settings.cjs");
 const { MAX_AGE_MS, Store, digest } = require("./store.cjs");
 const { Usage } = require("./usage.cjs");
 const { SLEEPER, StalledError, Wait, WaiterError } = require("./waiting.cjs");
 
 const SESSION_MS = 1000;
 const RETRY_MS = 1000;
-// For how long WAIT is omitted after a frontend has rejected it.
-const OLD_FRONTEND_MS = 10000;
 // After a sync has failed this slowly, as during a lag of the stream, the next one waits for RETRY_MS.
 const FUTILE_SYNC_MS = 50;
 // The size of the remembered replies to GCACHE.RECIPE, counting at least the second figure for each.
@@ -46,8 +44,6 @@ const TOKEN_ERROR = /^(?:(NOAUTH)|WRONGPASS|NOPERM) /;
 const decline = (skip, outcome) => ({ answer: null, skip, loadMs: null, ageMs: 0, outcome });
 /** @type {(error: unknown) => string} The detail of a query's error can quote an argument. */
 const reasonOf = (error) => String(Object(error).message).split(/[:'"]/)[0];
-/** @type {(error: unknown) => boolean} Whether an older frontend has rejected a command or an option. */
-const isUnsupported = (error) => /^ERR (syntax error|unknown command)/.test(reasonOf(error));
 
 /**
  * Empty if the error may be an outage.
@@ -80,12 +76,11 @@ class Gcache {
   #pool;
   /** @type {Promise<unknown> | null} */
   #refresh = null;
-  /** @type {Expected | null} */
+  /** @type {import("./settings.cjs").Expected | null} */
   #session = null;
   #sessionCommand;
   #sessionExpiresAt = 0;
   #retryAt = 0;
-  #omitWaitUntil = 0;
   /** @type {string[] | null} While the breaker is open: a command that loads nothing, and whose success closes it. */
   #failure = null;
   /** @type {Set<string>} The causes that were logged since it opened. */
@@ -129,17 +124,13 @@ class Gcache {
 
   /** @param {unknown} reply */
   #setSession(reply) {
-    if (reply !== this.#session?.reply) this.#session = reply ? new Expected(String(reply)) : null;
+    if (reply !== this.#session?.reply) this.#session = reply ? parseSession(String(reply)) : null;
     this.#sessionExpiresAt = performance.now() + SESSION_MS;
-    this.usage.isSupported = Boolean(this.#session?.features.includes("report"));
-    if (!this.#session || this.#session.comparison) return;
-    warnOnce("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`");
-    this.#session = null;
+    this.usage.hasGroupStarted = Boolean(reply);
   }
 
   get maySync() {
-    const isSupported = this.#session?.features.includes("sync") ?? true;
-    return this.options.shareTokens !== false && isSupported && performance.now() >= this.#syncAgainAt;
+    return this.options.shareTokens !== false && performance.now() >= this.#syncAgainAt;
   }
 
   /**
@@ -172,7 +163,7 @@ class Gcache {
       }
       if (performance.now() >= sentAt + FUTILE_SYNC_MS) this.#syncAgainAt = performance.now() + RETRY_MS;
     } catch (error) {
-      if (!isUnsupported(error)) await this.#fail([...command, "0"], error);
+      await this.#fail([...command, "0"], error);
     }
     return false;
   }
@@ -203,7 +194,6 @@ class Gcache {
       this.#recipes.set(key, { recipe, askedAt });
       return recipe;
     } catch (error) {
-      if (isUnsupported(error)) return {};
       await this.#fail(this.#command(statement, "STATUS", "CACHED"), error);
       return null;
     }
@@ -220,24 +210,14 @@ class Gcache {
   async query(statement, after, waiter = null, epoch = "") {
     const { mode, timeoutMs } = this.options;
     // Without WAIT, gcache also loads what does not pay, which `verify` needs.
-    const mayWait = waiter && mode === "serve" && performance.now() >= this.#omitWaitUntil;
+    const mayWait = waiter && mode === "serve";
     const limitMs = mayWait ? Math.min(this.#session?.maxWaitMs ?? 0, waiter.statementTimeoutMs + timeoutMs) : 0;
     const option = limitMs ? ["WAIT", String(Math.ceil(limitMs))] : [];
     const wait = new Wait(waiter ?? SLEEPER, () => this.#findLoad(statement, option), timeoutMs, limitMs);
     const known = this.#columns.get(statement.textKey);
-    // Only with WAIT, so that both are omitted after an older frontend has rejected either.
-    const columns = limitMs && this.#session?.features.includes("columns") ? ["COLUMNS", known?.id ?? "0"] : [];
+    const options = [...option, "COLUMNS", known?.id ?? "0", ...(epoch ? ["EPOCH", epoch] : [])];
     try {
-      const command = this.#command(
-        statement,
-        "AFTER",
-        after,
-        "STATUS",
-        ...option,
-        ...columns,
-        ...(epoch ? ["EPOCH", epoch] : []),
-      );
-      const reply = await this.#pool.send(command, wait);
+      const reply = await this.#pool.send(this.#command(statement, "AFTER", after, "STATUS", ...options), wait);
       if (!Array.isArray(reply)) return decline("arguments", "unmatched");
       const { skip, loadMs } = adviceOf(reply[1]);
       if (!reply[0]) return decline(skip || "briefly", skip === "briefly" ? "unavailable" : "declined");
@@ -250,10 +230,7 @@ class Gcache {
       return { answer, skip, loadMs, ageMs: 1000 * (Number(reply[2]) + Number(answer.isHit)), outcome };
     } catch (error) {
       if (error instanceof WaiterError) throw error;
-      if (epoch && isUnsupported(error)) return decline("briefly", "unavailable");
-      if (!limitMs || !isUnsupported(error)) return this.#fail(this.#command(statement, "STATUS", "CACHED"), error);
-      this.#omitWaitUntil = performance.now() + OLD_FRONTEND_MS;
-      return this.query(statement, after, waiter);
+      return this.#fail(this.#command(statement, "STATUS", "CACHED"), error);
     }
   }
 
@@ -294,7 +271,7 @@ class Gcache {
    */
   #probe(command) {
     return this.#pool.send(command).catch((error) => {
-      if (!skipFor(error) && !isUnsupported(error)) throw error;
+      if (!skipFor(error)) throw error;
     });
   }
 

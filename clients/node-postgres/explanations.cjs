@@ -42,8 +42,8 @@ exports.EXPLANATIONS = {
     "pass the name as a literal or a parameter"
   ],
   "time-zone": [
-    "its TimeZone has just changed, or this gcache serves only UTC",
-    "if this persists, upgrade gcache and run `gcache cluster finalize`"
+    "its TimeZone has just changed",
+    "none is needed, because later reads use the new one"
   ],
   "temporary-table": [
     "it has created a temporary table",

@@ -139,7 +139,7 @@ class Session {
   isPrepared() {
     const [expected, now] = [this.#gcache.session(), performance.now()];
     if (!expected || now < lastDdlAt + expected.maxStalenessMs || this.#gcache.needsRefresh) return false;
-    const isSuitable = this.#isChecked(expected) && this.#isSuitable && !this.#transaction && this.#canUseZone();
+    const isSuitable = this.#isChecked(expected) && this.#isSuitable && !this.#transaction;
     return isSuitable && now <= this.#wire.activeAt + (this.#idleLimit() ?? -Infinity);
   }
 
@@ -153,13 +153,7 @@ class Session {
       if (await this.keepAlive()) await gcache.refresh();
       if (gcache.session() !== expected) cause = await this.#confirm(gcache.session());
     }
-    return cause || ((await this.keepAlive()) && this.#canUseZone() ? "" : "session");
-  }
-
-  #canUseZone() {
-    if (!this.zone || this.#checkedAgainst?.features.includes("zone")) return true;
-    this.bypasses.note("time-zone");
-    return false;
+    return cause || ((await this.keepAlive()) ? "" : "session");
   }
 
   /**

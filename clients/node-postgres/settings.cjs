@@ -1,6 +1,6 @@
 // Compares the settings of a database session with those of gcache's sessions.
 const { crypto } = require("./builtins.cjs");
-const { MAX_CHARS } = require("./sql.cjs");
+const { warnOnce } = require("./report.cjs");
 
 const REQUIRED = {
   role: "none",
@@ -29,25 +29,26 @@ class Expected {
   /** @type {{since: number, identities: Map<string, Record<string, string>>}} */
   #identities = { since: -Infinity, identities: new Map() };
 
-  /** @param {string} reply */
-  constructor(reply) {
-    const fields = JSON.parse(reply);
+  /**
+   * @param {string} reply
+   * @param {Record<string, any>} fields
+   */
+  constructor(reply, fields) {
     const { max_staleness_ms, database_oid, server_started_us, schemas, settings, comparison } = fields;
     this.reply = reply;
     this.maxStalenessMs = Number(max_staleness_ms);
-    this.maxWaitMs = Number(fields.max_wait_ms ?? 0);
-    this.ttlMs = Number(fields.ttl_ms ?? 0);
-    this.maxArgumentBytes = Number(fields.max_argument_bytes ?? MAX_CHARS);
-    /** @type {string[]} */
-    this.features = fields.features ?? [];
+    this.maxWaitMs = Number(fields.max_wait_ms);
+    this.ttlMs = Number(fields.ttl_ms);
+    this.maxArgumentBytes = Number(fields.max_argument_bytes);
     // The start time identifies the server, even among copies that share a system identifier.
     this.facts = { database_oid, server_started_us, schemas };
     /** @type {Record<string, string>} */
     this.fixed = { ...REQUIRED, ...settings };
-    if (this.features.includes("zone")) delete this.fixed.TimeZone;
+    // Each read names its own.
+    delete this.fixed.TimeZone;
     /** @type {{role: string, digests: Record<string, string[]>, ignored_prefixes: string[]}} */
     this.comparison = comparison;
-    this.listed = [...new Set([...TIMEOUTS, ...Object.keys({ ...this.fixed, ...comparison?.digests })])];
+    this.listed = [...new Set([...TIMEOUTS, ...Object.keys({ ...this.fixed, ...comparison.digests })])];
     if (!this.listed.every((name) => NAME.test(name))) throw new Error("invalid setting name");
   }
 
@@ -55,8 +56,8 @@ class Expected {
    * Whether gcache takes these arguments.
    * @param {import("./client.cjs").Statement} statement
    */
-  accepts({ values, bytes }) {
-    return bytes <= this.maxArgumentBytes && (this.features.includes("nulls") || !values.includes(null));
+  accepts({ bytes }) {
+    return bytes <= this.maxArgumentBytes;
   }
 
   /**
@@ -120,6 +121,17 @@ class Expected {
 }
 
 /**
+ * Null if gcache has not read its database settings, or is too old for this hook.
+ * @param {string} reply
+ */
+function parseSession(reply) {
+  const fields = JSON.parse(reply);
+  if (fields.comparison && fields.features?.includes("sync")) return new Expected(reply, fields);
+  warnOnce("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`");
+  return null;
+}
+
+/**
  * Converts the values of TIMEOUTS to milliseconds.
  * @param {string[]} values
  */
@@ -157,4 +169,4 @@ function valid(names) {
   return names.map((name) => name.replaceAll('"', "").toLowerCase()).filter((it) => it.includes(".") && NAME.test(it));
 }
 
-module.exports = { Expected, MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, customNames, optionNames, timeouts, zoneOf };
+module.exports = { Expected, MAX_CUSTOM_NAMES, SELECT_TIMEOUTS, customNames, optionNames, parseSession, timeouts, zoneOf };

@@ -26,8 +26,8 @@ class Usage {
   #estimator = new Estimator();
   /** @type {Map<boolean, number>} By whether the read has a barrier of its own. */
   #hitMs = new Map();
-  /** Whether the last reply to GCACHE.SESSION had the feature. */
-  isSupported = false;
+  /** Whether the last reply to GCACHE.SESSION was not null. */
+  hasGroupStarted = false;
 
   /**
    * @param {{mode: string, group: string}} options
@@ -37,7 +37,7 @@ class Usage {
     this.#options = options;
     this.#pool = pool;
     // Unlike `beforeExit`, this also follows process.exit(), and makes no listener of the application run twice.
-    process.once("exit", () => this.isSupported && pool.sendLast(this.#takeCommands()));
+    process.once("exit", () => this.hasGroupStarted && pool.sendLast(this.#takeCommands()));
   }
 
   /**
@@ -96,13 +96,12 @@ class Usage {
   /** Keeps the tallies for as long as gcache is unreachable. */
   async #send() {
     try {
-      const session = await this.#pool.sendInBackground(["GCACHE.SESSION", this.#options.group]);
-      this.isSupported = Boolean(JSON.parse(String(session)).features?.includes("report"));
+      this.hasGroupStarted = Boolean(await this.#pool.sendInBackground(["GCACHE.SESSION", this.#options.group]));
     } catch {
       return this.#schedule();
     }
-    const commands = this.#takeCommands();
-    if (this.isSupported) for (const command of commands) await this.#pool.sendInBackground(command);
+    if (!this.hasGroupStarted) return this.#schedule();
+    for (const command of this.#takeCommands()) await this.#pool.sendInBackground(command);
   }
 
   *#entries() {

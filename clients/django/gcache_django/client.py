@@ -15,9 +15,9 @@ from .failures import is_interruption
 from .memo import digest
 from .options import Options
 from .polling import Steps, Task
-from .report import count, log, warn_once
+from .report import count, log
 from .resp import Command, ProofError, ReplyError, RespPool
-from .settings import Expected
+from .settings import Expected, parse_session
 from .sql import MAX_CHARS
 from .store import MAX_AGE_SECONDS, Entry, Store
 from .usage import Usage
@@ -27,8 +27,6 @@ SESSION_SECONDS = 1
 RETRY_SECONDS = 1
 # After a sync has failed this slowly, as during a lag of the stream, the next one waits for RETRY_SECONDS.
 FUTILE_SYNC_SECONDS = 0.05
-# For how long WAIT is omitted after a frontend has rejected it.
-OLD_FRONTEND_SECONDS = 10
 # The size of the remembered replies to GCACHE.RECIPE, counting at least the second figure for each.
 MAX_RECIPE_BYTES = 512 << 10
 MIN_RECIPE_BYTES = 128
@@ -60,7 +58,7 @@ class Statement(NamedTuple):
     def fits(self, expected: Expected) -> bool:
         """Whether gcache takes these arguments."""
         is_short = self.argument_bytes <= expected.max_argument_bytes and len(self.text) <= MAX_CHARS
-        return is_short and ("nulls" in expected.features or None not in self.arguments)
+        return is_short and (expected.takes_nulls or None not in self.arguments)
 
 
 class Answer(NamedTuple):
@@ -111,7 +109,7 @@ class Client:
         # By the hash of a text. After a collision, gcache sends the columns again.
         self._columns: dict[int, Columns] = {}
         self._session: Expected | None = None
-        self.refresh_at = self._retry_at = self._omit_wait_until = 0.0
+        self.refresh_at = self._retry_at = 0.0
         # While the breaker is open: a command that loads nothing, and whose success closes it.
         self._failure: Command | None = None
         # Its attempt in progress, by process ID. A thread removes it in order to poll it.
@@ -146,20 +144,16 @@ class Client:
         try:
             reply, session = self._pool.send(command), self._session
             if not session or reply != session.reply:
-                session = Expected(reply) if reply else None
+                session = parse_session(reply) if reply else None
         except FAILURES as error:
             _count(error)
             # That of an invalid URL can quote a part of the token.
             return self._open_breaker(command, _reason(error) if isinstance(error, ValueError) else str(error))
-        self.usage.is_supported = bool(session and "report" in session.features)
-        if session and not session.comparison:
-            warn_once("gcache is bypassed until it reports its settings: upgrade it, and run `gcache cluster finalize`")
-            session = None
+        self.usage.has_group_started = bool(reply)
         self._session, self.refresh_at = session, time.monotonic() + SESSION_SECONDS
 
     def may_sync(self) -> bool:
-        is_supported = not self._session or "sync" in self._session.features
-        return self._may_share and is_supported and time.monotonic() >= self._sync_again_at
+        return self._may_share and time.monotonic() >= self._sync_again_at
 
     def sync(self) -> bool:
         """Returns whether the store now reflects every commit before this call. Concurrent calls share a command."""
@@ -176,8 +170,7 @@ class Client:
                 elif time.monotonic() >= sent_at + FUTILE_SYNC_SECONDS:
                     self._sync_again_at = time.monotonic() + RETRY_SECONDS
         except FAILURES as error:
-            if not _is_unsupported(error):
-                self._fail(("GCACHE.SYNC", self.options.group, "0"), error)
+            self._fail(("GCACHE.SYNC", self.options.group, "0"), error)
         finally:
             lock.release()
         return self._synced_at > called_at
@@ -198,8 +191,6 @@ class Client:
                 return None
             recipe = dict(DECODE_JSON(reply.decode())[0])
         except FAILURES as error:
-            if _is_unsupported(error):
-                return {}
             self._fail(self._command(statement, "STATUS", "CACHED"), error)
             return None
         if (size := self._recipe_bytes + max(len(reply), MIN_RECIPE_BYTES)) > MAX_RECIPE_BYTES:
@@ -213,12 +204,10 @@ class Client:
         """A result that will be stored needs the epoch of its sync. Raises the waiter's errors."""
         timeout, session, limit = self.options.timeout, self._session, 0.0
         # Without WAIT, gcache also loads what does not pay, which `verify` needs.
-        if waiter and session and self.is_serving and time.monotonic() >= self._omit_wait_until:
+        if waiter and session and self.is_serving:
             limit = min(session.max_wait, waiter.statement_timeout + timeout)
-        columns, options = self._columns.get(hash(statement.text), UNKNOWN_COLUMNS), _wait_option(limit)
-        # Only with WAIT, so that both are omitted after an older frontend has rejected either.
-        if limit and session and "columns" in session.features:
-            options += ("COLUMNS", columns.identifier)
+        columns = self._columns.get(hash(statement.text), UNKNOWN_COLUMNS)
+        options = (*_wait_option(limit), "COLUMNS", columns.identifier)
         options += ("EPOCH", epoch) if epoch else ()
         sent_at = time.monotonic()
 
@@ -229,11 +218,6 @@ class Client:
             reply = self._pool.send(self._command(statement, "AFTER", after, "STATUS", *options), wait)
             seconds, answer = time.monotonic() - sent_at, self._decode(statement, columns, reply)
         except FAILURES as error:
-            if epoch and _is_unsupported(error):
-                return Decline("briefly", "unavailable")
-            if limit and _is_unsupported(error):
-                self._omit_wait_until = time.monotonic() + OLD_FRONTEND_SECONDS
-                return self.query(statement, after, waiter)
             return self._fail(self._command(statement, "STATUS", "CACHED"), error)
         if not answer:
             return answer
@@ -362,13 +346,8 @@ def _skip_for(error: Exception) -> str:
     return "arguments" if STATEMENT_ERROR.search(_reason(error)) else ""
 
 
-def _is_unsupported(error: Exception) -> bool:
-    """Whether an older frontend has rejected a command or an option."""
-    return str(error).startswith(("ERR syntax error", "ERR unknown command"))
-
-
 def _proves_working(error: Exception) -> bool:
-    return isinstance(error, ReplyError) and bool(_skip_for(error) or _is_unsupported(error))
+    return isinstance(error, ReplyError) and bool(_skip_for(error))
 
 
 def _advice(status: bytes) -> tuple[str, float | None]:

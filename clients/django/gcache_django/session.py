@@ -210,8 +210,7 @@ class Session:
 
     def _can_use_zone(self, zone: str) -> bool:
         """The hook's own query can have brought a new one, after a configuration reload."""
-        expected = self._checked_against
-        if zone == self.zone and (not zone or (expected is not None and "zone" in expected.features)):
+        if zone == self.zone:
             return True
         self.bypasses.note("time-zone")
         return False

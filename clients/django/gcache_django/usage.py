@@ -54,8 +54,8 @@ class Usage:
     def __init__(self, options: Options, pool: RespPool) -> None:
         self._group, self._is_enabled = options.group, options.mode != "record"
         self._pool = pool
-        # Unless the last reply to GCACHE.SESSION lacked the feature.
-        self.is_supported = True
+        # Unless the last reply to GCACHE.SESSION was null.
+        self.has_group_started = True
         # From when a statement must call `poll`.
         self.poll_at = math.inf
         # The report in progress, by process ID. A thread removes it in order to poll it.
@@ -129,7 +129,7 @@ class Usage:
             return connection.poll_exchange(commands, self._set_sent)
 
         batch.due_at = time.monotonic() + INTERVAL_SECONDS
-        if self.is_supported and batch.claim.acquire(blocking=False):
+        if self.has_group_started and batch.claim.acquire(blocking=False):
             try:
                 yield from self._pool.poll(exchange)
             finally:

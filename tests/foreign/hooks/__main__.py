@@ -28,14 +28,13 @@ from . import (  # noqa: F401
 )
 from .application import LANGUAGES, Application
 from .scenarios import LISTED, SCENARIOS
-from .site import RELEASE, RELEASED, Site
+from .site import RELEASE, Site
 
 # For each topology, the stack that runs every scenario, and those that run the basic ones.
-MATRIX = {"serve": ["newest", "oldest", "pure-python", *RELEASED], "cluster": ["oldest", "newest", *RELEASED]}
+MATRIX = {"serve": ["newest", "oldest", "pure-python", "released"], "cluster": ["oldest", "newest", "released"]}
 # With --quick, only `serve` runs every scenario, and these stacks the basic ones.
 QUICK_MATRIX = {"serve": ["newest", "released"], "cluster": ["oldest"]}
-# What else the released hooks run, except those of c14010a0, which send no reports.
-REPORTING = RELEASED.keys() - {"c14010a0"}
+# What else the released hooks run.
 RELEASE_SCENARIOS = ["the_report_has_each_read_of_a_listed_statement_once"]
 
 
@@ -72,7 +71,7 @@ def tests(site, options):
             runs_all = stack == stacks[0] and (topology == "serve" or not options.quick)
             for language in ["django"] if stack == "pure-python" else LANGUAGES:
                 for it in SCENARIOS:
-                    is_basic = it.is_basic or (stack in REPORTING and it.check.__name__ in RELEASE_SCENARIOS)
+                    is_basic = it.is_basic or (stack == "released" and it.check.__name__ in RELEASE_SCENARIOS)
                     if language in it.languages and (runs_all or is_basic):
                         name = f"{topology}/{stack}/{language}/{it.check.__name__}"
                         yield topology, name, partial(it.run, site, language, stack)

@@ -14,7 +14,7 @@ import hiredis
 import psycopg
 from testkit import HOST, Relay
 
-from .site import MISSING_OPTIONS, prefix
+from .site import prefix
 
 LANGUAGES = {"django": ["python", "django_app.py"], "node": ["node", "node_app.mjs"]}
 TIMEOUT_SECONDS = 120
@@ -36,7 +36,6 @@ class Application(contextlib.ExitStack):
         env = {"PYTHONPATH": f"{stack}/python", "SSL_CERT_FILE": "ca.pem", "NODE_EXTRA_CA_CERTS": "ca.pem"}
         env |= {"STARTUP": startup, "PSYCOPG_IMPL": "python" if stack == "pure-python" else "binary"}
         runtime, script = LANGUAGES[language]
-        options |= dict.fromkeys(MISSING_OPTIONS.get(stack, []))
         options = {name: value for name, value in (defaults | options).items() if value is not None}
         arguments = map(json.dumps, [options, self.parameters()])
         self.process = subprocess.Popen(

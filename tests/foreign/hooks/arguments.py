@@ -4,7 +4,7 @@ import uuid
 
 from testkit import until
 
-from .scenarios import AMONG, CLOCK, INLINED, LOCAL, OPTIONAL, bypassed, queries_only, scenario
+from .scenarios import AMONG, CLOCK, INLINED, LOCAL, OPTIONAL, queries_only, scenario
 
 UUIDS = [str(uuid.UUID(int=number)) for number in range(2000)]
 
@@ -44,7 +44,7 @@ def a_named_placeholder_that_group_by_repeats_is_one_parameter(app):
 def with_server_side_binding_an_untyped_name_is_one_parameter(app):
     text = "SELECT id FROM items WHERE name = %(a)s OR id IN (%(a)s, %(b)s)"
     assert app.call("bound_arguments", text, {"a": "1", "b": 7}) == ["1", "7"]
-    # As in the recordings of released hooks.
+    # As in stored recordings.
     assert app.call("bound_arguments", text, {"a": 1, "b": 7}) == ["1", "1", "7"]
 
 
@@ -106,12 +106,3 @@ def connections_in_different_zones_share_no_answer(app):
         return app.count("hits") == hits + 4
 
     until("all reads are hits", both_are_hits, 20)
-
-
-@scenario(warm=False)
-def an_older_server_gets_no_null_zone_or_report(app):
-    app.relay.tamper = lambda _, reply: reply.replace(b'"features"', b'"unknown1"')
-    assert app.sql(OPTIONAL, None, "") == [["one", ""]] and not app.relay.afters
-    app.sql("SET TIME ZONE 'Asia/Tokyo'")
-    bypassed(app)
-    assert "TimeZone, which must be UTC" in app.exit() and not app.relay.reports

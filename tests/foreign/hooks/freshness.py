@@ -28,7 +28,7 @@ def a_request_costs_at_most_one_database_statement(app):
         app.relay.afters.clear()
         app.call("request", kind)
 
-    # That is a new connection's check, or a released hook's WAL token.
+    # That is a new connection's check.
     for kind in app.call("request_kinds"):
         # On a busy machine, a sync can expire during the request.
         until(f"{kind} is served", lambda kind=kind: cost_of_hits(app, lambda: request(kind), hits=3) <= 1)

@@ -122,6 +122,13 @@ def a_server_that_reports_no_settings_is_bypassed(app):
     assert app.exit().count("gcache cluster finalize") == 1
 
 
+@scenario(warm=False)
+def a_server_that_is_too_old_is_bypassed(app):
+    app.relay.tamper = lambda _, reply: reply.replace(b'"features"', b'"unknown1"')
+    bypassed(app)
+    assert app.exit().count("upgrade it") == 1
+
+
 @scenario()
 def a_tenant_never_gets_the_rows_of_another(app):
     with app.scope():
@@ -281,5 +288,4 @@ def a_copy_of_the_database_is_not_served(app):
         served(app)
         app.connect(url=app.site.copy_url)
         bypassed(app)
-        is_terse = app.stack in ("e528cefc", "c14010a0")
-        assert ("because of: server_started_us\n" if is_terse else "connected to another server") in app.exit()
+        assert "connected to another server" in app.exit()

@@ -12,17 +12,10 @@ from resp.servers import TOKEN, issue_certificate, start_redis, start_secure_fro
 from testkit import HOST, ROOT, Gcache, Postgres, Supervisor, free_ports
 
 HERE = Path(__file__).parent
+# The oldest release whose hooks must work with this server.
 RELEASE = "d935b66a"
-# The commit and the directory of each stack's hooks.
-RELEASED = {
-    "released": (RELEASE, "clients"),
-    "e528cefc": ("e528cefc", "clients"),
-    "c14010a0": ("c14010a0", "examples"),
-}
-# The options that a release's hooks do not have.
-MISSING_OPTIONS = {"e528cefc": ["store_bytes"], "c14010a0": ["store_bytes", "share_tokens"]}
 # What install-drivers has made, by stack.
-DRIVERS = {"oldest": "oldest", "newest": "newest", "pure-python": "newest"} | dict.fromkeys(RELEASED, "newest")
+DRIVERS = {"oldest": "oldest", "newest": "newest", "pure-python": "newest", "released": "newest"}
 # Long enough that a busy machine causes no failure or fallback.
 TIMEOUTS = ["--set=resp.deadline=1m", "--set=changes.wait=20s", "--set=pipeline.ping_timeout=1m"]
 # Not the default date order.
@@ -51,21 +44,19 @@ class Site(Supervisor):
         self.results = {}
 
     def install_hooks(self):
-        """From the packages, from their former paths, and from the releases."""
+        """From the packages, from their former paths, and from RELEASE."""
         self.run(ROOT / "config/package/hooks", ".")
         packages = [*self.directory.glob("*.whl"), *self.directory.glob("*.tgz")]
         hooks = ["django", "node-postgres"]
-        sources = {"oldest": [ROOT / "examples" / it for it in hooks]}
-        for stack, (commit, directory) in RELEASED.items():
-            archive = self.directory / f"source-{commit}.tar"
-            self.run("git", "-C", ROOT, "archive", f"--output={archive}", commit, directory)
-            self.run("tar", "--one-top-level", "-xf", archive)
-            sources[stack] = [archive.with_suffix("") / directory / it for it in hooks]
+        self.run("git", "-C", ROOT, "archive", f"--output={self.directory}/source.tar", RELEASE, "clients")
+        self.run("tar", "--one-top-level", "-xf", "source.tar")
+        folders = {"oldest": ROOT / "examples", "released": self.directory / "source/clients"}
+        sources = {stack: [folder / it for it in hooks] for stack, folder in folders.items()}
         (self.directory / "pure-python").symlink_to("newest")
-        for stack in "oldest", "newest", *RELEASED:
+        for stack in "oldest", "newest", "released":
             python, node = sources.get(stack, packages)
             # Without an index, a dependency fails the installation.
-            flags = ["--no-index", "--no-build-isolation", *["--no-deps"] * (stack in RELEASED)]
+            flags = ["--no-index", "--no-build-isolation"]
             self.run(prefix(stack) / "bin/python", "-m", "pip", "install", f"--target={stack}/python", *flags, python)
             self.run("npm", "install", "--offline", "--no-audit", "--install-links", f"--prefix={stack}", node)
             for module in (prefix(stack) / "node_modules").glob("[!.]*"):

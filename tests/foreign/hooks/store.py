@@ -526,14 +526,24 @@ def reads_between_uncached_ones_are_current_behind_a_transaction_pooler(app):
 
 @scenario()
 def the_store_is_unused_while_syncs_fail_and_valid_afterwards(app):
-    for reply in b"$-1\r\n", b"-ERR unknown command 'GCACHE.SYNC'\r\n":
-        stored(app, NAME, 2)
-        app.relay.tamper = syncs_only(lambda _, reply=reply: reply)
-        value = rename_elsewhere(app)
-        assert name(app, 2) == value and not from_store(app, NAME, 1) and not app.count("errors")
-        app.relay.tamper = None
-        stored(app, NAME, 1)
-        assert name(app, 2) == value
+    stored(app, NAME, 2)
+    app.relay.tamper = syncs_only(lambda _: b"$-1\r\n")
+    value = rename_elsewhere(app)
+    assert name(app, 2) == value and not from_store(app, NAME, 1) and not app.count("errors")
+    app.relay.tamper = None
+    stored(app, NAME, 1)
+    assert name(app, 2) == value
+
+
+@scenario()
+def the_store_is_unused_while_syncs_are_rejected(app):
+    stored(app, NAME, 2)
+    app.relay.tamper = syncs_only(lambda _: b"-ERR unknown command 'GCACHE.SYNC'\r\n")
+    value = rename_elsewhere(app)
+    assert name(app, 2) == value and not from_store(app, NAME, 1) and app.count("errors")
+    app.relay.tamper = None
+    stored(app, NAME, 1)
+    assert name(app, 2) == value
 
 
 @scenario(warm=False)

@@ -124,13 +124,6 @@ def a_frozen_frontend_beside_working_ones_costs_a_request_one_wait_and_no_error(
 
 
 @scenario(store_bytes=0)
-def a_frontend_without_wait_still_serves(app):
-    app.relay.tamper = lambda command, reply: b"-ERR syntax error; expected\r\n" if b"WAIT" in command else reply
-    served(app)
-    assert app.count("errors") == 0
-
-
-@scenario(store_bytes=0)
 def a_failing_load_is_no_outage(app):
     for error in b"TRYAGAIN deadline", b"TRYAGAIN overloaded", b"ERR bad-statement":
         app.relay.tamper = lambda command, reply, error=error: b"-%s: x\r\n" % error if b"AFTER" in command else reply
