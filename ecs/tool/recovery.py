@@ -29,9 +29,9 @@ LABEL = "gcache-recover-"
 LOCK_TIMEOUT = 600
 JOIN_TIMEOUT = 900
 
-# Errors of `gcache cluster recover`, in the wording of every release.
+# Errors of `gcache cluster recover`.
 LOCKED = re.compile(r"log .* is in use")
-NO_CLUSTER = re.compile(r"is (not a|no) data directory|no usable Raft log|no log here can be used")
+NO_CLUSTER = re.compile(r"is not a data directory|no usable Raft log")
 
 
 def reports(error: TaskFailed, pattern: re.Pattern[str]) -> bool:

@@ -1,7 +1,7 @@
 """Tries changed database settings in a one-off task, before anything that the running nodes depend on is changed.
 
-The task is a throwaway node that validates the groups, with commands that every release has. It needs its own IAM
-role, CA certificates and ingress rule, so a stack holds them for the duration of the trial.
+The task is a throwaway node that validates the groups. It needs its own IAM role, CA certificates and ingress rule, so
+a stack holds them for the duration of the trial.
 """
 
 import contextlib
@@ -22,9 +22,8 @@ SETTINGS = [
 ]
 SECRET_VALUE = "the value of DatabaseSecretArn"
 
-# Findings of `gcache group plan`, in the wording of every release: an unused replica, and the reasons that a correctly
-# configured one can have.
-UNUSED_REPLICA = re.compile(r"(?:read )?replica \S+ is not (?:in use|read): (.*)")
+# Findings of `gcache group plan`: an unused replica, and the reasons that a correctly configured one can have.
+UNUSED_REPLICA = re.compile(r"read replica \S+ is not in use: (.*)")
 EXPECTED_REASON = re.compile(r"origin\.max_replica_lag|Aurora| yet$")
 
 SHOWN_LINES = 10

@@ -114,9 +114,9 @@ class Trial(Case):
 
     def test_only_a_replica_that_is_configured_wrongly_is_refused(self):
         self.start("existing")
-        for text in ("read replica r is not in use: Connection refused", "replica r is not read: it is no standby"):
-            self.ecs.trial_findings = [(None, "warning", text)]
-            self.assert_refused(f"DatabaseReplicaEndpoints=r{HOST}", says=[text, "DatabaseReplicaEndpoints"])
+        text = "read replica r is not in use: Connection refused"
+        self.ecs.trial_findings = [(None, "warning", text)]
+        self.assert_refused(f"DatabaseReplicaEndpoints=r{HOST}", says=[text, "DatabaseReplicaEndpoints"])
         self.ecs.trial_findings = [
             (None, "warning", "read replica r is not in use: replication lag exceeds 5s (origin.max_replica_lag)"),
             (None, "warning", "read replica s is not in use: Aurora replicas are not supported"),
