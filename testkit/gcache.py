@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any, Literal, Self
 
-from .processes import HOST, ROOT, TIMEOUT_SECONDS, Supervisor
+from .processes import HOST, ROOT, TIMEOUT_SECONDS, Failure, Supervisor
 
 sys.path.append(str(ROOT / "ecs"))
 
@@ -98,6 +98,12 @@ class Gcache:
     def series(self, metric: str, **labels: str) -> list[float]:
         """The values of a metric's series that have these labels."""
         return series(self.admin, metric, **labels)
+
+    def metric(self, name: str, **labels: str) -> float:
+        """The sum of those series, of which there must be one. `name` omits the prefix `gcache_`."""
+        if not (values := self.series(f"gcache_{name}", **labels)):
+            raise Failure(f"gcache has no metric gcache_{name} with the labels {labels}")
+        return sum(values)
 
     def _is_following(self) -> bool:
         groups = self.control("changes", "status")["groups"]

@@ -53,3 +53,8 @@ class Postgres:
     def sql(self, script: str, role: str = "postgres") -> str:
         """Runs a script in autocommit mode, and returns its rows."""
         return self._supervisor.run(*self.psql(role), input=script).stdout.strip()
+
+    def publish(self, executable: Path, groups: str, role: str = "cache") -> None:
+        """Prepares the database for the text of a groups file, which gcache will follow as `role`."""
+        script = self._supervisor.run(executable, "changes", "sql", "-", f"--origin={self.url_of(role)}", input=groups)
+        self.sql(script.stdout)

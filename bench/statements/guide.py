@@ -56,7 +56,7 @@ def list_statements(supervisor: Supervisor, executable: Path, database: Postgres
     done = supervisor.run(executable, "group", "init", origin, *flags)
     (supervisor.directory / "groups.toml").write_text(done.stdout)
     supervisor.log("group-init").write_text(done.stderr)
-    database.sql(supervisor.run(executable, "changes", "sql", "groups.toml", origin).stdout)
+    database.publish(executable, done.stdout)
 
 
 def set_up(supervisor: Supervisor, executable: Path, database: Postgres, *more: str) -> None:

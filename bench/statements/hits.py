@@ -128,7 +128,7 @@ def start_serve(supervisor: Supervisor, executable: Path) -> tuple[Postgres, Pat
     group = f'ttl = "1h"\nfollow = true\nstatements.product = {json.dumps(STATEMENT)}\n'
     groups.write_text(f"[groups.plain]\n{group}[groups.near]\nnear_cache = true\n{group}")
     origin = f"--origin={database.url_of('cache')}"
-    database.sql(supervisor.run(executable, "changes", "sql", groups, origin).stdout)
+    database.publish(executable, groups.read_text())
     return database, groups, Gcache(supervisor, executable, "serve", origin, f"--groups={groups}").wait_ready()
 
 

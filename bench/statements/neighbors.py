@@ -1,6 +1,5 @@
-"""Other programs on the database's port: Pgpool-II's query cache, PgBouncer, and writers that only add commits."""
+"""Other programs on the database's port: Pgpool-II's query cache, and writers that only add commits."""
 
-import os
 import signal
 from pathlib import Path
 
@@ -64,27 +63,4 @@ def start_pgpool(supervisor: Supervisor, database_port: int) -> tuple[int, int]:
     # A killed parent would leave its children and its shared memory.
     supervisor.callback(supervisor.stop, "pgpool", how=signal.SIGINT)
     supervisor.wait_for_log("pgpool", "successfully started")
-    return port, process.pid
-
-
-def start_pgbouncer(supervisor: Supervisor, database_port: int, connections: int) -> tuple[int, int]:
-    """Returns the port and the process ID of a PgBouncer in session mode."""
-    [port], home = free_ports(1), supervisor.directory / "pgbouncer"
-    ini = f"""[databases]
-postgres = host={HOST} port={database_port}
-[pgbouncer]
-listen_addr = {HOST}
-listen_port = {port}
-unix_socket_dir =
-pool_mode = session
-default_pool_size = {connections}
-auth_type = scram-sha-256
-auth_file = {home}/users
-log_connections = 0
-log_disconnections = 0
-"""
-    _directory(supervisor, "pgbouncer", {"pgbouncer.ini": ini, "users": '"app" "gcache"\n'})
-    as_user = ["--user=nobody"] * (os.getuid() == 0)
-    process = supervisor.start("pgbouncer", "/usr/sbin/pgbouncer", *as_user, home / "pgbouncer.ini")
-    supervisor.wait_for_log("pgbouncer", "process up")
     return port, process.pid

@@ -9,9 +9,9 @@ from statistics import fmean
 
 import psycopg
 import redis
-from testkit import TIMEOUT_SECONDS, Postgres, Supervisor
+from testkit import HOST, TIMEOUT_SECONDS, Gcache, Postgres, Supervisor
 
-from .servers import Cluster, start_database
+from .servers import start_database
 
 GROUPS = """[groups.pages]
 ttl = "1h"
@@ -32,7 +32,16 @@ METRICS_SECONDS = 1.5
 LONG_WAITS = ("--set=resp.deadline=10s", "--set=changes.wait=1s", "--set=pipeline.ping_timeout=5s")
 
 
-def measure(database: Postgres, cluster: Cluster, budget: int, live_share: float, is_reread: bool) -> dict[str, str]:
+def start(supervisor: Supervisor, gcache: Path, database: Postgres, groups: Path, memory_mib: int) -> Gcache:
+    """Three nodes and a frontend that follow `database`."""
+    database.publish(gcache, groups.read_text())
+    flags = [f"--origin={database.url_of('cache')}", f"--groups={groups}", f"--set=node.memory={memory_mib}MiB"]
+    cluster = Gcache(supervisor, gcache, "dev", "--nodes=3", *flags, *LONG_WAITS).wait_ready()
+    supervisor.until("the spare has a replication slot", lambda: cluster.metric("changes_spare_ready"))
+    return cluster
+
+
+def measure(database: Postgres, cluster: Gcache, budget: int, live_share: float, is_reread: bool) -> dict[str, str]:
     """Returns a column of the report. `budget` is the size of the small cache in bytes."""
     rng, capacity = random.Random(1), budget / BODY_BYTES
     per_round = math.ceil(capacity / ROUNDS_PER_FILL)
@@ -43,7 +52,7 @@ def measure(database: Postgres, cluster: Cluster, budget: int, live_share: float
     loaded: set[tuple[int, int]] = set()
     with (
         psycopg.connect(database.url_of("app"), autocommit=True) as writer,
-        redis.Redis.from_url(cluster.url, protocol=2, socket_timeout=TIMEOUT_SECONDS) as client,
+        redis.Redis(HOST, cluster.resp_port, protocol=2, socket_timeout=TIMEOUT_SECONDS) as client,
     ):
 
         def read(rows: list[int], fill: int) -> None:
@@ -100,7 +109,7 @@ def report(gcache: Path, folder: Path, memory_mib: int, live_share: float) -> st
             with Supervisor() as supervisor:
                 database = start_database(supervisor, "logical")
                 database.sql(table, "app")
-                cluster = Cluster(supervisor, gcache, database, groups, f"--set=node.memory={memory}MiB", *LONG_WAITS)
+                cluster = start(supervisor, gcache, database, groups, memory)
                 column = measure(database, cluster, budget, live_share, is_reread=pattern == "Reread")
                 columns[f"{pattern}, {3 * memory} MiB"] = column
     rows = [["Changed rows, and cache size", *columns], ["---", *["--:"] * len(columns)]]

@@ -9,10 +9,9 @@ from pathlib import Path
 from statistics import median
 
 import psycopg
-from testkit import HOST, ROOT, Gcache, Postgres, Proxy, Supervisor
+from testkit import HOST, ROOT, Gcache, Postgres, Proxy, Supervisor, start_pgbouncer
 
 from . import guide
-from .neighbors import start_pgbouncer
 from .network import Network
 from .report import header, progress
 from .servers import cpu_seconds, own_seconds, start_database
@@ -22,6 +21,7 @@ CLIENTS = (1, 16)
 QUERIES_PER_TURN = 8000
 TRANSFER_BYTES = 1 << 30
 ROW_BYTES = 1 << 13
+POOLER = {"pool_mode": "session", "auth_type": "scram-sha-256", "log_connections": 0, "log_disconnections": 0}
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -60,7 +60,7 @@ def turn(supervisor: Supervisor, database: Postgres, side: tuple[int, int | None
 def relaying(supervisor: Supervisor, database: Postgres, proxy: Proxy, turns: int) -> list[str]:
     sides: dict[str, tuple[int, int | None]] = {
         "Direct": (database.port, None),
-        "PgBouncer": start_pgbouncer(supervisor, database.port, max(CLIENTS)),
+        "PgBouncer": start_pgbouncer(supervisor, database.port, POOLER | {"default_pool_size": max(CLIENTS)}),
         "`gcache proxy`": (proxy.port, proxy.process.pid),
     }
     lines = ["| Per query, µs | Side | Latency | Database CPU | Relay CPU |", "| --- | --- | --: | --: | --: |"]

@@ -5,7 +5,7 @@ import os
 import time
 from pathlib import Path
 
-from testkit import HOST, Gcache, Postgres, Supervisor, free_ports
+from testkit import HOST, Cluster, Gcache, Postgres, Supervisor, free_ports
 
 from .network import Network
 
@@ -71,34 +71,8 @@ def start_valkey(supervisor: Supervisor) -> tuple[str, int]:
 
 def start_hosts(supervisor: Supervisor, gcache: Path, network: Network, groups: Path) -> list[Gcache]:
     """Returns a frontend and three nodes, as processes whose gRPC and database connections cross `network`."""
-    ports, nodes = free_ports(3), list[Gcache]()
-    seeds = ",".join(f"{HOST}:{port}" for port in ports)
-    for number, port in enumerate(ports):
-        flags = [f"--id=node-{number}", f"--origin={network.database_url('cache')}", "--data-dir=raft"]
-        flags += ["--bootstrap-expect=3", f"--set=node.advertise_grpc_port={port}"]
-        listener = None if network.is_delayed else port
-        nodes.append(Gcache(supervisor, gcache, "node", *flags, name=f"node-{number}", seeds=seeds, grpc_port=listener))
-        if network.is_delayed:
-            network.relay(nodes[-1].grpc_port, port)
-    for node in nodes:
-        node.wait_ready()
-    nodes[0].control("group", "apply", str(groups))
-    return [Gcache(supervisor, gcache, "frontend", seeds=seeds).wait_ready(), *nodes]
-
-
-class Cluster(Gcache):
-    """Three nodes and a frontend that follow `database`."""
-
-    def __init__(self, supervisor: Supervisor, gcache: Path, database: Postgres, groups: Path, *flags: str) -> None:
-        origin = f"--origin={database.url_of('cache')}"
-        database.sql(supervisor.run(gcache, "changes", "sql", groups, origin).stdout)
-        super().__init__(supervisor, gcache, "dev", "--nodes=3", origin, f"--groups={groups}", *flags)
-        self.url = f"redis://{HOST}:{self.resp_port}"
-        self.wait_ready()
-        supervisor.until("the spare has a replication slot", lambda: self.metric("changes_spare_ready"))
-
-    def metric(self, name: str, **labels: str) -> float:
-        """The sum of a metric's series that have these labels."""
-        if not (values := self.series(f"gcache_{name}", **labels)):
-            raise RuntimeError(f"gcache has no metric gcache_{name} with the labels {labels}")
-        return sum(values)
+    cluster = Cluster(supervisor, gcache, relay=network.relay if network.is_delayed else None)
+    flags = [f"--origin={network.database_url('cache')}", "--bootstrap-expect=3"]
+    cluster.start_nodes({f"node-{number}": flags for number in range(3)})
+    cluster.apply(groups)
+    return [*cluster.start_frontends({"frontend": []}), *cluster.nodes.values()]

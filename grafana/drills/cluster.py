@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
 
-from testkit import Gcache, Postgres, Supervisor
+import testkit
+from testkit import Postgres, Supervisor
 
 from . import web
 from .prometheus import Prometheus
@@ -60,6 +60,11 @@ class Load:
     per_second: int
 
 
+def _flags(name: str) -> list[str]:
+    # Many processes share the machine's cores.
+    return [f"--zone={ZONES[(int(name[1:]) - 1) % len(ZONES)]}", "--set=process.workers=1"]
+
+
 class Cluster:
     """All processes listen on addresses that start with `network`, such as 127.100.1."""
 
@@ -67,7 +72,7 @@ class Cluster:
         self.supervisor = supervisor
         self._gcache = gcache
         self._network = network
-        self._nodes: set[str] = set()
+        self._processes = testkit.Cluster(supervisor, gcache, self._host)
         # What `start` creates, and the nodes' additional settings. A drill may change them before it starts.
         self.schema, self.groups = SCHEMA, GROUPS
         self.settings: list[str] = []
@@ -85,23 +90,22 @@ class Cluster:
         self.start_nodes(*NODES)
         groups = self.supervisor.directory / "groups.toml"
         groups.write_text(self.groups)
-        self.supervisor.run(self._gcache, "group", "apply", groups, "--seeds", self._seeds())
+        self._processes.apply(groups)
         self.start_frontends(*FRONTENDS)
         self.prometheus.start()
 
     def start_nodes(self, *names: str, memory: str = "64MiB", leave_on_term: bool = False) -> None:
         """Starts or restarts nodes, named n1 to n19, and waits until they are ready."""
-        self._nodes = self._nodes | set(names)
-        options = ["--origin", self.primary.url, "--data-dir", str(self.supervisor.directory / "data")]
-        options += ["--memory", memory, "--set", f"node.leave_on_term={str(leave_on_term).lower()}"]
+        options = ["--origin", self.primary.url, "--memory", memory]
+        options += [f"--set=node.leave_on_term={str(leave_on_term).lower()}"]
         options += [f"--set={setting}" for setting in self.settings]
         if "replica" in self.supervisor.servers:
             options += ["--set", f"origin.replicas={self.replica.url}"]
-        self._start("node", names, options)
+        self._processes.start_nodes({name: [*_flags(name), *options] for name in names})
 
     def start_frontends(self, *names: str) -> None:
         """Starts or restarts frontends, named f1 to f19, and waits until they are ready."""
-        self._start("frontend", names, [])
+        self._processes.start_frontends({name: [*_flags(name), f"--set=process.id={name}"] for name in names})
 
     def start_load(self, load: Load, *options: str) -> None:
         """Runs loadgen against f1 and f2, as the process load-GROUP."""
@@ -109,22 +113,8 @@ class Cluster:
         plan = [f"--group={load.group}", f"--keys={load.keys}", f"--rate={load.per_second}", "--distribution=uniform"]
         self.supervisor.start(f"load-{load.group}", self._gcache, "loadgen", *urls, *plan, "--duration=1h", *options)
 
-    def _start(self, role: Literal["node", "frontend"], names: tuple[str, ...], options: list[str]) -> None:
-        # Many processes share the machine's cores.
-        options = [*options, "--set", "process.workers=1"]
-        started, seeds = [], self._seeds()
-        for name in names:
-            zone = ZONES[(int(name[1:]) - 1) % len(ZONES)]
-            flags, host = [f"--set=process.id={name}", f"--zone={zone}", *options], self._host(name)
-            started.append(Gcache(self.supervisor, self._gcache, role, *flags, name=name, host=host, seeds=seeds))
-        for process in started:
-            process.wait_ready()
-
     def _running_nodes(self) -> Iterator[str]:
-        return (name for name in self._nodes if name in self.supervisor.servers)
-
-    def _seeds(self) -> str:
-        return ",".join(map(self._host, sorted(self._nodes)))
+        return (name for name in self._processes.nodes if name in self.supervisor.servers)
 
     def _admin(self, name: str) -> str:
         return f"http://{self._host(name)}:2112"

@@ -59,8 +59,7 @@ class Deployment:
 
     def publish(self, text):
         """Prepares the database for a groups file."""
-        script = self.supervisor.run(self.executable, "changes", "sql", "-", "--origin", self.postgres.url, input=text)
-        self.postgres.sql(script.stdout)
+        self.postgres.publish(self.executable, text, "postgres")
 
     def plan(self, group, statements):
         """Prepares the database for the statements, and returns their dependencies."""

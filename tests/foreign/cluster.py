@@ -2,7 +2,8 @@
 
 import json
 
-from testkit import Gcache, Postgres, Supervisor, fetch
+import testkit
+from testkit import Postgres, Supervisor, fetch
 
 NODES = {"n1": "127.77.0.1", "n2": "127.77.0.2", "n3": "127.77.0.3"}
 SEEDS = ",".join(NODES.values())
@@ -44,7 +45,8 @@ class Cluster(Supervisor):
 
     def __init__(self, executable):
         super().__init__()
-        self.executable, self.nodes = executable, {}
+        self.executable, self._hosts = executable, dict(NODES)
+        self.processes = testkit.Cluster(self, executable, self._hosts.get)
         self.database, self.database_url = Postgres(self), None
         self.recipe_log = self.enter_context(self.log("recipes").open("w"))
         self.env |= {"GCACHE_SEEDS": SEEDS, "GCACHE_TLS_BUNDLE": "certs/operator.pem"}
@@ -63,16 +65,15 @@ class Cluster(Supervisor):
         (self.directory / "groups.toml").write_text(GROUPS)
         self.database_url = self.database.start().url
         self.database.sql(ROWS)
-        for name in NODES:
-            self.start_node(name)
-        self.until("the groups are applied", lambda: self.cli("group", "apply", "groups.toml"))
+        self.start_nodes(*NODES)
+        self.processes.apply("groups.toml")
         self.until("the cluster is balanced", self.is_balanced)
         self.start_frontend()
         self.until("a row is served", lambda: read(["Tom"]) == ["1"])
 
-    def start_node(self, name):
-        flags = ["--id", name, "--data-dir=data", "--origin", self.database_url, "--set=tls.bundle=certs/node.pem"]
-        self.nodes[name] = Gcache(self, self.executable, "node", *flags, name=name, host=NODES[name], seeds=SEEDS)
+    def start_nodes(self, *names, wait=True):
+        flags = ["--origin", self.database_url, "--set=tls.bundle=certs/node.pem"]
+        self.processes.start_nodes(dict.fromkeys(names, flags), wait=wait)
 
     def start_frontend(self, name="frontend", host=FRONTEND[0], extra_settings=()):
         settings = [
@@ -81,8 +82,8 @@ class Cluster(Supervisor):
             "frontend.tokens=name=foreign;env=TOKEN name=reader;env=READ_ONLY_TOKEN;scopes=read",
             *extra_settings,
         ]
-        flags = (f"--set={setting}" for setting in settings)
-        Gcache(self, self.executable, "frontend", *flags, name=name, host=host, seeds=SEEDS).wait_ready()
+        self._hosts[name] = host
+        self.processes.start_frontends({name: [f"--set={setting}" for setting in settings]})
 
     def is_balanced(self):
         status = self.status()
@@ -95,5 +96,5 @@ class Cluster(Supervisor):
 
     def copies(self):
         """Returns how many copies the standbys have stored since they started."""
-        nodes = self.nodes.values()
+        nodes = self.processes.nodes.values()
         return sum(node.series("gcache_node_copied_entries_total", direction="kept")[0] for node in nodes)

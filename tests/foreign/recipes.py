@@ -19,7 +19,7 @@ from unittest import TestCase
 
 import psycopg
 from balancers import refusing, serving
-from cluster import READ_ONLY_TOKEN, RESP_PORT, TOKEN, Cluster, read
+from cluster import NODES, READ_ONLY_TOKEN, RESP_PORT, TOKEN, Cluster, read
 from mock_frontend import HEALTHY, SILENT, VALUE, MockFrontend
 from testkit import ROOT, until
 
@@ -370,7 +370,7 @@ def start_frontends(cluster: Cluster) -> None:
 def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recipe]) -> None:
     local = cluster.servers["local"]
     # Failover is quicker if the Raft leader survives.
-    victim = next(name for name in cluster.nodes if name != cluster.status()["leader"])
+    victim = next(name for name in NODES if name != cluster.status()["leader"])
     names = {}
     for language in (recipe.language for recipe in recipes):
         candidates = (f"{language}-owned-{number}" for number in itertools.count())
@@ -379,7 +379,7 @@ def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recip
 
     with workload.through("a killed node"):
         cluster.kill(victim)
-    cluster.start_node(victim)
+    cluster.start_nodes(victim, wait=False)
     try:
         with workload.through("a silent frontend"):
             local.send_signal(signal.SIGSTOP)

@@ -31,7 +31,7 @@ class Comparison:
         if "skipped line" in done.stderr:
             raise Failure(f"the group lacks a statement of the workload:\n{done.stderr}")
         groups.write_text(done.stdout)
-        self.hooked.database.sql(supervisor.run(gcache, "changes", "sql", groups, origin).stdout)
+        self.hooked.database.publish(gcache, done.stdout)
         self.server = Gcache(supervisor, gcache, "serve", origin, f"--groups={groups}").wait_ready()
         url, sharing = f"redis://{HOST}:{self.server.resp_port}", {"share_tokens": True} if share_tokens else {}
         self.hooked.start_application({"mode": "serve", "group": "app", "roles": ["app"], "url": url, **sharing})

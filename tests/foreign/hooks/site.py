@@ -1,7 +1,6 @@
 """Installs the hooks, and runs the servers that the applications use."""
 
 import contextlib
-import os
 import shutil
 import socket
 from pathlib import Path
@@ -9,7 +8,7 @@ from pathlib import Path
 import psycopg
 import redis
 from resp.servers import TOKEN, issue_certificate, start_redis, start_secure_frontend
-from testkit import HOST, ROOT, Gcache, Postgres, Supervisor, free_ports
+from testkit import HOST, ROOT, Gcache, Postgres, Supervisor, start_pgbouncer
 
 HERE = Path(__file__).parent
 # The oldest release whose hooks must work with this server.
@@ -20,16 +19,7 @@ DRIVERS = {"oldest": "oldest", "newest": "newest", "pure-python": "newest", "rel
 TIMEOUTS = ["--set=resp.deadline=1m", "--set=changes.wait=20s", "--set=pipeline.ping_timeout=1m"]
 # Not the default date order.
 SERVER_OPTIONS = ["--", "-c", "DateStyle=DMY"]
-POOLER = """[databases]
-postgres = host={host} port={port} user=app password=gcache
-[pgbouncer]
-listen_addr = {host}
-listen_port = {listen_port}
-unix_socket_dir =
-auth_type = any
-pool_mode = transaction
-default_pool_size = 1
-"""
+POOLER = {"auth_type": "any", "pool_mode": "transaction", "default_pool_size": 1}
 
 
 def prefix(stack):
@@ -72,13 +62,7 @@ class Site(Supervisor):
         replica, copy = (Postgres(self, *SERVER_OPTIONS, name=it).start(self.primary) for it in ("replica", "copy"))
         copy.sql("SELECT pg_promote()")
         self.replica_url, self.copy_url = replica.url, copy.url
-        [port] = free_ports(1)
-        pooler = POOLER.format(host=HOST, port=self.database.info.port, listen_port=port)
-        (self.directory / "pooler.ini").write_text(pooler)
-        # PgBouncer refuses to run as root.
-        user = ["--user=nobody"] * (os.geteuid() == 0)
-        self.start("pooler", "/usr/sbin/pgbouncer", *user, "pooler.ini")
-        self.wait_for_log("pooler", "process up")
+        port, _ = start_pgbouncer(self, self.primary.port, POOLER, "user=app password=gcache")
         self.pooler_url = f"postgres://{HOST}:{port}/postgres"
         start_redis(self, "redis")
 
@@ -90,7 +74,7 @@ class Site(Supervisor):
         (self.directory / "slow.toml").write_text(
             groups.replace("follow = true", 'follow = true\nmax_staleness = "1h"\nnear_cache = true')
         )
-        self.primary.sql(self.run(self.executable, "changes", "sql", "groups.toml", "--origin", self.origin).stdout)
+        self.primary.publish(self.executable, groups)
         issue_certificate(self)
 
     def start_gcache(self, topology):
