@@ -1,4 +1,4 @@
-"""Checks that everything a release offered still exists, or records a new release. See docs/internals/testing.md."""
+"""Checks the surface against that of the last release, or records a new release. See docs/internals/testing.md."""
 
 import argparse
 import json
@@ -6,7 +6,6 @@ import shutil
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 from record_setup import record_setup
@@ -55,22 +54,22 @@ statements.captains = "SELECT id, score FROM teams JOIN dev ON name = captain WH
 """
 
 
-def released_items() -> dict[str, str]:
-    """Maps each item to the release that added it. A release's `surface.txt` has only its additions."""
-    releases = sorted(RELEASES.iterdir())
-    return {item: release.name for release in releases for item in (release / "surface.txt").read_text().splitlines()}
+def listing() -> Path:
+    """The surface of the newest release, which is the only one that has this file."""
+    (path,) = RELEASES.glob("*/surface.txt")
+    return path
 
 
-def missing(current: set[str]) -> Iterator[str]:
-    """Yields a message for each released item that `current` lacks."""
-    for item, release in released_items().items():
-        if item not in current:
-            yield f"missing, but offered by {release}: {item}"
+def require_surface(current: set[str]) -> None:
+    """Exits with the released items that `current` lacks, if any."""
+    path = listing()
+    if lost := sorted(set(path.read_text().splitlines()) - current):
+        sys.exit("\n".join(f"missing, but offered by {path.parent.name}: {item}" for item in lost))
 
 
-def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
+def record_data(executable: Path, scratch: Path, out: Path) -> None:
     """Has a release write a data directory and a snapshot, and saves them with what it reports about them."""
-    shutil.copy(tree / "config/groups.example.toml", scratch / "example.toml")
+    shutil.copy(ROOT / "config/groups.example.toml", scratch / "example.toml")
     (scratch / "first.toml").write_text(FIRST_GROUPS)
     (scratch / "groups.toml").write_text(LAST_GROUPS)
     flags = ["--data-dir=data", "--groups=first.toml", "--set=raft.snapshot_entries=30", "--set=raft.kept_entries=5"]
@@ -95,15 +94,16 @@ def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
             archive.add(scratch / name, name, filter=lambda file: None if "/LOG" in file.name else file)
 
 
-def record(name: str, executable: Path, tree: Path, scratch: Path) -> None:
-    """Writes the fixtures of a new release. Fails if they exist."""
-    earlier = set(released_items())
+def record(name: str, executable: Path, scratch: Path) -> None:
+    """Writes the fixtures of a new release, whose listing replaces the earlier one. Fails if they exist."""
+    earlier, current = listing(), surface(executable, scratch)
+    require_surface(current)
     out = RELEASES / name
-    out.mkdir(parents=True)
-    record_data(executable, tree, scratch, out)
+    out.mkdir()
+    with tempfile.TemporaryDirectory() as folder:
+        record_data(executable, Path(folder), out)
     record_setup(executable, out)
-    added = surface(executable, tree, scratch) - earlier
-    (out / "surface.txt").write_text("".join(f"{item}\n" for item in sorted(added)))
+    earlier.rename(out / earlier.name).write_text("".join(f"{item}\n" for item in sorted(current)))
 
 
 def main() -> None:
@@ -116,12 +116,10 @@ def main() -> None:
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         if args.command == "record":
-            record(args.name, args.executable.resolve(), ROOT, Path(folder))
-            return
-        current = surface(args.executable.resolve(), ROOT, Path(folder))
-    if lost := list(missing(current)):
-        sys.exit("\n".join(lost))
-    print("compatibility: every item of tests/data/releases/*/surface.txt still exists")
+            record(args.name, args.executable.resolve(), Path(folder))
+        else:
+            require_surface(surface(args.executable.resolve(), Path(folder)))
+            print(f"compatibility: every item of {listing().relative_to(ROOT)} still exists")
 
 
 if __name__ == "__main__":

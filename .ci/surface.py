@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from testkit import HOST, TIMEOUT_SECONDS, Gcache, Postgres, Supervisor, fetch, run, until
+from testkit import HOST, ROOT, TIMEOUT_SECONDS, Gcache, Postgres, Supervisor, fetch, run, until
 
 GROUPS = """
 [groups.documents]
@@ -51,7 +51,7 @@ token_sha256 = "{hashlib.sha256(TOKEN.encode()).hexdigest()}"
 learn = ["dev"]
 """
 
-# Run in this order with --json. A command that the executable lacks contributes nothing.
+# Run in this order with --json. One that fails contributes the fields of its error.
 JSON_COMMANDS = [
     "group plan groups.toml", "group apply groups.toml", "group list", "group show scores", "group history",
     "ring explain scores Tom", "ring show", "ring plan --weight node-1=512", "ring pause", "ring resume",
@@ -159,9 +159,9 @@ def outputs(dev: Dev) -> Iterator[str]:
     for command in JSON_COMMANDS:
         done = dev.run(f"{command} --json", check=False)
         yield from json_fields(command, done.stdout or done.stderr)
-        if done.returncode == 0 and command == "settings show":
+        if command == "settings show":
             yield from (f"cluster setting {row['setting']}" for row in json.loads(done.stdout)["settings"])
-        if done.returncode == 0 and command == "metrics --list":
+        if command == "metrics --list":
             yield from (f"metric {name}" for name in re.findall(r'"name": ?"((?:gcache|process)_\w+)"', done.stdout))
 
 
@@ -180,15 +180,15 @@ def routes(dev: Dev) -> Iterator[str]:
         yield from (f"openapi {name}.{field}" for field in schema.get("properties", {}))
 
 
-def declared(tree: Path) -> Iterator[str]:
+def declared() -> Iterator[str]:
     """Recipes, group options, problem types and the gRPC protocol, from the source tree."""
-    recipes = subprocess.check_output(["just", "--justfile", tree / "justfile", "--summary"], text=True)
+    recipes = subprocess.check_output(["just", "--justfile", ROOT / "justfile", "--summary"], text=True)
     yield from (f"recipe {name}" for name in recipes.split())
-    example = (tree / "config/groups.example.toml").read_text()
+    example = (ROOT / "config/groups.example.toml").read_text()
     yield from (f"group option {name}" for name in re.findall(r"^(\w+) = ", example, re.M))
-    for source in tree.glob("src/frontend/**/*.rs"):
+    for source in ROOT.glob("src/frontend/**/*.rs"):
         yield from (f"problem {name}" for name in re.findall(r'StatusCode::\w+,\s*"([a-z-]+)",', source.read_text()))
-    for proto in tree.glob("proto/*.proto"):
+    for proto in ROOT.glob("proto/*.proto"):
         text = re.sub(r"//.*|{}", "", proto.read_text())
         for owner, body in re.findall(r"^(?:message|enum|service) (\w+) {(.*?)^}", text, re.M | re.S):
             yield from (f"proto {proto.stem}.{owner}.{name}" for name in re.findall(r"\w+ = \d+|(?<=rpc )\w+", body))
@@ -220,9 +220,9 @@ def statement_replies(executable: Path, scratch: Path) -> Iterator[str]:
         yield from fields(usage_report(dev), "json group report: ")
 
 
-def hooks(tree: Path) -> Iterator[str]:
-    """The options, exports and counters of the driver hooks, from the paths at which they were first released."""
-    django, node = tree / "examples/django/gcache_django", tree / "examples/node-postgres/types.d.cts"
+def hooks() -> Iterator[str]:
+    """The options, exports and counters of the driver hooks."""
+    django, node = ROOT / "clients/django/gcache_django", ROOT / "clients/node-postgres/types.d.cts"
     # The first pattern finds the declarations, and the second the names in them.
     for kind, source, declaration, name in (
         ("django option", django / "options.py", r"^class Options:(.*?)^    def ", r"^    (\w+):"),
@@ -237,9 +237,9 @@ def hooks(tree: Path) -> Iterator[str]:
             yield from (f"hook {kind} {found}" for found in re.findall(name, text, re.M))
 
 
-def surface(executable: Path, tree: Path, scratch: Path) -> set[str]:
+def surface(executable: Path, scratch: Path) -> set[str]:
     """Everything that a release offers. Runs a cluster in the directory `scratch`."""
     with start_dev(executable, scratch, "--set=origin.memory_latency=1ms") as dev:
-        found = {*commands(dev), *settings(dev), *outputs(dev), *routes(dev), *declared(tree)}
+        found = {*commands(dev), *settings(dev), *outputs(dev), *routes(dev), *declared()}
         found |= set(json_fields("group rollback", dev.run("group rollback 1 --json").stdout))
-    return {*found, *hooks(tree), *statement_replies(executable, scratch)}
+    return {*found, *hooks(), *statement_replies(executable, scratch)}

@@ -7,11 +7,14 @@ from pathlib import Path
 from unittest import mock
 
 import compat
-from compat import RELEASES, missing, released_items
 
 
 class Compat(unittest.TestCase):
-    def test_a_removed_item_is_reported_with_the_release_that_added_it(self):
+    def setUp(self):
+        self.items = set(compat.listing().read_text().splitlines())
+
+    def test_a_removed_item_is_reported(self):
+        compat.require_surface(self.items | {"added"})
         for item in (
             "command gcache ring show",
             "flag gcache frontend --port",
@@ -21,16 +24,18 @@ class Compat(unittest.TestCase):
             "json cluster status: .members[].name",
             "metric gcache_cache_entries",
         ):
-            current = set(released_items()) - {item}
-            self.assertEqual(list(missing(current)), [f"missing, but offered by a1f2860: {item}"])
+            with self.assertRaises(SystemExit) as caught:
+                compat.require_surface(self.items - {item})
+            self.assertEqual(caught.exception.code, f"missing, but offered by {compat.listing().parent.name}: {item}")
 
-    def test_a_new_release_stores_only_its_additions_and_all_items_stay_checked(self):
+    def test_a_new_release_takes_over_the_listing_and_cannot_drop_an_item(self):
         scratch = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        releases = shutil.copytree(RELEASES, scratch / "releases")
-        items = {*released_items(), "added"}
+        releases = shutil.copytree(compat.RELEASES, scratch / "releases")
         stubs = dict.fromkeys(["record_data", "record_setup", "surface"], mock.DEFAULT)
         with mock.patch.multiple(compat, RELEASES=releases, **stubs) as mocks:
-            mocks["surface"].return_value = items
-            compat.record("new", Path("gcache"), scratch, scratch)
-            self.assertEqual((releases / "new/surface.txt").read_text(), "added\n")
-            self.assertEqual(len(list(missing(set()))), len(items))
+            mocks["surface"].return_value = self.items - {"recipe dev"}
+            self.assertRaisesRegex(SystemExit, "recipe dev", compat.record, "new", Path("gcache"), scratch)
+            mocks["surface"].return_value = self.items | {"added"}
+            compat.record("new", Path("gcache"), scratch)
+            self.assertEqual(compat.listing(), releases / "new/surface.txt")
+            self.assertEqual(set(compat.listing().read_text().splitlines()), self.items | {"added"})
