@@ -2,12 +2,6 @@
 
 use super::{UUID_BYTES, is_uuid};
 
-/// The command version from which UUIDs are normalized.
-///
-/// An older node acknowledges the invalidation of an uppercase UUID from an older frontend without removing the entry.
-/// Reads of that spelling must keep failing until no such node is left.
-pub(crate) const NORMALIZED_UUIDS_VERSION: u32 = 11;
-
 /// Returns `key` with its UUIDs in lowercase, or `None` if that changes nothing.
 ///
 /// Bit `i` of `uuid_parts` is set if part `i` of the key is a UUID. A malformed UUID is left as it is.

@@ -24,8 +24,9 @@ use self::shutdown::ShutdownWatch;
 use crate::clock::unix_ms;
 use crate::metrics::Registry;
 use crate::ownership::timelines::{Change, FormerPrimary, Tracker};
-use crate::topology::model::databases::{DATABASES_VERSION, Databases, History};
+use crate::topology::model::databases::{Databases, History};
 use crate::topology::state::State;
+use crate::topology::state::versions::DATABASES_VERSION;
 
 /// The timelines of one origin. Clones share them.
 #[derive(Clone, Debug)]

@@ -23,10 +23,9 @@ pub(crate) mod usage;
 
 pub(crate) use self::matching::index::TextRead;
 pub(crate) use self::matching::list::{
-    ADMISSION_VERSION, ARGUMENTS_VERSION, Learning, MAX_PARAMETERS, MAX_STATEMENTS,
-    STATEMENTS_VERSION, Statements, parameter_count,
+    Learning, MAX_PARAMETERS, MAX_STATEMENTS, Statements, parameter_count,
 };
 pub(crate) use self::model::derivation::{
     Binding, Dependency, Derivation, Derived, MAX_REASON_BYTES, ParameterType, SESSION_SETTINGS,
-    TEXT_LISTS_VERSION, ValueType,
+    ValueType,
 };

@@ -26,12 +26,11 @@ use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::statements::model::admission::Admission;
 use crate::statements::model::versions::result_header;
-use crate::statements::{
-    ARGUMENTS_VERSION, Binding, Dependency, Derivation, Derived, ParameterType, ValueType,
-};
+use crate::statements::{Binding, Dependency, Derivation, Derived, ParameterType, ValueType};
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::placement::place;
+use crate::topology::state::versions::ARGUMENTS_VERSION;
 use crate::topology::view::fixed::CLUSTER;
 use crate::topology::{Member, View};
 

@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 use crate::ids::Epoch;
 use crate::topology::commands::{Command, DatabaseCommand};
-use crate::topology::model::databases::DATABASES_VERSION;
+use crate::topology::state::versions::DATABASES_VERSION;
 
 /// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
 pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failure> {

@@ -9,9 +9,10 @@ use crate::cli::print::{print_json, write};
 use crate::clock::unix_ms;
 use crate::ids::Epoch;
 use crate::topology::commands::{AdoptIdentity, Command, IdentityCommand};
-use crate::topology::model::identity::{DatabaseIdentity, Finding, IDENTITY_VERSION};
+use crate::topology::model::identity::{DatabaseIdentity, Finding};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
+use crate::topology::state::versions::IDENTITY_VERSION;
 
 /// Returns once every node that holds a lease has stopped using the previous database and reset its groups.
 pub(super) async fn accept_database(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {

@@ -6,8 +6,9 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::topology::commands::{COMMAND_VERSION, Command, Finalize, UNFINALIZED_VERSION};
+use crate::topology::commands::{COMMAND_VERSION, Command, Finalize};
 use crate::topology::state::State;
+use crate::topology::state::versions::UNFINALIZED_VERSION;
 
 /// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
 pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {

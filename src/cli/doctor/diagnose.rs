@@ -13,10 +13,10 @@ use crate::cli::cluster_client::Observation;
 use crate::cli::print::plain;
 use crate::cli::scrape::Sample;
 use crate::membership::obstacle::listed;
-use crate::topology::commands::UNFINALIZED_VERSION;
 use crate::topology::model::follow::OnBehind;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
+use crate::topology::state::versions::UNFINALIZED_VERSION;
 
 /// The share of the memory limit above which an OOM kill is near. `node.memory = "auto"` stays below it.
 const MAX_MEMORY_RATIO: f64 = 0.92;

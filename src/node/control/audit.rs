@@ -5,7 +5,7 @@ use tonic::Extensions;
 use crate::clock::unix_ms;
 use crate::security::Peer;
 use crate::topology::commands::{Audited, Command, DatabaseCommand, GroupRef, IdentityCommand};
-use crate::topology::model::audit_log::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
+use crate::topology::model::audit_log::{MAX_WHAT_BYTES, MAX_WHO_BYTES, shortened};
 use crate::topology::model::timing::shown;
 use crate::topology::state::State;
 
@@ -22,7 +22,7 @@ pub(super) fn actor_name(connection: &Extensions) -> String {
 
 /// Wraps the command in an audit record, if the cluster version supports auditing.
 pub(super) fn audited(state: &State, command: &Command, actor: &str) -> Command {
-    if state.version() >= AUDIT_VERSION {
+    if state.has_audit_log() {
         audit_record(actor, &describe(state, command), Some(command))
     } else {
         command.clone()

@@ -7,7 +7,7 @@ use crate::node::member::proposals::REQUEST_TIMEOUT;
 use crate::rpc::control_proto::Removed;
 use crate::rpc::control_proto::remove_reply::Outcome as Reply;
 use crate::topology::leader::interface::Removal;
-use crate::topology::model::audit_log::AUDIT_VERSION;
+use crate::topology::state::versions::AUDIT_VERSION;
 
 /// On the leader, removes member `id`. Takes up to [`REMOVAL_MAX_MS`](crate::topology::leader::REMOVAL_MAX_MS), plus
 /// the time to finish a step in progress.

@@ -20,10 +20,10 @@ use crate::node::settings::transport_limit;
 use crate::origin::{Backend, BoxFuture, Finding};
 use crate::rpc::changes::wire::{DeriveResponse, derive_response};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
-use crate::statements::ADMISSION_VERSION;
 use crate::topology::commands::Command;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
+use crate::topology::state::versions::ADMISSION_VERSION;
 use crate::topology::view::View;
 
 /// Maximum queued requests; further ones are rejected.

@@ -12,7 +12,8 @@ use crate::rpc::control::{enter as send_enter, to_wire};
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::control_proto::{EnterRequest, Entered};
 use crate::rpc::pipeline::Target;
-use crate::topology::commands::{Command, UNFINALIZED_VERSION};
+use crate::topology::commands::Command;
+use crate::topology::state::versions::UNFINALIZED_VERSION;
 
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

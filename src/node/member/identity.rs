@@ -14,8 +14,8 @@ use crate::origin::Timelines;
 use crate::ownership::identity::adoption;
 use crate::topology::commands::{AdoptIdentity, Audited, Command, IdentityCommand};
 use crate::topology::model::audit_log::{MAX_WHAT_BYTES, shortened};
-use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::state::State;
+use crate::topology::state::versions::IDENTITY_VERSION;
 
 /// How long this node may take to apply a command that the leader has committed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);

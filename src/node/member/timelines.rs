@@ -15,7 +15,7 @@ use crate::origin::Timelines;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
-use crate::topology::model::databases::DATABASES_VERSION;
+use crate::topology::state::versions::DATABASES_VERSION;
 
 /// How long a starting node waits for a leader before it falls back to the timelines in its own Raft log. Reads must
 /// not depend on a quorum.

@@ -18,9 +18,6 @@ use super::{Derivation, Statements};
 use crate::sql_lexer::{Kind, Token};
 use crate::sql_names::{TableName, words};
 
-/// The command version that introduces learning.
-pub(crate) const LEARNING_VERSION: u32 = 21;
-
 /// The limit of tables in `learn`, and of names in `learn_exclude`.
 pub(crate) const MAX_ENTRIES: usize = 2_048;
 
@@ -30,8 +27,7 @@ pub(crate) const MAX_LEARNED_BYTES: usize = 1 << 20;
 /// The limit of one statement's SQL.
 pub(crate) const MAX_SQL_BYTES: usize = 64 << 10;
 
-/// The command version that allows more than [`MAX_SHORT_SQL_BYTES`].
-pub(crate) const LONG_SQL_VERSION: u32 = 22;
+/// The limit before cluster version 22, and of a query outside statement groups.
 pub(crate) const MAX_SHORT_SQL_BYTES: usize = 16 << 10;
 
 /// A name is a table's name and 128 bits of a digest, within the 64 bytes that a name may have.

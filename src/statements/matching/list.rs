@@ -9,15 +9,6 @@ use crate::sql_names::TableName;
 use crate::statements::model::derivation::Derivation;
 use crate::statements::model::long_requests::LongRequests;
 
-/// The command version that introduces statement groups.
-pub(crate) const STATEMENTS_VERSION: u32 = 17;
-
-/// The command version from which statements are admitted and withdrawn one by one.
-pub(crate) const ADMISSION_VERSION: u32 = 19;
-
-/// The command version that introduces long and NULL arguments, time zones, widened dependencies and group tokens.
-pub(crate) const ARGUMENTS_VERSION: u32 = 20;
-
 /// The maximum number of statements in a group.
 pub(crate) const MAX_STATEMENTS: usize = 512;
 

@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-/// The command version that adds a [`Comparison`] to a statement group's start.
-pub(crate) const COMPARISON_VERSION: u32 = 18;
-
 /// The digest of the empty string, which also stands for a setting that a session does not have.
 pub(crate) const EMPTY_DIGEST: u64 = 0xe3b0_c442_98fc_1c14;
 

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use super::admission::{Admission, Admissions};
 use super::comparison::Comparison;
 use crate::sql_names::spelling;
-
-/// The first cluster version with [`Derived::text_lists`].
-pub(crate) const TEXT_LISTS_VERSION: u32 = 22;
+use crate::topology::state::versions::TEXT_LISTS_VERSION;
 
 /// The maximum length of the reason why a statement is refused.
 pub(crate) const MAX_REASON_BYTES: usize = 256;
@@ -53,7 +51,7 @@ pub(crate) struct Derived {
     pub(crate) parses_dates: bool,
     /// The zero-based array parameters that are compared with an integer column, where they equal an `IN` list.
     pub(crate) integer_lists: Vec<usize>,
-    /// The same for a `text` or `varchar` column. Not replicated before [`TEXT_LISTS_VERSION`].
+    /// The same for a `text` or `varchar` column. Not replicated before cluster version 22.
     pub(crate) text_lists: Vec<usize>,
 }
 

@@ -6,7 +6,6 @@
 
 mod database;
 mod follow;
-mod group_version;
 mod identity;
 pub mod refusal;
 pub(super) mod runs;
@@ -17,19 +16,10 @@ use std::sync::Arc;
 pub use self::database::{DatabaseCommand, Observation};
 pub use self::follow::{FollowCommand, ReaderHeader};
 pub use self::follow::{LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint};
-use self::group_version::required_version;
 pub use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
 pub use self::shared_settings::SharedSettings;
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
-use crate::statements::learning::{LEARNING_VERSION, LONG_SQL_VERSION, MAX_SHORT_SQL_BYTES};
-use crate::statements::model::comparison::COMPARISON_VERSION;
-use crate::statements::{ADMISSION_VERSION, STATEMENTS_VERSION, TEXT_LISTS_VERSION};
-use crate::topology::model::audit_log::AUDIT_VERSION;
-use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
-use crate::topology::model::databases::DATABASES_VERSION;
-use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::model::member::{MemberStatus, Zone};
 
 /// The highest command version that this executable can apply. Each version adds:
@@ -59,15 +49,8 @@ use crate::topology::model::member::{MemberStatus, Zone};
 /// - 22: the text lists of a statement; a new reader waits until its term is settled.
 ///
 /// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
-/// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
+/// version 2 are used only once the cluster is finalized at their version.
 pub const COMMAND_VERSION: u32 = 22;
-
-/// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
-/// version of the oldest compatible release.
-pub const UNFINALIZED_VERSION: u32 = 2;
-
-/// The first command version with a cluster-wide origin connection budget.
-pub const SHARES_VERSION: u32 = 5;
 
 /// A state machine command: the payload of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -395,100 +378,12 @@ pub struct GroupsChange {
     pub groups: Vec<(Arc<str>, GroupId, Generation)>,
 }
 
-impl Joiner {
-    /// Clears the fields that a cluster at `version` does not support.
-    #[must_use]
-    pub fn for_version(mut self, version: u32) -> Self {
-        if version < 3 {
-            self.cluster_name = None;
-            self.votes_last = false;
-        }
-        self
-    }
-
-    /// Whether any field added in version 3 is set.
-    fn has_version_3_fields(&self) -> bool {
-        self.cluster_name.is_some() || self.votes_last
-    }
-}
-
 impl Command {
     /// Returns the node metadata of a join or resume command.
     pub fn joiner_mut(&mut self) -> Option<&mut Joiner> {
         match self {
             Self::Join(node) | Self::Resume(Resume { node, .. }) => Some(node),
             _ => None,
-        }
-    }
-
-    /// Downgrades a join or resume command for a cluster at `version`. Other commands are unchanged.
-    #[must_use]
-    pub fn for_version(self, version: u32) -> Self {
-        match self {
-            Self::Join(node) => Self::Join(node.for_version(version)),
-            Self::Resume(Resume { id, node }) => Self::Resume(Resume {
-                id,
-                node: node.for_version(version),
-            }),
-            other => other,
-        }
-    }
-
-    /// The lowest [`COMMAND_VERSION`] whose executables can apply this command.
-    ///
-    /// The leader proposes a command only if every member supports its version.
-    #[must_use]
-    pub fn version(&self) -> u32 {
-        match self {
-            Self::SetGroups(set) => set
-                .upserts
-                .iter()
-                .map(|(_, definition)| required_version(definition))
-                .max()
-                .unwrap_or(1),
-            Self::Audited(audited) => audited
-                .command
-                .as_deref()
-                .map_or(1, Self::version)
-                .max(AUDIT_VERSION),
-            Self::Identity(_) => IDENTITY_VERSION,
-            Self::UpdateFingerprint(_) => FINGERPRINT_UPDATE_VERSION,
-            Self::LearnStatements(learn)
-                if learn
-                    .update
-                    .added
-                    .iter()
-                    .any(|(_, sql)| sql.len() > MAX_SHORT_SQL_BYTES) =>
-            {
-                LONG_SQL_VERSION
-            }
-            Self::LearnStatements(_) => LEARNING_VERSION,
-            Self::StartStatements(StartStatements { derivation, .. })
-            | Self::ReviseStatements(ReviseStatements { derivation, .. })
-                if derivation.has_text_lists() =>
-            {
-                TEXT_LISTS_VERSION
-            }
-            Self::ReviseStatements(_) => ADMISSION_VERSION,
-            Self::StartStatements(start) if start.derivation.admissions.is_some() => {
-                ADMISSION_VERSION
-            }
-            Self::StartStatements(start) if start.derivation.comparison.is_some() => {
-                COMPARISON_VERSION
-            }
-            Self::StartStatements(_) => STATEMENTS_VERSION,
-            Self::SetPaused(_) | Self::SetCopies(_) => 2,
-            // Applying this command requires support for the version that it enables.
-            Self::Finalize(finalize) => finalize.version,
-            Self::Join(node) | Self::Resume(Resume { node, .. }) if node.has_version_3_fields() => {
-                3
-            }
-            Self::SetVoting(_) => 3,
-            Self::SetTiming(_) | Self::LowerDown(_) => 3,
-            Self::SetConnections(_) | Self::ShareConnections(_) => SHARES_VERSION,
-            Self::Database(DatabaseCommand::Follow(_)) => FOLLOW_VERSION,
-            Self::Database(_) => DATABASES_VERSION,
-            _ => 1,
         }
     }
 }

@@ -4,9 +4,6 @@ use std::sync::Arc;
 
 use crate::ids::Epoch;
 
-/// The first command version with an audit log.
-pub const AUDIT_VERSION: u32 = 6;
-
 /// The number of audit records retained.
 pub const KEPT_CHANGES: usize = 200;
 

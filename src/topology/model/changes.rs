@@ -8,9 +8,6 @@ use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId};
 /// The number of reset records retained per group.
 pub(crate) const MAX_RESET_RECORDS: usize = 8;
 
-/// The first command version in which a schema change need not reset a group.
-pub(crate) const FINGERPRINT_UPDATE_VERSION: u32 = 15;
-
 /// The reader's connections to the primary: replication, probes and mapping queries.
 pub const READER_CONNECTIONS: u32 = 3;
 

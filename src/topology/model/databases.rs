@@ -3,9 +3,6 @@
 //! `initdb` assigns a system identifier, which physical replicas and backups share. Each promotion starts a higher
 //! timeline, so a primary on a lower timeline than the highest is a former primary.
 
-/// The first command version that replicates timelines.
-pub(crate) const DATABASES_VERSION: u32 = 9;
-
 /// The maximum number of system identifiers retained. The oldest is dropped first.
 pub(crate) const MAX_DATABASES: usize = 16;
 

@@ -7,9 +7,6 @@ use super::rules::{are_distinct, is_statement_text};
 use crate::keys::MAX_KEY_COLUMNS;
 use crate::sql_names::{TableName, is_quotable};
 
-/// The first command version with followed groups.
-pub const FOLLOW_VERSION: u32 = 12;
-
 /// The maximum number of entries in a `follow` list.
 pub(crate) const MAX_FOLLOWED_TABLES: usize = 64;
 

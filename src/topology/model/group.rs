@@ -131,12 +131,6 @@ pub struct GroupDefinition {
     pub has_extended_syntax: bool,
 }
 
-/// The command version that introduces `near_cache`.
-pub(crate) const NEAR_CACHE_VERSION: u32 = 13;
-
-/// The command version that introduces `memory_share`.
-pub(crate) const MEMORY_SHARE_VERSION: u32 = 16;
-
 /// The limit of a group's tokens. More than one allow a rotation.
 pub(crate) const MAX_GROUP_TOKENS: usize = 8;
 

@@ -5,9 +5,6 @@ use std::sync::Arc;
 
 use crate::ids::{Incarnation, NodeId};
 
-/// The first command version that replicates the database identity.
-pub(crate) const IDENTITY_VERSION: u32 = 14;
-
 /// The maximum length of an identity's name, and of its schemas.
 pub(crate) const MAX_TEXT_BYTES: usize = 256;
 

@@ -9,14 +9,15 @@ pub mod codec;
 mod definitions;
 pub mod recover;
 pub mod snapshot_file;
+pub(crate) mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use self::bootstrap::BootstrapParams;
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
+use crate::topology::commands::SharedSettings;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{SHARES_VERSION, SharedSettings};
 use crate::topology::model::audit_log::AuditRecord;
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
@@ -28,6 +29,7 @@ use crate::topology::model::partitions::PartitionTable;
 use crate::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
 use crate::topology::model::timing::Timing;
 use crate::topology::placement::place;
+use crate::topology::state::versions::SHARES_VERSION;
 use crate::topology::view::{View, ViewError};
 
 /// The maximum number of tombstones retained. The IDs of members removed earlier stay reserved.
@@ -178,24 +180,6 @@ impl State {
             .copied()
             .unwrap_or(BOOTSTRAP_ID);
         self.next_node = NodeId(last.0 + 1);
-    }
-
-    /// Downgrades the state to an earlier version, for tests.
-    #[cfg(any(test, feature = "simulation"))]
-    pub fn set_version(&mut self, version: u32) {
-        self.version = version;
-        if version < 3 {
-            self.cluster_name = None;
-            let members = self.members.values_mut();
-            members.for_each(|member| member.votes_last = false);
-        }
-        if version < SHARES_VERSION {
-            let members = self.members.values_mut();
-            members.for_each(|member| member.share = Share::default());
-        }
-        if version < crate::topology::model::audit_log::AUDIT_VERSION {
-            self.audit = Arc::default();
-        }
     }
 
     /// Sets the lease timing without validation. An injected bug for the simulator.
@@ -392,12 +376,6 @@ impl State {
     #[must_use]
     pub fn connections(&self) -> u32 {
         self.connections
-    }
-
-    /// Whether the connection budget is enforced, which requires version 5.
-    #[must_use]
-    pub fn shares_connections(&self) -> bool {
-        self.version >= SHARES_VERSION
     }
 
     /// The settings that all processes must share.

@@ -16,12 +16,15 @@ use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
 use crate::statements::dependencies::key_plan::SETTLED_TERMS_VERSION;
 use crate::topology::model::identity::DatabaseIdentity;
 
-use crate::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
+use crate::keys::uuid_case::lowercase_uuids;
 use crate::topology::model::changes::{ChangesState, Following};
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
+use crate::topology::state::versions::{
+    ARGUMENTS_VERSION, LONG_SQL_VERSION, NORMALIZED_UUIDS_VERSION,
+};
 
 pub use check::{PartitionRule, ViewError};
 pub use stamps::PartitionRole;
@@ -191,10 +194,10 @@ impl View {
     /// Returns the view of a cluster that is finalized at this command version.
     pub(crate) fn at_version(mut self, version: u32) -> Self {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
-        self.allows_any_arguments = version >= crate::statements::ARGUMENTS_VERSION;
+        self.allows_any_arguments = version >= ARGUMENTS_VERSION;
         self.allows_interval_styles =
             version >= crate::statements::matching::request::INTERVAL_STYLES_VERSION;
-        self.allows_long_sql = version >= crate::statements::learning::LONG_SQL_VERSION;
+        self.allows_long_sql = version >= LONG_SQL_VERSION;
         self.has_settled_terms = version >= SETTLED_TERMS_VERSION;
         self
     }
@@ -243,7 +246,7 @@ impl View {
         self.normalizes_uuids
     }
 
-    /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::statements::ARGUMENTS_VERSION).
+    /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::ARGUMENTS_VERSION).
     pub(crate) fn allows_any_arguments(&self) -> bool {
         self.allows_any_arguments
     }
@@ -253,7 +256,7 @@ impl View {
         self.allows_interval_styles
     }
 
-    /// Whether the cluster has reached [`LONG_SQL_VERSION`](crate::statements::learning::LONG_SQL_VERSION).
+    /// Whether the cluster has reached [`LONG_SQL_VERSION`](crate::LONG_SQL_VERSION).
     pub(crate) fn allows_long_sql(&self) -> bool {
         self.allows_long_sql
     }

@@ -11,9 +11,10 @@ use super::context::{KnownSettings, StreamContext};
 use super::statements::can_admit;
 use crate::origin::changes::SettingsVersion;
 use crate::origin::follow::FollowError;
-use crate::statements::model::comparison::{COMPARISON_VERSION, Comparison};
+use crate::statements::model::comparison::Comparison;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
+use crate::topology::state::versions::COMPARISON_VERSION;
 
 /// The longest pause between checks, which is otherwise half of the group's `max_staleness`.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);

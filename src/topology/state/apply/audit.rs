@@ -5,9 +5,7 @@ use std::sync::Arc;
 use super::apply_to;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Audited, Change, Command};
-use crate::topology::model::audit_log::{
-    AUDIT_VERSION, AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES,
-};
+use crate::topology::model::audit_log::{AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES};
 use crate::topology::state::State;
 
 /// Applies the wrapped command, if any, and appends its audit record.
@@ -37,7 +35,7 @@ pub(super) fn record_membership(state: &mut State, command: &Command, name: Opti
         Command::RemoveMember(_) => (name.unwrap_or_default(), "is removed"),
         _ => return,
     };
-    if state.version() >= AUDIT_VERSION {
+    if state.has_audit_log() {
         append(state, 0, name, what.into());
     }
 }
@@ -72,6 +70,7 @@ mod tests {
     use crate::topology::fixtures::cluster;
     use crate::topology::fixtures::named;
     use crate::topology::state::BootstrapParams;
+    use crate::topology::state::versions::AUDIT_VERSION;
 
     fn audited(who: &str, command: Option<Command>) -> Command {
         Command::Audited(Audited {

@@ -2,7 +2,7 @@
 
 use super::epoch::{bump, check_epoch, next_epoch};
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, SHARES_VERSION, ShareConnections};
+use crate::topology::commands::{Change, ShareConnections};
 use crate::topology::model::connections::{SPARE, Share, least, mistake};
 use crate::topology::state::State;
 
@@ -20,7 +20,7 @@ fn held(state: &State) -> u64 {
 
 /// Initializes equal shares if finalizing `version` enables the shared budget.
 pub(super) fn begin(state: &mut State, version: u32) {
-    if state.shares_connections() || version < SHARES_VERSION {
+    if !state.begins_sharing_connections(version) {
         return;
     }
     let members = state.members.len();

@@ -5,7 +5,6 @@ use super::epoch::bump;
 use super::{audit, changes, groups};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, DatabaseCommand, Observation};
-use crate::topology::model::identity::IDENTITY_VERSION;
 use crate::topology::state::State;
 
 pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Change, Refusal> {
@@ -13,7 +12,7 @@ pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Chan
         DatabaseCommand::Observe(observation) => observe(state, observation),
         DatabaseCommand::AcceptRestore => {
             state.databases.accept_restore();
-            if state.version >= IDENTITY_VERSION {
+            if state.has_identity() {
                 state.identity.begin_round(None);
             }
             changes::restart_all(state);
@@ -56,8 +55,9 @@ mod tests {
     use crate::ids::{ClusterId, NodeId};
     use crate::topology::commands::{Command, Joiner};
     use crate::topology::fixtures::{cluster, joiner, set_groups, table_spec};
-    use crate::topology::model::databases::{DATABASES_VERSION, History, MAX_DATABASES};
+    use crate::topology::model::databases::{History, MAX_DATABASES};
     use crate::topology::state::recover::Recovery;
+    use crate::topology::state::versions::DATABASES_VERSION;
 
     const ACCEPT_RESTORE: Command = Command::Database(DatabaseCommand::AcceptRestore);
 

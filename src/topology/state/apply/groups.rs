@@ -11,12 +11,13 @@ use super::epoch::{bump, next_epoch};
 use super::{changes, copies};
 use crate::ids::{Generation, GroupId};
 use crate::statements::learning::carry_over;
-use crate::statements::{ADMISSION_VERSION, Derivation, MAX_STATEMENTS, Statements};
+use crate::statements::{Derivation, MAX_STATEMENTS, Statements};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, GroupRef, GroupsChange, SetGroups};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
 use crate::topology::state::definitions::{Pool, Specs, text_bytes};
+use crate::topology::state::versions::allows_large_statement_groups;
 use crate::topology::state::{GroupsRevision, KEPT_REVISIONS, State};
 
 /// The maximum length of a revision note.
@@ -29,7 +30,7 @@ const MAX_SET_BYTES: usize = 512 << 10;
 /// The maximum total text size of the earlier revisions, counting each distinct spec once.
 const MAX_HISTORY_BYTES: usize = 1 << 20;
 
-/// How much text of statement groups is allowed beyond these two limits, from [`ADMISSION_VERSION`].
+/// How much text of statement groups is allowed beyond these two limits, if [`allows_large_statement_groups`].
 const MAX_EXTRA_BYTES: usize = 1536 << 10;
 
 /// Creates the next revision of the groups.
@@ -168,7 +169,7 @@ pub(in crate::topology) fn check_set(specs: &Specs, version: u32) -> Result<(), 
 fn extra_bytes(specs: &Specs, version: u32) -> usize {
     let groups = specs
         .iter()
-        .filter(|(_, it)| version >= ADMISSION_VERSION && it.statements().is_some());
+        .filter(|(_, it)| allows_large_statement_groups(version) && it.statements().is_some());
     MAX_EXTRA_BYTES.min(groups.map(|(name, it)| text_bytes(name, it)).sum())
 }
 

@@ -88,9 +88,8 @@ mod tests {
     use crate::ids::NodeId;
     use crate::topology::commands::{Command, DatabaseCommand};
     use crate::topology::fixtures::{cluster, set_groups, table_spec};
-    use crate::topology::model::identity::{
-        Continuity, DatabaseIdentity, Finding, IDENTITY_VERSION, ServerRun,
-    };
+    use crate::topology::model::identity::{Continuity, DatabaseIdentity, Finding, ServerRun};
+    use crate::topology::state::versions::IDENTITY_VERSION;
 
     fn state(version: u32) -> State {
         let mut state = cluster(2);

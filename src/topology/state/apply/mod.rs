@@ -17,10 +17,9 @@ mod plan;
 mod timing;
 
 use self::epoch::bump;
-use crate::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::commands::refusal::Refusal;
-use crate::topology::commands::{Change, Command, Finalize, UNFINALIZED_VERSION};
-use crate::topology::model::audit_log::AUDIT_VERSION;
+use crate::topology::commands::{Change, Command, Finalize};
+use crate::topology::state::versions::UNFINALIZED_VERSION;
 use crate::topology::state::{BootstrapParams, State};
 
 pub(super) use groups::{MAX_NOTE_BYTES, check_set, check_spec};
@@ -45,64 +44,6 @@ impl State {
     pub fn apply(&mut self, command: &Command) -> Result<Change, Refusal> {
         self.check_version(command)?;
         self.apply_unchecked(command)
-    }
-
-    /// Checks that the version of `command` is enabled: every member supports it and, if it is newer than the oldest
-    /// compatible release, the operator has finalized it.
-    ///
-    /// # Errors
-    /// Fails if the version is unsupported or not finalized, or if `command` is an unnecessary finalization.
-    pub fn check_version(&self, command: &Command) -> Result<(), Refusal> {
-        let needs = command.version();
-        self.must_know(needs)?;
-        let in_use = self.version.max(UNFINALIZED_VERSION);
-        // An audit wrapper must not prevent a finalization.
-        let inner = match command {
-            Command::Audited(audited) if self.version >= AUDIT_VERSION => {
-                audited.command.as_deref()
-            }
-            _ => None,
-        };
-        match inner.unwrap_or(command) {
-            Command::Finalize(finalize) if finalize.version <= UNFINALIZED_VERSION => {
-                Err(Refusal::NeedsNoFinalizing(finalize.version))
-            }
-            Command::Finalize(_) => Ok(()),
-            _ if needs <= in_use => Ok(()),
-            _ => Err(Refusal::NotFinalized { needs, in_use }),
-        }
-    }
-
-    /// Checks that every member supports this command version. The leader checks before proposing, but an older
-    /// member's join may precede the command in the Raft log. A member that cannot decode the command uses this check
-    /// to refuse it, consistently with all other members.
-    ///
-    /// # Errors
-    /// Fails if a member does not support the version.
-    pub fn must_know(&self, needs: u32) -> Result<(), Refusal> {
-        let known = self.known_version();
-        if needs > known {
-            Err(Refusal::NotKnown { needs, known })
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Checks that every member's executable can decode `command`.
-    ///
-    /// # Errors
-    /// A message for the operator that names a member to upgrade.
-    pub(crate) fn check_members_support(&self, command: &Command) -> Result<(), String> {
-        let needed = command.version();
-        let oldest = self.members().min_by_key(|member| member.version);
-        match oldest.filter(|member| member.version < needed) {
-            None => Ok(()),
-            Some(member) => Err(format!(
-                "this operation requires command version {needed}, but {} supports only up to {}: upgrade \
-                 all nodes first",
-                member.name, member.version
-            )),
-        }
     }
 
     /// Like [`apply`](Self::apply), but skips the version check.
@@ -167,8 +108,8 @@ fn finalize(state: &mut State, command: &Finalize) -> Result<Change, Refusal> {
         Some(_) if version <= state.version => Ok(Change::Nothing),
         _ => {
             connections::begin(state, version);
-            // Views depend on this version, and are replaced only at a new epoch.
-            if state.version < NORMALIZED_UUIDS_VERSION && version >= NORMALIZED_UUIDS_VERSION {
+            // Earlier releases replace their views for this, which takes a new epoch.
+            if state.begins_normalizing_uuids(version) {
                 epoch::bump(state);
             }
             state.cluster_name = Some(command.cluster_name.clone());

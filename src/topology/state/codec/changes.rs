@@ -11,8 +11,7 @@ use crate::topology::model::changes::{
     Assignee, ChangesState, GroupProgress, MAX_RESET_RECORDS, ResetRecord, Started,
 };
 use crate::topology::model::follow::{
-    Consistency, FOLLOW_VERSION, Follow, FollowAction, FollowedTable, OnBehind, OnChange,
-    ResetReason,
+    Consistency, Follow, FollowAction, FollowedTable, OnBehind, OnChange, ResetReason,
 };
 use crate::topology::state::State;
 
@@ -296,8 +295,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
         && changes.groups.iter().all(is_valid_progress)
         && changes.spare.is_none_or(has_other_reader)
         // Each term increments the epoch.
-        && changes.term <= state.epoch.0
-        && (state.version >= FOLLOW_VERSION || *changes == ChangesState::default());
+        && changes.term <= state.epoch.0;
     if is_valid {
         Ok(())
     } else {

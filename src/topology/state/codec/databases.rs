@@ -4,9 +4,7 @@ use super::error::{DecodeError, bad_field};
 use super::{changes, pb};
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
-use crate::topology::model::databases::{
-    DATABASES_VERSION, Database, Databases, History, MAX_DATABASES,
-};
+use crate::topology::model::databases::{Database, Databases, History, MAX_DATABASES};
 use crate::topology::state::State;
 
 pub(super) fn command_to_wire(command: &DatabaseCommand) -> pb::command_envelope::Command {
@@ -75,8 +73,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let is_valid = known.len() <= MAX_DATABASES
         && !(0..known.len()).any(is_repeated)
         // Each accepted restore increments the epoch.
-        && databases.restores <= state.epoch.0
-        && (state.version >= DATABASES_VERSION || *databases == Databases::default());
+        && databases.restores <= state.epoch.0;
     if is_valid {
         Ok(())
     } else {

@@ -6,7 +6,7 @@ use super::pb::identity_command::Command as Wire;
 use crate::ids::{Incarnation, NodeId};
 use crate::topology::commands::{AdoptIdentity, IdentityCommand, ReportIdentity};
 use crate::topology::model::identity::{
-    Continuity, DatabaseIdentity, Finding, IDENTITY_VERSION, IdentityState, Report, ServerRun,
+    Continuity, DatabaseIdentity, Finding, IdentityState, Report, ServerRun,
 };
 use crate::topology::state::State;
 
@@ -96,8 +96,7 @@ pub(super) fn from_wire(wire: Option<pb::IdentityState>) -> Result<IdentityState
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let identity = &state.identity;
     let is_valid = identity.round.max(identity.shutdowns) < MAX_COUNTER
-        && identity.reports.keys().all(|node| *node < state.next_node)
-        && (state.version >= IDENTITY_VERSION || *identity == IdentityState::default());
+        && identity.reports.keys().all(|node| *node < state.next_node);
     is_valid.then_some(()).ok_or_else(invalid)
 }
 

@@ -13,15 +13,9 @@ use super::table::{table, table_to_wire};
 use super::timing;
 use super::{changes, databases, decode_all, identity, pb};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
-use crate::statements::STATEMENTS_VERSION;
-use crate::statements::learning::LEARNING_VERSION;
-use crate::topology::model::audit_log::{
-    AUDIT_VERSION, AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES,
-};
+use crate::topology::model::audit_log::{AuditRecord, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES};
 use crate::topology::model::connections::{CONNECTIONS, CONNECTIONS_MAX, Share};
-use crate::topology::model::group::{
-    CacheGroup, GroupDefinition, MEMORY_SHARE_VERSION, NEAR_CACHE_VERSION,
-};
+use crate::topology::model::group::{CacheGroup, GroupDefinition};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::rules::{invalid_statements_field, is_name};
 use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
@@ -224,7 +218,16 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
             "there are too many tombstones or superseded clusters",
         ));
     }
-    check_version(state)?;
+    if let Some(field) = state.premature_field() {
+        return Err(bad_field(field));
+    }
+    if state
+        .cluster_name
+        .as_deref()
+        .is_some_and(|name| !is_name(name))
+    {
+        return Err(bad_field("the cluster name"));
+    }
     timing::check(state)?;
     check_shares(state)?;
     check_audit(state)?;
@@ -236,20 +239,6 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Validates the version 3 fields, which must be unset in earlier versions.
-fn check_version(state: &State) -> Result<(), DecodeError> {
-    let name = state.cluster_name.as_deref();
-    if name.is_some_and(|name| !is_name(name)) {
-        return Err(bad_field("the cluster name"));
-    }
-    let is_newer = name.is_some() || state.members().any(|member| member.votes_last);
-    if is_newer && state.version < 3 {
-        Err(bad_field("a version 3 field"))
-    } else {
-        Ok(())
-    }
-}
-
 /// Checks the invariants of the audit log.
 fn check_audit(state: &State) -> Result<(), DecodeError> {
     let is_valid = |audit_record: &AuditRecord| {
@@ -257,8 +246,7 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
             && audit_record.who.len() <= MAX_WHO_BYTES
             && audit_record.what.len() <= MAX_WHAT_BYTES
     };
-    let is_consistent = state.audit.len() <= KEPT_CHANGES && state.audit.iter().all(is_valid);
-    if is_consistent && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
+    if state.audit.len() <= KEPT_CHANGES && state.audit.iter().all(is_valid) {
         Ok(())
     } else {
         Err(bad_field("an audit record"))
@@ -269,9 +257,7 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
 fn check_shares(state: &State) -> Result<(), DecodeError> {
     let is_valid = |share: &Share| share.held >= share.most && share.since <= state.epoch;
     let mut shares = state.members.values().map(|member| &member.share);
-    let is_used = state.connections != CONNECTIONS || shares.clone().any(|share| share.held > 0);
-    let is_consistent = state.connections <= CONNECTIONS_MAX && shares.all(is_valid);
-    if is_consistent && (state.shares_connections() || !is_used) {
+    if state.connections <= CONNECTIONS_MAX && shares.all(is_valid) {
         Ok(())
     } else {
         Err(bad_field("a share of the origin connections"))
@@ -291,21 +277,6 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
         check_set(&revision.groups, state.version).map_err(malformed)?;
         for (name, definition) in revision.groups.iter() {
             check_spec(name, definition).map_err(malformed)?;
-            if definition.near_cache && state.version < NEAR_CACHE_VERSION {
-                return Err(bad_field("near_cache"));
-            }
-            if definition.statements().is_some() && state.version < STATEMENTS_VERSION {
-                return Err(bad_field("statements"));
-            }
-            if definition.has_token() && state.version < crate::statements::ARGUMENTS_VERSION {
-                return Err(bad_field("token_sha256"));
-            }
-            if definition.learning().is_some() && state.version < LEARNING_VERSION {
-                return Err(bad_field("learn"));
-            }
-            if definition.has_memory_share() && state.version < MEMORY_SHARE_VERSION {
-                return Err(bad_field("memory_share"));
-            }
         }
     }
     let latest = state.revisions.last().map(|revision| &*revision.groups);

@@ -5,7 +5,6 @@
 use super::error::{DecodeError, bad_field};
 use super::pb;
 use crate::ids::Epoch;
-use crate::topology::commands::UNFINALIZED_VERSION;
 use crate::topology::model::timing::{Timing, mistakes};
 use crate::topology::state::State;
 
@@ -37,8 +36,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     }
     let is_lower = timing.wanted_down_ms() < timing.down_ms || timing.lowers_to.is_none();
     let is_valid_down_timeout = |down_ms| mistakes(timing.lease_ms, down_ms).is_empty();
-    let is_valid = state.version > UNFINALIZED_VERSION
-        && (1..=state.epoch.0).contains(&timing.since.0)
+    let is_valid = (1..=state.epoch.0).contains(&timing.since.0)
         && is_lower
         && is_valid_down_timeout(timing.down_ms)
         && is_valid_down_timeout(timing.wanted_down_ms());

@@ -20,7 +20,7 @@ use crate::node::changes::reader::jobs::{CheckedGroup, Fingerprint};
 use crate::node::changes::reader::setup::ContinuedGroup;
 use crate::node::changes::reader::statements::StatementGroup;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
-use crate::topology::model::changes::FINGERPRINT_UPDATE_VERSION;
+use crate::topology::state::versions::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::view::View;
 
 pub(super) struct FollowedGroup {

@@ -21,8 +21,9 @@ use crate::entry_key::id_of;
 use crate::ids::Millis;
 use crate::node::changes::context::Context;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
-use crate::statements::{ADMISSION_VERSION, Derivation};
+use crate::statements::Derivation;
 use crate::topology::model::group::CacheGroup;
+use crate::topology::state::versions::ADMISSION_VERSION;
 
 /// How long a job waits for a withdrawal to be committed. Meanwhile the same job of other groups waits too.
 const WITHDRAWAL_WAIT: Duration = Duration::from_millis(200);

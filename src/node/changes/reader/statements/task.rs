@@ -18,8 +18,9 @@ use crate::node::changes::reader::context::{
     MAX_WRITERS_PAUSE, MIN_WRITERS_PAUSE, Request, StreamContext,
 };
 use crate::origin::follow::FollowError;
-use crate::statements::{Statements, TEXT_LISTS_VERSION};
+use crate::statements::Statements;
 use crate::task::boxed;
+use crate::topology::state::versions::TEXT_LISTS_VERSION;
 use crate::topology::view::View;
 
 /// How long a refused revision waits for the new definition that would explain the refusal.

@@ -6,10 +6,9 @@ use super::*;
 use crate::ids::{ClusterId, Epoch, Incarnation};
 use crate::topology::commands::{COMMAND_VERSION, Command, DatabaseCommand, GroupRef, Joiner};
 use crate::topology::fixtures::{following, joiner, query_spec, set_groups, table_spec};
-use crate::topology::model::follow::{
-    Consistency, FOLLOW_VERSION, Follow, FollowAction, FollowedTable, OnChange,
-};
+use crate::topology::model::follow::{Consistency, Follow, FollowAction, FollowedTable, OnChange};
 use crate::topology::state::recover::Recovery;
+use crate::topology::state::versions::FOLLOW_VERSION;
 
 const A: GroupId = GroupId(1);
 const B: GroupId = GroupId(2);
