@@ -105,7 +105,7 @@ dist-binary:
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib {{ shared }} --no-deps --document-private-items
 
-# Run the tests that `test-all` skips: privileged tests, mixed versions, the soak test and simulations
+# Run the tests that `test-all` skips: privileged tests, the rolling upgrade, the soak test and simulations
 [group("more tests")]
 test-extended: && simulations
     @exec tests/run --extended
@@ -116,7 +116,7 @@ test-releases: tested
 
 # Run the origin tests on PostgreSQL 18, or those of them that nextest's ARGS select
 [group("more tests")]
-test-postgres-18 *ARGS: tested newest-release && reader-sql-18
+test-postgres-18 *ARGS: tested && reader-sql-18
     GCACHE_TEST_POSTGRES=18 GCACHE_TESTED="{{ tested_executable }}" \
         cargo nextest run --locked --features simulation --test it -E 'test(/^postgres::/)' "$@"
 
@@ -142,10 +142,10 @@ tested:
     cargo build --quiet --release {{ optimized }} --bin gcache --test sim --bench counts
     @install -D "${CARGO_TARGET_DIR:-target}/release/gcache" "{{ tested_executable }}"
 
-# Build the older executables for the mixed-version tests, once
+# Build the previous release for the upgrade tests, once
 [group("more tests")]
-oldest-release:
-    @tests/oldest-release
+previous-release:
+    @tests/previous-release
 
 # Test with third-party clients: Redis clients, schemathesis, grpcio, h2load and the code in examples/
 [group("more tests")]
@@ -462,7 +462,7 @@ infra-check *ARGS:
 
 # Test deployments on the local ECS under load: a new database, an existing one, and an update of the previous release
 [group("local ECS")]
-infra-try: infra-check tested oldest-release
+infra-try: infra-check tested previous-release
     @just infra-scenarios
 
 # Each has its own local ECS, and mostly waits.
@@ -523,10 +523,6 @@ ci-build: ci-early
 # Runs beside `test`. It uses only the release profile, because Cargo locks a profile's directory while it builds.
 [private]
 ci-background: (ci-step "tested")
-
-[private]
-newest-release:
-    @tests/oldest-release "$(tail -n 1 tests/data/previous-release)"
 
 # Builds and tests of processes leave a core idle at times, so CPU-bound checks run beside them at the lowest priority.
 [private, parallel]

@@ -21,37 +21,17 @@ pub(crate) static GCACHE: LazyLock<&str> = LazyLock::new(|| match std::env::var(
     Err(_) => env!("CARGO_BIN_EXE_gcache"),
 });
 
-/// The commit of the oldest release that current nodes must interoperate with.
-pub(crate) const OLDEST_RELEASE: &str = include_str!("../tests/data/oldest-release");
-
-/// The last release without `follow` and `near_cache`. Its frontends hold per-key leases.
-pub(crate) const PREVIOUS_RELEASE: &str = "dddd134";
-
-/// The first release with `follow` and `near_cache`.
-pub(crate) const FOLLOW_RELEASE: &str = "8e120a28";
-
-/// The first release with statement groups.
-pub(crate) const STATEMENTS_RELEASE: &str = "c14010a0";
-
-/// The first release with groups that learn their statements.
-pub(crate) const LEARNING_RELEASE: &str = "e528cefc";
-
-/// The commits of the releases after the oldest, one per line.
-const LATER_RELEASES: &str = include_str!("../tests/data/previous-release");
-
-/// The executable of the release whose commit starts with `commit`. Panics if it is not listed or not built.
-pub(crate) fn release_executable(commit: &str) -> PathBuf {
-    let mut releases = OLDEST_RELEASE.lines().chain(LATER_RELEASES.lines());
-    let release = releases.find(|release| release.starts_with(commit.trim()));
-    let release = release.expect("tests/data/previous-release lists the commit");
+/// The executable of the release from which rolling upgrades start. Panics if it is not built.
+pub(crate) fn previous_release() -> PathBuf {
+    let commit = include_str!("../tests/data/previous-release").trim();
     let target = Path::new(env!("CARGO_BIN_EXE_gcache")).ancestors().nth(2);
     let folder = target
         .expect("the executable is in a subfolder of the target folder")
-        .join("oldest-release");
-    let executable = folder.join(release).join("gcache");
+        .join("previous-release");
+    let executable = folder.join(commit).join("gcache");
     assert!(
         executable.exists(),
-        "{} is missing: run `./justw oldest-release`",
+        "{} is missing: run `./justw previous-release`",
         executable.display()
     );
     executable

@@ -238,17 +238,11 @@ impl Processes {
         command.args(args).args(["--seeds", &seeds]);
         command.args(zone.iter().flat_map(|zone| ["--zone", zone]));
         command.args(settings(&self.set));
-        // gcache treats separate hosts as remote. An older release does not know the setting.
-        if self.place.network().is_some()
-            && self.bundle.is_none()
-            && self.executable == Path::new(*GCACHE)
-        {
+        // gcache treats separate hosts as remote.
+        if self.place.network().is_some() && self.bundle.is_none() {
             command.args(["--set", "tls.mode=off"]);
         }
-        if self.place.network().is_some()
-            && self.executable == Path::new(*GCACHE)
-            && !command.get_args().any(chooses_access)
-        {
+        if self.place.network().is_some() && !command.get_args().any(chooses_access) {
             command.args(["--set", "frontend.access=open"]);
         }
         let command = self.place.command(host, self.with_names(command));

@@ -100,6 +100,10 @@ impl Formation<'_> {
         let newest = newest.ok_or_else(|| NotReady::Transient("there are no nodes".into()))?;
         self.check_members(newest)?;
         for (number, local) in (1..).zip(&states) {
+            local
+                .state
+                .check_minimum_version()
+                .map_err(NotReady::Transient)?;
             if local.is_isolated || local.state.epoch() != newest.epoch() {
                 return Err(NotReady::Transient(format!(
                     "{} has no lease or has not applied the latest epoch",

@@ -35,6 +35,7 @@ use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;
 use crate::task::{boxed, join_all};
 use crate::topology::state::State;
+use crate::topology::state::versions::MIN_CLUSTER_VERSION;
 use crate::topology::view::View;
 
 /// How long a node may take to open a stream.
@@ -279,6 +280,10 @@ impl TopologyWatcher {
             let epochs = move || epochs(routing.clone());
             let mut topologies = follow(target, request.clone(), OPEN_TIMEOUT, epochs).await?;
             let first = next(target, &mut topologies, OPEN_TIMEOUT).await?;
+            if let Ok(state) = State::decode(&first.state) {
+                let checked = state.check_minimum_version();
+                checked.map_err(|reason| RequestFailure::new(target, reason))?;
+            }
             Ok((target.clone(), first, topologies))
         })
         .await
@@ -377,7 +382,7 @@ impl TopologyWatcher {
         Ok(())
     }
 
-    /// Applies a topology if it is newer. Returns false if it is invalid or belongs to an unrelated cluster.
+    /// Applies a topology if it is newer. Returns false if it is invalid, too old, or belongs to an unrelated cluster.
     fn accept(&mut self, target: &Target, topology: &Topology) -> bool {
         // The node has not joined a cluster yet.
         if topology.state.is_empty() {
@@ -390,6 +395,10 @@ impl TopologyWatcher {
                 return false;
             }
         };
+        // `open` reports this.
+        if state.version() < MIN_CLUSTER_VERSION {
+            return false;
+        }
         let current_epoch = self.views.borrow().epoch();
         if let Some(cluster) = self.cluster().or(self.selected) {
             let other = state.cluster();

@@ -13,7 +13,7 @@ use crate::topology::state::versions::UNFINALIZED_VERSION;
 /// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
 pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::from_args(operator).await?;
-    let state = cluster.state().await?;
+    let state = cluster.state_at_any_version().await?;
     let plan = plan(&state, COMMAND_VERSION).map_err(Failure::Failed)?;
     if let (Some(version), false) = (plan, is_dry_run) {
         let cluster_name = cluster.name().as_str().into();

@@ -11,7 +11,10 @@ use crate::topology::state::State;
 
 /// Prints all member records from the leader's state.
 pub(super) async fn members(operator: &OperatorArgs) -> Result<(), Failure> {
-    let state = Cluster::from_args(operator).await?.state().await?;
+    let state = Cluster::from_args(operator)
+        .await?
+        .state_at_any_version()
+        .await?;
     let members: Vec<_> = state.members().map(|record| row(&state, record)).collect();
     if operator.json {
         let tombstones: Vec<_> = state.tombstones().iter().map(tombstone_row).collect();

@@ -23,7 +23,10 @@ pub(in crate::cli) struct Remove {
 pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
     let Remove { member, operator } = args;
     let cluster = Cluster::from_args(operator).await?;
-    let state = cluster.state().await.map_err(with_quorum_hint)?;
+    let state = cluster
+        .state_at_any_version()
+        .await
+        .map_err(with_quorum_hint)?;
     let id = find_member(&state, member).map_err(Failure::Failed)?;
     let removed = cluster.remove(id).await.map_err(with_quorum_hint)?;
     if operator.json {

@@ -45,7 +45,7 @@ pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
     let state = if *any {
         cluster.newest().await?
     } else {
-        cluster.state().await?
+        cluster.state_at_any_version().await?
     };
     let content = snapshot_file::encode(&state);
     create_atomically(file, &content).map_err(|error| match error.kind() {

@@ -9,7 +9,7 @@ use crate::cli::print::{print_json, write};
 
 pub(super) async fn transfer(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::from_args(operator).await?;
-    let state = cluster.state().await?;
+    let state = cluster.state_at_any_version().await?;
     let member = state.members().find(|member| *member.name == *name);
     let member = member.ok_or_else(|| Failure::Failed(format!("member {name:?} not found")))?;
     cluster.transfer(member.id).await?;

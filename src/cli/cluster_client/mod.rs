@@ -242,8 +242,15 @@ impl Cluster {
         &self.seeds
     }
 
-    /// Reads the state from the leader. The read is linearizable.
+    /// Reads the state from the leader. The read is linearizable. Fails if the cluster is below the minimum version.
     pub(super) async fn state(&self) -> Result<State, Failure> {
+        let state = self.state_at_any_version().await?;
+        state.check_minimum_version().map_err(Failure::Failed)?;
+        Ok(state)
+    }
+
+    /// As [`Self::state`], for the commands that diagnose or complete the upgrade of an older cluster.
+    pub(super) async fn state_at_any_version(&self) -> Result<State, Failure> {
         self.call(false, async |target| {
             let request = WatchRequest {
                 linearizable: true,

@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     async fn confirmed_or_newest(&self) -> Result<Observation, Failure> {
-        let mut confirmed = std::pin::pin!(self.state());
+        let mut confirmed = std::pin::pin!(self.state_at_any_version());
         let (statuses, failure) = loop {
             let statuses = tokio::select! {
                 state = &mut confirmed => match state {

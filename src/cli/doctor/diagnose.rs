@@ -16,7 +16,6 @@ use crate::membership::obstacle::listed;
 use crate::topology::model::follow::OnBehind;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
-use crate::topology::state::versions::UNFINALIZED_VERSION;
 
 /// The share of the memory limit above which an OOM kill is near. `node.memory = "auto"` stays below it.
 const MAX_MEMORY_RATIO: f64 = 0.92;
@@ -346,6 +345,9 @@ fn serving_behind(state: &State) -> Option<Problem> {
 }
 
 fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {
+    if let Err(cause) = state.check_minimum_version() {
+        return Some(Problem::of_cluster("versions", cause));
+    }
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for info in processes.iter().flat_map(AdminResponses::roles) {
         let build = format!("{} ({})", info.label("version"), info.label("commit"));
@@ -361,7 +363,7 @@ fn versions(state: &State, processes: &[AdminResponses]) -> Option<Problem> {
         ));
     }
     let supported = state.members().map(|member| member.version).min()?;
-    (supported > state.version().max(UNFINALIZED_VERSION)).then(|| {
+    (supported > state.version()).then(|| {
         let cause = format!(
             "all members support cluster version {supported}, but {} is active",
             state.version()

@@ -17,7 +17,7 @@ pub(super) const PAUSED: &str = "paused: no rebalancing until gcache ring resume
 /// No move starts after a pause has returned: a plan that the leader computed earlier is rejected.
 pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::from_args(operator).await?;
-    let before = cluster.state().await?;
+    let before = cluster.state_at_any_version().await?;
     let is_unchanged = before.is_paused() == is_paused;
     let state = if is_unchanged {
         before
@@ -25,7 +25,7 @@ pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Resu
         cluster
             .commit(&Command::SetPaused(is_paused).into())
             .await?;
-        cluster.state().await?
+        cluster.state_at_any_version().await?
     };
     let moving = moving(&state);
     if operator.json {

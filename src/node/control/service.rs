@@ -143,6 +143,7 @@ impl Service {
             raft_port: shared.joiner.raft_port.into(),
             ended: shared.ended.lock().clone().unwrap_or_default(),
             tls: shared.from.security.mode().into(),
+            command_version: shared.joiner.version,
             ..StatusReply::default()
         };
         if let Some(root) = shared.root.get() {
@@ -211,6 +212,10 @@ impl Service {
         };
         if let Some(joiner) = command.joiner_mut() {
             check_name(Some(&*joiner.name), connection)?;
+            let state = Arc::clone(&active_member.raft.state().borrow());
+            if let Err(obstacle) = self.shared.check_peer_version(&state, joiner) {
+                return Ok(Err(obstacle));
+            }
         } else {
             active_member.check_name(member_id, connection)?;
         }

@@ -21,6 +21,7 @@ use super::renew::renew;
 use super::seeds::{discover_peers, report_to_seeds};
 use super::standalone::record_peers;
 use super::superseded::{check_superseded, quarantine_log};
+use super::upgrade::finalize_stored_state;
 use super::{ActiveMember, MemberContext, pause, share, timelines, to_reason};
 use crate::clock::Clock;
 use crate::identity::protection::Agent;
@@ -171,6 +172,9 @@ impl Lifecycle {
         let enforcing = share::enforce(Arc::clone(shared), Arc::clone(&member), tasks.clone());
         tasks.spawn_critical("origin connection share manager", enforcing);
         self.report_timelines(&member, &tasks);
+        let finalizing =
+            finalize_stored_state(Arc::clone(shared), Arc::clone(&member), tasks.clone());
+        tasks.spawn(finalizing);
         let collecting = collect(Arc::clone(shared), Arc::clone(&member), tasks.clone());
         tasks.spawn_critical("node directory cleanup", collecting);
         tasks.spawn(record_peers(

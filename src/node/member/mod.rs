@@ -6,6 +6,7 @@
 //! - `lifecycle` runs successive memberships, each with its own Raft instance.
 //! - `open_log` opens the Raft log, and bootstraps or joins a cluster with `seeds`, `bootstrap` and `enter`.
 //! - `superseded` detects an obsolete Raft log, and `split` detects seeds from different clusters.
+//! - `upgrade` keeps the node out of an older release's cluster, and finalizes older stored state.
 //! - `proposals` commits members' commands on the leader; `proposer` submits those of background tasks.
 //! - `raft_link` connects the Raft thread to the transport and publishes views.
 //! - `renew` renews the lease, and `share` enforces this node's share of the origin connections.
@@ -38,6 +39,7 @@ mod split;
 mod standalone;
 pub(super) mod superseded;
 mod timelines;
+mod upgrade;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};

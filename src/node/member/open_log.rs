@@ -11,6 +11,7 @@ use super::enter::submit_command;
 use super::seeds::{candidate, query_seeds};
 use super::split::cluster_to_join;
 use super::superseded::{check_before_start, quarantine_log};
+use super::upgrade::find_older_cluster;
 use super::{MemberContext, pause, to_reason};
 use crate::config::NodeAddress;
 use crate::ids::{ClusterId, NodeId};
@@ -27,7 +28,9 @@ use crate::raft::rocks::{RocksDisk, RocksError};
 use crate::rpc::control::from_wire;
 use crate::rpc::control_proto::Entered;
 use crate::rpc::pipeline::Target;
+use crate::task::boxed;
 use crate::topology::commands::{Command, Joiner};
+use crate::topology::state::versions::MIN_CLUSTER_VERSION;
 use crate::topology::state::{BootstrapParams, State};
 
 /// A data directory with more other nodes is shared, and suggests no renaming.
@@ -74,7 +77,10 @@ impl LogOpener<'_> {
                 OpenStep::AskFate(driver) => {
                     let log = driver.own_log().map_err(to_reason)?;
                     let cause = tokio::select! {
-                        cause = check_before_start(self.shared, &log, driver.state()) => cause,
+                        cause = async {
+                            boxed(self.wait_for_older_release(driver.state())).await;
+                            check_before_start(self.shared, &log, driver.state()).await
+                        } => cause,
                         () = shutdown.begun() => return Ok(None),
                     };
                     let Some(cause) = cause else {
@@ -86,6 +92,23 @@ impl LogOpener<'_> {
                     quarantine_log(self.root, self.directory, cause)?;
                 }
             }
+        }
+    }
+
+    /// Waits while an older release runs the cluster of the stored `state` below the minimum version. Cancel-safe.
+    async fn wait_for_older_release(&self, state: &State) {
+        if state.version() >= MIN_CLUSTER_VERSION {
+            return;
+        }
+        self.shared.discovery.settled().await;
+        loop {
+            let peers = self.shared.seeds_and_members(state);
+            let Some(obstacle) = find_older_cluster(self.shared, state.cluster(), &peers).await
+            else {
+                return;
+            };
+            self.shared.obstacles.record(obstacle);
+            pause().await;
         }
     }
 
@@ -169,7 +192,11 @@ impl LogOpener<'_> {
                 }
                 JoinStep::Enter(cluster) => {
                     let join = Command::Join(joiner.clone());
-                    let outcome = submit_command(self.shared, cluster, &join, others).await;
+                    let outcome =
+                        match boxed(find_older_cluster(self.shared, cluster, &others)).await {
+                            Some(obstacle) => Err(obstacle),
+                            None => submit_command(self.shared, cluster, &join, others).await,
+                        };
                     match (outcome, running_member) {
                         (Ok(Some(entered)), _) => {
                             return initialize_log(self.root, &mut disk, &entered).map(|()| true);

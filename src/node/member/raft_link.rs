@@ -15,6 +15,7 @@ use crate::raft::transport::{self, Refusal, Report, Transport};
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
+use crate::topology::state::versions::MIN_CLUSTER_VERSION;
 
 /// Retry interval for reporting a finished snapshot transfer when the inbox is full.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -111,7 +112,10 @@ pub(super) async fn publish_views(
                 timelines.release();
             }
         }
-        if !is_delayed
+        // The data plane has no code for older versions. Finalizing need not increment the epoch.
+        let can_serve = state.version() >= MIN_CLUSTER_VERSION;
+        if can_serve
+            && !is_delayed
             && is_up(&state, ident.node, ident.incarnation)
             && !shared.has_been_up.send_replace(true)
         {
@@ -120,7 +124,7 @@ pub(super) async fn publish_views(
             }
             tracing::info!("this node is up in the cluster");
         }
-        if state.epoch() > published {
+        if can_serve && state.epoch() > published {
             match state.view() {
                 Ok(view) => {
                     published = state.epoch();

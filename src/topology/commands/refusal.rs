@@ -75,7 +75,8 @@ pub enum Refusal {
     },
     /// The executable is older than a command version that is in use.
     #[error(
-        "the node's executable supports command versions up to {theirs}, but version {ours} is in use"
+        "the node's executable supports command versions up to {theirs}, but version {ours} is in use: upgrade \
+         the node"
     )]
     TooOld {
         /// The version in use.

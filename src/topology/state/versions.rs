@@ -19,6 +19,13 @@ use crate::topology::model::group::{
 use crate::topology::model::identity::IdentityState;
 use crate::topology::model::timing::Timing;
 
+/// The lowest cluster version at which groups are served, and the lowest that a peer must support. Older stored state is
+/// replayed, and then [finalized](State::minimum_finalization) at this version.
+pub(crate) const MIN_CLUSTER_VERSION: u32 = 22;
+
+/// The first release that supports [`MIN_CLUSTER_VERSION`].
+pub(crate) const MIN_RELEASE: &str = "d935b66a";
+
 /// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
 /// version of the first release.
 pub(crate) const UNFINALIZED_VERSION: u32 = 2;
@@ -72,6 +79,46 @@ pub(crate) const LONG_SQL_VERSION: u32 = 22;
 pub(crate) const TEXT_LISTS_VERSION: u32 = 22;
 
 impl State {
+    /// Checks that the cluster has reached [`MIN_CLUSTER_VERSION`].
+    ///
+    /// # Errors
+    /// A message for the operator, with the remedies and the members that have yet to be upgraded.
+    pub(crate) fn check_minimum_version(&self) -> Result<(), String> {
+        if self.version >= MIN_CLUSTER_VERSION {
+            return Ok(());
+        }
+        let mut message = format!(
+            "the cluster is at version {}, but this release requires version {MIN_CLUSTER_VERSION}: upgrade it to \
+             release {MIN_RELEASE} and run gcache cluster finalize, or stop all its processes and start them with \
+             this release",
+            self.version
+        );
+        let outdated = self.members().filter(|it| it.version < MIN_CLUSTER_VERSION);
+        let outdated: Vec<&str> = outdated.map(|it| &*it.name).collect();
+        if !outdated.is_empty() {
+            message += &format!(
+                "; not upgraded yet: {} (run gcache cluster remove for a node that no longer exists)",
+                outdated.join(", ")
+            );
+        }
+        Err(message)
+    }
+
+    /// The command that raises an older state to [`MIN_CLUSTER_VERSION`], once every member supports that. A cluster
+    /// without a name gets `configured_name`.
+    pub(crate) fn minimum_finalization(&self, configured_name: &str) -> Option<Finalize> {
+        let is_due =
+            self.version < MIN_CLUSTER_VERSION && self.known_version() >= MIN_CLUSTER_VERSION;
+        is_due.then(|| Finalize {
+            version: MIN_CLUSTER_VERSION,
+            cluster_name: self
+                .cluster_name
+                .as_deref()
+                .unwrap_or(configured_name)
+                .into(),
+        })
+    }
+
     /// Checks that the version of `command` is enabled: every member supports it and, if it is above
     /// [`UNFINALIZED_VERSION`], the operator has finalized it.
     ///
@@ -368,5 +415,40 @@ fn required_version(definition: &GroupDefinition) -> u32 {
         Some(KeyType::Smallint | KeyType::Integer | KeyType::Date) => 4,
         _ if definition.on_isolated != OnIsolated::Serve || definition.copies != 1 => 2,
         _ => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{ClusterId, NodeId};
+    use crate::topology::fixtures::cluster;
+
+    #[test]
+    fn older_state_is_finalized_once_every_member_supports_the_minimum() {
+        assert_eq!(
+            State::unknown(ClusterId(1)).minimum_finalization("east"),
+            None
+        );
+        for version in 1..MIN_CLUSTER_VERSION {
+            let mut state = cluster(3);
+            state.set_version(version);
+            state
+                .members
+                .values_mut()
+                .for_each(|it| it.version = MIN_CLUSTER_VERSION);
+            state.record_mut(NodeId(2)).version = version;
+            assert_eq!(state.minimum_finalization("east"), None);
+            let refusal = state.check_minimum_version().unwrap_err();
+            let name = &state.members[&NodeId(2)].name;
+            assert!(refusal.contains(&format!("yet: {name} (")), "{refusal}");
+
+            state.record_mut(NodeId(2)).version = MIN_CLUSTER_VERSION + 1;
+            let finalize = state.minimum_finalization("east").unwrap();
+            state.apply(&Command::Finalize(finalize)).unwrap();
+            assert_eq!(state.version(), MIN_CLUSTER_VERSION);
+            assert_eq!(state.check_minimum_version(), Ok(()));
+            assert_eq!(state.minimum_finalization("east"), None);
+        }
     }
 }

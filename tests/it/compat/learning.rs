@@ -8,24 +8,26 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::followed::{Followed, Options};
 use crate::harness::fronted::server;
-use crate::harness::learning::{Application, TOKEN, learning_group};
+use crate::harness::learning::Application;
 use crate::testkit::address::RESP;
 use crate::testkit::builder::Builder;
 use crate::testkit::postgres::Postgres;
-use crate::testkit::process::{GCACHE, LEARNING_RELEASE, Start, release_executable};
+use crate::testkit::process::Start;
 use crate::testkit::processes::Processes;
-use crate::testkit::resp::{self, Reply};
-use crate::testkit::wait::until;
+use crate::testkit::resp::Reply;
+use crate::testkit::wait::{until, until_eq};
 
 const NODES: usize = 3;
 
-/// Parts of the statements that the release has learned, and this version refuses.
-const REFUSED: [&str; 2] = ["7001230001", "ROLLUP"];
+/// The first release with groups that learn their statements.
+const LEARNING_RELEASE: &str = "e528cefc";
 
-/// A part of the statement whose updates the release misses.
-const WHOLE_ROW: &str = "items::text";
+/// A private literal that it has learned.
+pub(crate) const NUMBER: &str = "7001230001";
+
+/// Parts of the statements that the release has learned, and this version refuses.
+const REFUSED: [&str; 2] = [NUMBER, "ROLLUP"];
 
 const SETUP_FILES: [&str; 3] = ["gcache.toml", "groups.toml", "app.token"];
 
@@ -43,8 +45,20 @@ fn is_refused(sql: &str) -> bool {
     REFUSED.iter().any(|part| sql.contains(part))
 }
 
-fn is_ordinary(sql: &str) -> bool {
-    !is_refused(sql) && !sql.contains(WHOLE_ROW)
+/// Whether a file at or below `path` contains [`NUMBER`].
+pub(crate) fn has_number(path: &Path) -> bool {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|it| has_number(&it.path())),
+        Err(_) => std::fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(NUMBER)),
+    }
+}
+
+/// Waits until this many data directories contain [`NUMBER`].
+pub(crate) async fn until_stored_by(cluster: &Processes, nodes: usize) {
+    until_eq("the data directories with the number", nodes, async || {
+        cluster.data.iter().filter(|it| has_number(it)).count()
+    })
+    .await;
 }
 
 #[derive(Deserialize)]
@@ -192,13 +206,9 @@ async fn a_stored_group_serves_its_statements_and_loses_the_refused_ones() {
     serve(&mut cluster);
     // Before any read, so that no statement can have been learned again.
     workload.until_refused_are_removed(&cluster).await;
-    cluster
-        .must(&["doctor", "--wait", "60s", "--ignore", "versions"])
-        .await;
+    cluster.must(&["doctor", "--wait", "60s"]).await;
     let mut app = connect(&cluster).await;
     workload.assert_upgraded(&postgres, &mut app).await;
-    cluster.must(&["cluster", "finalize"]).await;
-    cluster.must(&["doctor", "--wait", "60s"]).await;
 
     postgres.sql(
         "create role owner; alter table customers owner to owner; alter table items owner to owner; \
@@ -280,58 +290,31 @@ async fn the_undo_of_a_stored_setup_names_a_table_that_was_restored_and_renamed(
     );
 }
 
-/// Restarts every node. The reader goes last, so that it first streams to nodes of the other version.
-async fn roll(f: &mut Followed, executable: &Path, workload: &Workload) {
-    f.cluster.executable = executable.into();
-    let reader = f.reader().await;
-    for node in (1..=NODES).map(|offset| (reader + offset) % NODES) {
-        f.spare().await;
-        f.cluster.stop(node).await;
-        f.cluster.run(node);
-        f.cluster.complete(NODES).await;
-        f.current().await;
-        for frontend in 0..2 {
-            let mut app = Application::connect(f.cluster.resp(frontend), TOKEN).await;
-            workload.run(&f.postgres, &mut app, is_ordinary).await;
-        }
-    }
-}
-
 #[tokio::test]
-async fn the_learning_release_and_this_one_roll_forward_and_back_without_a_reset() {
-    let (workload, release) = (
-        Workload::read(LEARNING_RELEASE),
-        release_executable(LEARNING_RELEASE),
-    );
-    let mut f = Followed::start(Options {
-        nodes: NODES,
-        sql: &format!(
-            "{} alter table orders replica identity full",
-            workload.schema
-        ),
-        groups: &learning_group("['customers', 'orders', 'items']"),
-        set: &[resp::ENABLE],
-        executable: &release,
-        ..Options::default()
-    })
-    .await;
-    f.cluster.executable = (*GCACHE).into();
-    f.cluster.front();
-    f.cluster.ready(1).await;
-    let mut old = Application::connect(f.cluster.resp(0), TOKEN).await;
-    // Offered together, the statements are learned in few steps.
-    for sql in workload.statements.iter().chain(&workload.statements) {
-        let _null_until_learned = old.read(sql, &[]).await;
-    }
-    workload.cache(&f.postgres, &mut old, |_| true).await;
-    let generation = f.generation("app").await;
+async fn a_stored_private_number_is_erased_on_every_node() {
+    let (workload, mut cluster) = (Workload::read(LEARNING_RELEASE), Builder::new(NODES).build());
+    let (_files, postgres) = restore(LEARNING_RELEASE, cluster.folder());
+    let config = std::fs::read_to_string(cluster.folder().join("gcache.toml")).unwrap();
+    let config: toml::Table = config.parse().unwrap();
+    cluster.origin = config["origin"]["url"].as_str().unwrap().to_owned();
+    cluster.data =
+        Vec::from(["gcache-data", "second", "third"].map(|it| cluster.folder().join(it)));
+    cluster.set.push("process.log=info,gcache=debug".into());
+    // Without its publication, the reader removes no statement, so the joining nodes receive the number.
+    postgres.sql("alter publication gcache rename to hidden");
+    cluster.run_all();
+    until_stored_by(&cluster, NODES).await;
 
-    roll(&mut f, Path::new(*GCACHE), &workload).await;
-    workload.until_refused_are_removed(&f.cluster).await;
-    for frontend in 0..2 {
-        let mut app = Application::connect(f.cluster.resp(frontend), TOKEN).await;
-        workload.assert_upgraded(&f.postgres, &mut app).await;
+    postgres.sql("alter publication hidden rename to gcache");
+    workload.until_refused_are_removed(&cluster).await;
+    until_stored_by(&cluster, 0).await;
+    for node in 0..NODES {
+        assert!(!cluster.process(node).stderr().contains(NUMBER));
     }
-    roll(&mut f, &release, &workload).await;
-    assert_eq!(f.generation("app").await, generation);
+    cluster.kill(&[0, 1, 2]);
+    cluster.run_all();
+    workload.until_refused_are_removed(&cluster).await;
+    let exported = cluster.must(&["group", "export", "app"]).await;
+    assert!(exported.contains("id = $1") && !exported.contains(NUMBER));
+    assert!(!cluster.data.iter().any(|it| has_number(it)));
 }

@@ -3,5 +3,5 @@
 mod behavior;
 #[cfg(feature = "simulation")]
 mod group_commands;
-mod learning;
+pub(crate) mod learning;
 mod stored;

@@ -1,4 +1,5 @@
-//! Data directories and snapshots written by each release open whole. The fixtures are in `tests/data/releases/`.
+//! Data directories and snapshots written by each release open whole, and are finalized without an operator. The
+//! fixtures are in `tests/data/releases/`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -67,6 +68,8 @@ impl Fixture {
             &path("explicit.toml"),
         ])
         .await;
+        let finalized = dev.json(&["cluster", "finalize", "--dry-run"]).await;
+        assert!(finalized["before"].as_u64() >= Some(22), "{finalized}");
         for (command, expected) in &self.expected {
             let args: Vec<_> = command.split(' ').collect();
             assert_contains(&dev.json(&args).await, expected, command);
@@ -81,7 +84,6 @@ impl Fixture {
             let answer = get(dev.http, "/v1/reports/captains/x").await;
             assert!(answer.text().contains("argument 1 of"), "{answer:?}");
         }
-        dev.json(&["cluster", "finalize"]).await;
         dev.json(&["cluster", "status"]).await
     }
 }

@@ -90,7 +90,6 @@ async fn identical_nodes_form_one_cluster_and_a_wiped_node_creates_no_other() {
 async fn initial_members_wait_until_their_settings_agree() {
     let mut cluster = separate(4);
     start(&mut cluster, &[0, 1]).await;
-    // To the others, this looks like an older release.
     cluster.run(2);
     cluster
         .raft_tells(2, "or --bootstrap-expect on every node")

@@ -1,4 +1,4 @@
-//! The group option `near_cache`: its cluster version, its storage, and the commands that set and show it.
+//! The group option `near_cache`: its storage, and the commands that set and show it.
 
 use crate::harness::dev::Dev;
 use crate::harness::followed::is_isolated;
@@ -14,18 +14,9 @@ async fn restart(grown: &mut Processes) {
     grown.complete(1).await;
 }
 
-async fn assert_refused(grown: &Processes, remedy: &str) {
-    for action in ["plan", "apply"] {
-        let refused = grown.operate(&["group", action, "near.toml"]).await;
-        assert_eq!(refused.code, Some(1), "{refused:?}");
-        assert!(refused.stderr.contains(remedy), "{refused:?}");
-    }
-}
-
 #[tokio::test]
-async fn the_option_waits_for_version_13_survives_a_restart_and_resets_nothing() {
+async fn the_option_survives_a_restart_and_resets_nothing() {
     let mut grown = Builder::new(1).build();
-    grown.env = vec![("GCACHE_SIMULATED_VERSION", "12")];
     grown.run(0);
     grown.front();
     grown.complete(1).await;
@@ -39,17 +30,6 @@ async fn the_option_waits_for_version_13_survives_a_restart_and_resets_nothing()
     assert_eq!(plain["near_cache"], false);
     let listed = grown.operate(&["group", "list"]).await;
     assert!(!listed.stdout.contains("NEAR_CACHE"), "{listed:?}");
-    assert_refused(&grown, "up to 12: upgrade all nodes first").await;
-
-    grown.env = Vec::new();
-    restart(&mut grown).await;
-    until("the node reports version 13", async || {
-        let planned = grown.operate(&["cluster", "finalize", "--dry-run"]).await;
-        (planned.code == Some(0)).then_some(()).ok_or(planned)
-    })
-    .await;
-    assert_refused(&grown, "gcache cluster finalize").await;
-    grown.json(&["cluster", "finalize"]).await;
     let applied = grown.json(&["group", "apply", "near.toml"]).await;
     assert_eq!(applied["groups"][0]["change"], "freshness");
 

@@ -1,220 +1,196 @@
-//! A rolling upgrade: no command is committed that an older node does not understand, and no older node joins once one
-//! is. Until an operator finalizes the upgrade, every node can roll back to the oldest release.
+//! Upgrades: a rolling one from the previous release, and the refusal of anything older.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
-use gcache::topology::commands::COMMAND_VERSION;
-use nix::sys::signal::Signal::SIGTERM;
-use tokio::time::Instant;
+use gcache::topology::model::member::MemberStatus;
 
-use crate::harness::fronted::server;
-use crate::harness::versions::{Versions, rows};
+use crate::harness::control::logs;
+use crate::harness::followed::{Followed, Options, followed_table};
 use crate::testkit::builder::Builder;
-use crate::testkit::process::{GCACHE, OLDEST_RELEASE, PREVIOUS_RELEASE, release_executable};
 use crate::testkit::processes::Processes;
+use crate::harness::learning::{Application, TOKEN, learning_group};
 use crate::testkit::rows::group;
+use crate::harness::versions::{Versions, rows};
+use crate::testkit::cluster::RPC_TIMEOUT;
+use crate::testkit::http::get;
+use crate::testkit::process::{GCACHE, previous_release};
+use crate::testkit::resp;
 use crate::testkit::wait::until;
 
-/// How long the two releases run side by side.
-const MIXED: Duration = Duration::from_secs(60);
+const NODES: usize = 3;
 
-/// Makes a node report that it supports no command of a later version.
-const OLD: (&str, &str) = ("GCACHE_SIMULATED_VERSION", "1");
+/// Makes a node pass for the first release, whose state has neither a cluster name nor connection shares.
+const OLD: (&str, &str) = ("GCACHE_SIMULATED_VERSION", "2");
 
-#[tokio::test]
-async fn commands_that_need_a_newer_version_wait_until_all_nodes_have_it() {
-    let mut grown = Builder::new(3).build();
+/// The cause and the remedy in every refusal of a cluster of [`OLD`] nodes.
+const REFUSAL: &str = "the cluster is at version 2, but this release requires version 22: upgrade it to release \
+    d935b66a and run gcache cluster finalize, or stop all its processes";
+
+/// Starts `count` nodes that pass for an old release, and waits until each knows the voters.
+async fn old_cluster(count: usize) -> Processes {
+    let mut grown = Builder::new(count).build();
     grown.env = vec![OLD];
     grown.run_all();
+    grown.env.clear();
+    for node in 0..count {
+        until("the old cluster has formed", async || {
+            let state = grown.applied(node, RPC_TIMEOUT).await?;
+            let up = state.members().filter(|it| it.status == MemberStatus::Up);
+            let quorum = state.quorum();
+            (up.count() == count && quorum.voters.len() == NODES && !quorum.is_joint())
+                .then_some(())
+                .ok_or(format!("{quorum:?}"))
+        })
+        .await;
+    }
+    grown
+}
+
+async fn until_finalized(grown: &Processes, nodes: usize) {
+    grown
+        .until_state("the leader finalizes the cluster", |state| {
+            let version = state.version();
+            (version == 22).then_some(()).ok_or(version.to_string())
+        })
+        .await;
+    grown.complete(nodes).await;
+}
+
+#[tokio::test]
+async fn an_older_cluster_is_refused_until_all_its_nodes_have_restarted_with_this_release() {
+    let mut grown = old_cluster(NODES).await;
+    grown.write("scores.toml", &group("scores", "ttl = '60s'"));
+    let refused = grown.operate(&["group", "apply", "scores.toml"]).await;
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains(REFUSAL), "{refused:?}");
     grown.front();
-    grown.complete(3).await;
-    grown.write("old.toml", &group("scores", "ttl = '60s'"));
-    grown.write(
-        "new.toml",
-        &group("scores", "ttl = '60s'\non_isolated = 'refuse'"),
-    );
-    grown.json(&["group", "apply", "old.toml"]).await;
-    grown.ready(0).await;
-    let longer = ["settings", "set", "lease=5s", "down_after=8s", "--dry-run"];
-    let refused = grown.operate(&longer).await;
-    let names = |node| format!("{node} supports only up to 1: upgrade all nodes first");
-    let expected = ["n1", "n2", "n3"].map(names);
-    let is_named = expected.iter().any(|text| refused.stderr.contains(text));
-    assert!(is_named, "{refused:?}");
+    logs(&grown.frontends[0], REFUSAL).await;
 
-    for node in 0..3 {
-        for action in ["plan", "apply"] {
-            let refused = grown.operate(&["group", action, "new.toml"]).await;
-            assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-            assert!(
-                refused.stderr.contains("upgrade all nodes first"),
-                "{refused:?}"
-            );
-        }
-        grown.stop(node).await;
-        let answer = grown.get(0, "/v1/scores/Tom").await;
-        answer.assert_value("630");
-        grown.env = Vec::new();
+    // Neither a new node nor a restarted member takes part.
+    let joiner = grown.another();
+    grown.kill(&[2]);
+    for node in [2, joiner] {
         grown.run(node);
-        grown.complete(3).await;
+        grown.tells(node, REFUSAL).await;
     }
-    until("all nodes report the newer version", async || {
-        let told = grown.json(&["cluster", "members"]).await;
-        let members = told["members"].as_array().cloned().unwrap_or_default();
-        let is_new = |member: &serde_json::Value| member["command_version"] == COMMAND_VERSION;
-        if members.iter().all(is_new) {
-            Ok(())
-        } else {
-            Err(told)
-        }
-    })
-    .await;
-    let applied = grown.json(&["group", "apply", "new.toml"]).await;
-    assert_eq!(applied["revision"], 2);
-    let shown = grown.json(&["group", "show", "scores"]).await;
-    assert_eq!(shown["on_isolated"], "refuse");
-    // Commands newer than the oldest release are refused until the operator finalizes the upgrade.
-    let early = ["settings", "set", "lease=5s", "down_after=8s"];
-    for args in [&early[..], &[&early[..], &["--dry-run"]].concat()] {
-        let refused = grown.operate(args).await;
-        assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-        let reason = "run gcache cluster finalize first";
-        assert!(refused.stderr.contains(reason), "{}", refused.stderr);
-    }
+    let state = grown.applied(0, RPC_TIMEOUT).await.unwrap();
+    assert!(state.members().all(|it| it.version == 2), "{state:?}");
 
-    // A downgrade is no longer possible: the leader refuses it.
-    if grown.leader().await == 2 {
-        grown.json(&["cluster", "transfer", "n1"]).await;
-    }
-    grown.stop(2).await;
+    grown.kill(&[0, 1]);
+    grown.run(0);
+    grown.run(1);
+    until_finalized(&grown, NODES + 1).await;
+    grown.json(&["group", "apply", "scores.toml"]).await;
+    grown.ready(0).await;
+    grown.get(0, "/v1/scores/Tom").await.assert_value("630");
+
+    // There is no way back.
+    grown.stop(joiner).await;
     grown.env = vec![OLD];
-    grown.run(2);
-    until("the leader logs the refusal", async || {
-        let others = grown.nodes[..2].iter().flatten();
-        let logs: String = others.map(|node| node.stderr()).collect();
-        if logs.contains("supports command versions up to 1, but version 2 is in use") {
-            Ok(())
-        } else {
-            Err(logs)
-        }
-    })
-    .await;
+    grown.run(joiner);
+    let refusal = "supports command versions up to 2, but version 22 is in use: upgrade";
+    logs(grown.process(joiner), refusal).await;
     grown.get(0, "/v1/scores/Tom").await.assert_value("630");
 }
 
-/// Stops a node gracefully and restarts it with this executable.
-async fn start_as(grown: &mut Processes, node: usize, executable: &Path) {
-    grown.stop(node).await;
-    grown.executable = executable.into();
-    grown.run(node);
-    grown.complete(3).await;
+#[tokio::test]
+async fn a_member_that_is_not_upgraded_is_named_and_refused_and_can_be_removed() {
+    let mut grown = old_cluster(NODES + 1).await;
+    grown.kill(&[0, 1, 2, 3]);
+    (0..NODES).for_each(|node| grown.run(node));
+    grown.tells(0, "not upgraded yet: n4 (").await;
+    assert_eq!(get(grown.node_admin(0), "/readyz").await.status, 503);
+    let doctor = grown.operate(&["doctor"]).await;
+    assert!(doctor.stdout.contains(REFUSAL), "{doctor:?}");
+
+    grown.env = vec![OLD];
+    grown.run(3);
+    let refusal = "supports command versions up to 2, but this release requires version 22";
+    logs(grown.process(3), refusal).await;
+    grown.kill(&[3]);
+
+    until("the member is removed", async || {
+        let ended = grown.operate(&["cluster", "remove", "n4"]).await;
+        (ended.code == Some(0)).then_some(()).ok_or(ended)
+    })
+    .await;
+    until_finalized(&grown, NODES).await;
+}
+
+/// Commits a value, and waits until both frontends have cached it, by key and as the result of a statement.
+async fn commit_reaches_both_frontends(f: &Followed) {
+    f.sql("update t set v = md5(v)");
+    let value = f.sql("select v from t");
+    for frontend in 0..2 {
+        until("the commit reaches the frontend", async || {
+            let answer = f.cluster.get(frontend, "/v1/followed/1").await;
+            assert_eq!(answer.status, 200, "{answer:?}");
+            (answer.text() == value).then_some(()).ok_or(answer)
+        })
+        .await;
+        let mut app = Application::connect(f.cluster.resp(frontend), TOKEN).await;
+        let rows = format!(r#"[["{value}"]]"#);
+        app.until_hit("SELECT v FROM t WHERE k = 1", &[], &rows)
+            .await;
+    }
+}
+
+/// Restarts every node. The reader goes last, so that it first streams to nodes of the other release.
+async fn roll(f: &mut Followed, load: &Versions, executable: &Path) {
+    f.cluster.executable = executable.into();
+    let reader = f.reader().await;
+    for node in (1..=NODES).map(|offset| (reader + offset) % NODES) {
+        f.spare().await;
+        f.cluster.stop(node).await;
+        f.cluster.run(node);
+        f.cluster.complete(NODES).await;
+        f.current().await;
+        load.go_on_for(2).await;
+        commit_reaches_both_frontends(f).await;
+    }
+}
+
+async fn assert_no_request_failed(load: Versions) {
+    assert_eq!(load.retried(), 0);
+    load.assert_kept().await;
 }
 
 #[tokio::test]
-async fn the_oldest_release_and_this_one_roll_forward_and_back_under_load_until_finalized() {
-    upgrade_from(OLDEST_RELEASE, 2).await;
-}
-
-#[tokio::test]
-async fn the_previous_release_and_this_one_roll_forward_and_back_under_load_until_finalized() {
-    upgrade_from(PREVIOUS_RELEASE, 7).await;
-}
-
-/// Upgrades from the release at `commit`, which knows commands up to `version`, rolls back, upgrades and finalizes.
-async fn upgrade_from(commit: &str, version: u32) {
-    let up_to = format!("up to {version}");
-    let (old, new) = (release_executable(commit), PathBuf::from(*GCACHE));
-    let (_folder, postgres) = server(&rows(), &[], None);
-    let mut grown = Builder::new(3).build();
-    grown.origin = postgres.url().to_owned();
-    grown.executable.clone_from(&old);
-    grown.run_all();
-    grown.front();
-    grown.executable.clone_from(&new);
-    grown.front();
-    grown.complete(3).await;
-    let versions = Versions::over(&grown, &postgres).await;
-    versions.go_on_for(2).await;
-    grown.write(
-        "strict.toml",
-        &group("strict", "ttl = '60s'\non_oversize = 'refuse'"),
-    );
-    let unknown = grown.operate(&["group", "apply", "strict.toml"]).await;
-    assert_eq!(unknown.code, Some(1), "{unknown:?}");
-    let remedy = format!("{up_to}: upgrade all nodes first");
-    assert!(unknown.stderr.contains(&remedy), "{unknown:?}");
-
-    for node in [0, 1] {
-        start_as(&mut grown, node, &new).await;
-    }
-    let refused = grown.operate(&["cluster", "finalize"]).await;
-    assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-    assert!(
-        refused.stderr.contains(&format!("n3 supports {up_to}")),
-        "{}",
-        refused.stderr
-    );
-    let since = Instant::now();
-    while since.elapsed() < MIXED {
-        versions.go_on_for(1).await;
-    }
-    for node in [1, 0] {
-        start_as(&mut grown, node, &old).await;
-    }
-    versions.go_on_for(2).await;
-    for node in 0..3 {
-        start_as(&mut grown, node, &new).await;
-    }
-    until("all nodes report the newer version", async || {
-        let planned = grown.operate(&["cluster", "finalize", "--dry-run"]).await;
-        if planned.stdout.contains(&format!(
-            "every member supports cluster version {COMMAND_VERSION}"
-        )) {
-            Ok(())
-        } else {
-            Err(planned)
-        }
+async fn the_previous_release_and_this_one_roll_forward_and_back_without_a_failed_request() {
+    let (old, new) = (&*previous_release(), Path::new(*GCACHE));
+    let groups = followed_table("followed", "t", "k", "v")
+        + "near_cache = true\n"
+        + &learning_group("['t']");
+    let mut f = Followed::start(Options {
+        nodes: NODES,
+        sql: &(rows() + "create table t (k int primary key, v text); insert into t values (1, '')"),
+        groups: &groups,
+        set: &[resp::ENABLE],
+        executable: old,
+        ..Options::default()
     })
     .await;
-    for action in ["plan", "apply"] {
-        let early = grown.operate(&["group", action, "strict.toml"]).await;
-        assert!(
-            early.stderr.contains("gcache cluster finalize"),
-            "{early:?}"
-        );
+    // Frontends of both releases use nodes of both.
+    f.cluster.executable = new.into();
+    f.cluster.front();
+    let load = Versions::over(&f.cluster, &f.postgres).await;
+    commit_reaches_both_frontends(&f).await;
+    let generations =
+        async |f: &Followed| (f.generation("followed").await, f.generation("app").await);
+    let before = generations(&f).await;
+    for executable in [new, old, new] {
+        roll(&mut f, &load, executable).await;
+        f.cluster.cli = executable.into();
     }
-    let finalized = grown.json(&["cluster", "finalize"]).await;
-    assert_eq!(finalized["version"], COMMAND_VERSION);
-    assert_eq!(finalized["was_so"], false);
-    let again = grown.json(&["cluster", "finalize"]).await;
-    assert_eq!(again["was_so"], true);
-    versions.go_on_for(2).await;
-    versions.assert_kept().await;
-    grown.json(&["group", "apply", "strict.toml"]).await;
-    let strict = grown.json(&["group", "show", "strict"]).await;
-    assert_eq!(strict["on_oversize"], "refuse");
+    assert_no_request_failed(load).await;
 
-    // A downgrade is no longer possible, and attempting one loses nothing.
-    grown.stop(2).await;
-    grown.executable = old;
-    grown.run(2);
-    let refused = grown.nodes[2].take().expect("it was started");
-    until("the older executable is refused", async || {
-        let log = refused.stderr();
-        let in_use = format!("version {COMMAND_VERSION} is in use");
-        let words = [&*in_use, &up_to, "control plane ended"];
-        if words.into_iter().all(|words| log.contains(words)) {
-            Ok(())
-        } else {
-            Err(log)
-        }
-    })
-    .await;
-    // It received a log entry, not a snapshot, so it keeps serving without a control plane until it is stopped.
-    refused.signal(SIGTERM);
-    let _ended = refused.ended().await;
-    grown.executable = new;
-    grown.run(2);
-    grown.complete(3).await;
+    // A load balancer sends nothing to a frontend that is being replaced.
+    let load = Versions::start(f.postgres.url(), &[f.cluster.http(1)]);
+    f.cluster.replace_frontend(0).await;
+    f.cluster.ready(0).await;
+    f.cluster.json(&["cluster", "finalize"]).await;
+    load.go_on_for(2).await;
+    commit_reaches_both_frontends(&f).await;
+    assert_no_request_failed(load).await;
+    assert_eq!(generations(&f).await, before);
 }

@@ -213,6 +213,11 @@ impl Versions {
         acknowledged.get(&frontend).copied().unwrap_or(0)
     }
 
+    /// The number of failed requests so far that [`assert_kept`](Self::assert_kept) tolerates.
+    pub(crate) fn retried(&self) -> u64 {
+        self.seen.refused.load(Ordering::Relaxed) + self.seen.unsettled.load(Ordering::Relaxed)
+    }
+
     /// The number of completed reads, changes and deletes.
     pub(crate) fn operations(&self) -> u64 {
         let deletes: u64 = self.seen.acknowledged.lock().values().sum();

@@ -3,7 +3,7 @@
 use gcache::rpc::proto::cache_client::CacheClient;
 use gcache::rpc::proto::{Call, GetReply, GetRequest, PipelineRequest, Via};
 use tokio_stream::StreamExt;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -18,6 +18,14 @@ use crate::testkit::builder::Builder;
 use crate::testkit::http::get;
 use crate::testkit::processes::Processes;
 use crate::testkit::wait::in_time;
+
+/// The request with which a frontend opens a pipeline.
+fn from_frontend<T>(messages: T) -> Request<T> {
+    let mut request = Request::new(messages);
+    let headers = request.metadata_mut();
+    headers.insert("gcache-marks-behind-reads", "true".parse().unwrap());
+    request
+}
 
 async fn look_up(
     cluster: &Processes,
@@ -134,11 +142,30 @@ pub(super) async fn a_malformed_message_ends_its_own_pipeline_and_no_other(clust
     let mut client = CacheClient::new(connect(cluster, 0).await);
     // The caller's end stays open: only the node can end the stream.
     let requests = tokio_stream::once(malformed).chain(tokio_stream::pending());
-    let mut replies = client.pipeline(requests).await.unwrap().into_inner();
+    let mut replies = client
+        .pipeline(from_frontend(requests))
+        .await
+        .unwrap()
+        .into_inner();
     let end = in_time("the node ends the stream", replies.message()).await;
     assert!(matches!(end, Ok(None) | Err(_)), "{end:?}");
     let answer = get(cluster.http(0), "/v1/scores/Tom").await;
     assert_eq!(answer.text(), "630", "{answer:?}");
+}
+
+#[tokio::test]
+async fn the_pipeline_of_an_older_frontend_is_refused() {
+    let cluster = Cluster::start(Setup {
+        nodes: 1,
+        frontends: 0,
+        ..Setup::default()
+    })
+    .await;
+    let mut client = CacheClient::new(connect(&cluster, 0).await);
+    let opening = client.pipeline(tokio_stream::pending::<PipelineRequest>());
+    let refusal = in_time("the node responds", opening).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal}");
+    assert!(refusal.message().contains("older than release d935b66a"));
 }
 
 #[tokio::test]
@@ -159,7 +186,11 @@ async fn a_node_sends_a_heartbeat_before_its_misses_are_loaded() {
     };
     let mut client = CacheClient::new(connect(&cluster, 0).await);
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let mut replies = client.pipeline(requests).await.unwrap().into_inner();
+    let mut replies = client
+        .pipeline(from_frontend(requests))
+        .await
+        .unwrap()
+        .into_inner();
     let first = in_time("the node sends a heartbeat", replies.message()).await;
     let first = first.unwrap().unwrap();
     assert_eq!((first.pong, first.answers.len()), (0, 0), "{first:?}");
@@ -180,7 +211,11 @@ pub(super) async fn a_ping_is_answered_ahead_of_the_calls_it_came_with(cluster: 
     };
     let mut client = CacheClient::new(connect(cluster, 0).await);
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let mut replies = client.pipeline(requests).await.unwrap().into_inner();
+    let mut replies = client
+        .pipeline(from_frontend(requests))
+        .await
+        .unwrap()
+        .into_inner();
     let first = in_time("the ping gets a response", replies.message())
         .await
         .unwrap()

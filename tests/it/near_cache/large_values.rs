@@ -8,7 +8,6 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::fixture::{Fixture, HOLDER, Keys, LONG_TIMEOUTS, near_group, plain_group, settings};
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
-use crate::testkit::process::{GCACHE, PREVIOUS_RELEASE, release_executable};
 use crate::testkit::resp::{self, Client, Reply};
 
 /// Around the sizes at which a value gets a stored hash, its own frame, and parts.
@@ -136,26 +135,4 @@ async fn a_node_validates_large_values_without_sending_them() {
         row.assert_whole(&get(f.holder(), &row.key.path()).await);
     }
     assert_304_transfers_no_value(&f, &rows).await;
-}
-
-#[tokio::test]
-async fn the_previous_release_and_this_one_serve_the_same_etags() {
-    let mut cluster = Builder::new(1).build();
-    cluster.set = settings(&LONG_TIMEOUTS);
-    cluster.executable = release_executable(PREVIOUS_RELEASE);
-    let mut f = Fixture::with_nodes(cluster).await;
-    f.cluster.front();
-    f.cluster.executable = (*GCACHE).into();
-    f.cluster.front();
-    f.apply(&plain_group("rows")).await;
-    assert_validated(&f, "rows").await;
-
-    f.cluster.kill(&[0]);
-    f.cluster.run(0);
-    f.cluster.complete(1).await;
-    let probe = f.insert("rows", 1, "new").await;
-    for frontend in [f.holder(), f.writer()] {
-        probe.delete(frontend).await;
-    }
-    assert_validated(&f, "rows").await;
 }

@@ -4,7 +4,6 @@
 
 mod fixture;
 mod follow;
-mod follow_upgrade;
 mod hits;
 mod invalidation;
 mod large_values;

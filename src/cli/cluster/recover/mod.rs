@@ -187,7 +187,7 @@ fn start_recovery(
     if let Some(name) = &args.cluster_name
         && !plan.rename(name)
     {
-        let reason = "the cluster has no name yet: omit --cluster-name, and set the name with gcache cluster finalize";
+        let reason = "the cluster has no name yet: omit --cluster-name, and start its node with the name in cluster.name";
         return Err(Failure::Failed(reason.into()));
     }
     if plan.from.is_paused() {

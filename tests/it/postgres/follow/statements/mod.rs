@@ -20,7 +20,6 @@ mod settings;
 mod sharing;
 mod sync;
 mod tokens;
-mod upgrade;
 mod wal_cost;
 
 use crate::harness::followed::{Followed, Options};
