@@ -249,9 +249,7 @@ fn rows(state: &State, timing: &Timing, connections: u32) -> Vec<Value> {
 fn connections_row(state: &State, limit: u32) -> Value {
     let min = connections::least(state.members().len());
     let held: u32 = state.members().map(|member| member.share.held).sum();
-    let pending = if !state.shares_connections() {
-        Some("takes effect after gcache cluster finalize".to_owned())
-    } else if held > limit {
+    let pending = if held > limit {
         Some(format!(
             "members are releasing excess connections ({held} allocated)"
         ))

@@ -1,7 +1,7 @@
 //! Announces a member's new incarnation and addresses to the leader, retrying until its own state has them. Pure.
 //!
-//! The announcement includes `votes_last`, which clusters store only from version 3. A member that started before the
-//! upgrade was finalized reports it afterwards.
+//! The announcement includes `votes_last`, which clusters store only from version 3. A member that has opened older
+//! stored state reports it once that is finalized.
 //!
 //! When a member is rejected, has no leader, or sees a later incarnation of itself, it queries the seeds to check
 //! whether it was removed or its cluster was recovered. Without a leader it also fetches the seeds' addresses: if all

@@ -1,13 +1,11 @@
 //! Cluster name and role checks for RPCs between processes.
 //!
 //! The client sends its `cluster.name`, and the server compares it with its own. This separates environments that reach
-//! each other through a stale address. The state has no cluster name until version 3 is finalized. Until then, callers
-//! without a name are accepted, because they may run an older version.
+//! each other through a stale address.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tonic::Extensions;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
@@ -155,27 +153,17 @@ pub fn speaks_for(connection: &Extensions, name: &str) -> bool {
     identity.is_none_or(|identity| identity.speaks_for(name))
 }
 
-/// Rejects callers from another cluster. Clones share their state.
+/// Rejects callers from another cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
     cluster: ClusterName,
-    is_named: Arc<AtomicBool>,
 }
 
 impl Gate {
-    /// Creates a gate for `cluster`. It accepts callers without a cluster name until
-    /// [`set_named`](Self::set_named) requires one.
+    /// Creates a gate for `cluster`.
     #[must_use]
     pub fn new(cluster: ClusterName) -> Self {
-        Self {
-            cluster,
-            is_named: Arc::default(),
-        }
-    }
-
-    /// Sets whether the state has a cluster name. If it does, callers must send the name.
-    pub fn set_named(&self, is_named: bool) {
-        self.is_named.store(is_named, Ordering::Relaxed);
+        Self { cluster }
     }
 
     /// Like [`Self::check`], but always accepts a caller that sends no cluster name.
@@ -202,21 +190,19 @@ impl Gate {
     /// Checks the headers of a request.
     ///
     /// # Errors
-    /// The caller belongs to another cluster, or omitted a required cluster name.
+    /// The caller belongs to another cluster, or sent no cluster name.
     pub fn check(&self, headers: &MetadataMap) -> Result<(), Status> {
         let caller_cluster = headers.get(NAME_HEADER);
         let cluster = self.cluster.as_str();
-        match caller_cluster {
-            Some(caller_cluster) if caller_cluster.as_encoded_bytes() == cluster.as_bytes() => {
-                return Ok(());
-            }
-            None if !self.is_named.load(Ordering::Relaxed) => return Ok(()),
-            _ => {}
+        if caller_cluster.is_some_and(|it| it.as_encoded_bytes() == cluster.as_bytes()) {
+            return Ok(());
         }
         let caller_cluster = match caller_cluster.map(|caller_cluster| caller_cluster.to_str()) {
             Some(Ok(caller_cluster)) => format!("the caller belongs to {caller_cluster:?}"),
             Some(Err(_)) => "the caller sent an unreadable cluster name".to_owned(),
-            None => "the caller sent no cluster name (older versions send none)".to_owned(),
+            None => {
+                "the caller sent no cluster name (if it is an older release, upgrade it)".to_owned()
+            }
         };
         let mut status = Status::failed_precondition(format!(
             "this node belongs to cluster {cluster:?}, but {caller_cluster}: cluster.name must be the same on both"
@@ -281,7 +267,7 @@ mod tests {
         assert!(AllowedRoles::Nodes.check(&plaintext).is_ok() && speaks_for(&plaintext, "b"));
     }
 
-    /// The headers of a caller with this cluster name, or of an older version if `None`.
+    /// The headers of a caller with this cluster name.
     fn headers(name: Option<&str>) -> MetadataMap {
         let request = Request::new(());
         match name {
@@ -296,29 +282,17 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_name_is_rejected_and_a_missing_one_once_the_cluster_is_named() {
+    fn another_cluster_name_and_a_missing_one_are_rejected() {
         let gate = Gate::new("east".into());
-        for (is_named, name, refusal) in [
-            (false, Some("east"), None),
-            (false, None, None),
+        for (name, refusal) in [
+            (Some("east"), None),
             (
-                false,
                 Some("west"),
                 Some("belongs to cluster \"east\", but the caller belongs to \"west\""),
             ),
-            (true, Some("east"), None),
-            (
-                true,
-                None,
-                Some("sent no cluster name (older versions send none): cluster.name must be"),
-            ),
-            (
-                true,
-                Some("west"),
-                Some("cluster.name must be the same on both"),
-            ),
+            (Some("west"), Some("cluster.name must be the same on both")),
+            (None, Some("the caller sent no cluster name")),
         ] {
-            gate.set_named(is_named);
             let result = gate.check(&headers(name));
             match (result, refusal) {
                 (Ok(()), None) => {}
@@ -326,7 +300,7 @@ mod tests {
                     assert!(status.message().contains(text), "{status}");
                     assert!(is_other_name(&status), "{status}");
                 }
-                (result, _) => panic!("{is_named} {name:?}: {result:?}"),
+                (result, _) => panic!("{name:?}: {result:?}"),
             }
         }
         assert!(gate.check_if_named(&headers(None)).is_ok());

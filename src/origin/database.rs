@@ -301,22 +301,10 @@ impl Administration for Postgres {
         &'a self,
         group: &'a CacheGroup,
     ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        self.inspect_for_reader(group, true)
-    }
-
-    fn inspect_for_reader<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        can_widen: bool,
-    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async move {
             let mut findings = self.shared.inspect(group).await?;
             if group.definition.is_followed() && !findings.iter().any(|finding| finding.is_error) {
-                findings.extend(
-                    self.shared
-                        .inspect_follow(&group.definition, can_widen)
-                        .await?,
-                );
+                findings.extend(self.shared.inspect_follow(&group.definition).await?);
             }
             Ok(findings)
         })

@@ -28,7 +28,6 @@ impl OriginState {
     pub(crate) async fn inspect_follow(
         self: &Arc<Self>,
         definition: &GroupDefinition,
-        can_widen: bool,
     ) -> Result<Vec<Finding>, PgError> {
         let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
@@ -36,18 +35,13 @@ impl OriginState {
             && !self.is_pooled
             && self.primary.connections.dialer().wants_primary();
         if !can_use_pool {
-            return boxed(self.inspect_as_reader(definition, can_widen)).await;
+            return boxed(self.inspect_as_reader(definition)).await;
         }
         let attempt = |lane| async move {
             let slot = self.acquire_slot(&self.primary, lane).await?;
             discard_on_cancel(
                 &slot,
-                boxed(findings(
-                    Session::Load(&slot),
-                    definition,
-                    publication,
-                    can_widen,
-                )),
+                boxed(findings(Session::Load(&slot), definition, publication)),
             )
             .await
         };
@@ -134,7 +128,6 @@ impl OriginState {
     async fn inspect_as_reader(
         self: &Arc<Self>,
         definition: &GroupDefinition,
-        can_widen: bool,
     ) -> Result<Vec<Finding>, PgError> {
         let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
             Ok(source) => source,
@@ -144,7 +137,7 @@ impl OriginState {
         match source.probe_connection().await {
             Ok(probe) => {
                 let session = Session::Dedicated(probe.client());
-                findings(session, definition, &self.changes.publication, can_widen).await
+                findings(session, definition, &self.changes.publication).await
             }
             Err(ChangeError {
                 kind: ChangeErrorKind::Prerequisite,

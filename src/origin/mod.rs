@@ -301,19 +301,6 @@ pub trait Administration: Send + Sync + std::fmt::Debug {
         Box::pin(async { Finding::from_check(self.check(group).await) })
     }
 
-    /// Like [`inspect`](Self::inspect), for a cluster whose reader may be unable to widen a statement's dependency to fit
-    /// a replica identity.
-    ///
-    /// # Errors
-    /// See [`inspect`](Self::inspect).
-    fn inspect_for_reader<'a>(
-        &'a self,
-        group: &'a CacheGroup,
-        _can_widen: bool,
-    ) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        self.inspect(group)
-    }
-
     /// Describes the published tables whose replica identity adds much WAL, with remedies that keep these table and query
     /// groups working. Cancel-safe; the caller applies the timeout.
     ///

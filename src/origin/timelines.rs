@@ -26,7 +26,6 @@ use crate::metrics::Registry;
 use crate::ownership::timelines::{Change, FormerPrimary, Tracker};
 use crate::topology::model::databases::{Databases, History};
 use crate::topology::state::State;
-use crate::topology::state::versions::DATABASES_VERSION;
 
 /// The timelines of one origin. Clones share them.
 #[derive(Clone, Debug)]
@@ -53,7 +52,6 @@ struct Inner {
     identity: IdentityWatch,
     shutdown: ShutdownWatch,
     valid_since: Instant,
-    is_finalized: bool,
     /// When this process or the cluster last saw the system identifier change.
     replaced_at_unix_ms: u64,
     /// When the cluster last saw the system identifier change; `None` until the replicated state is known.
@@ -67,7 +65,6 @@ impl Timelines {
             identity: IdentityWatch::new(),
             shutdown: ShutdownWatch::default(),
             valid_since: Instant::now(),
-            is_finalized: false,
             replaced_at_unix_ms: 0,
             cluster_replaced_at_unix_ms: None,
         };
@@ -125,7 +122,6 @@ impl Timelines {
     pub(crate) fn learn(&self, state: &State) {
         let mut inner = self.0.inner.lock();
         let databases = state.databases();
-        inner.is_finalized = state.version() >= DATABASES_VERSION;
         inner.replaced_at_unix_ms = inner.replaced_at_unix_ms.max(databases.changed_at_unix_ms);
         let logged = inner
             .cluster_replaced_at_unix_ms
@@ -221,8 +217,7 @@ impl Timelines {
         let change = inner.tracker.observe_primary(history, server);
         self.apply(&mut inner, change);
         let result = inner.tracker.use_primary(history);
-        let change =
-            result.map_err(|former| former_primary_error(server, &former, inner.is_finalized))?;
+        let change = result.map_err(|former| former_primary_error(server, &former))?;
         self.apply(&mut inner, change);
         Ok(Instant::now())
     }
@@ -251,11 +246,8 @@ impl Timelines {
             ),
             Change::Replaced { before, after } => {
                 inner.replaced_at_unix_ms = unix_ms();
-                let groups = if inner.is_finalized {
-                    "the cluster resets all groups unless it has used this database before"
-                } else {
-                    "the cluster is not finalized: run gcache group reset for each group"
-                };
+                let groups =
+                    "the cluster resets all groups unless it has used this database before";
                 tracing::warn!(before, after, groups, "database system identifier changed");
             }
             Change::ReplacedElsewhere(system_id) => tracing::warn!(
@@ -269,21 +261,16 @@ impl Timelines {
     }
 }
 
-fn former_primary_error(server: &str, former: &FormerPrimary, is_finalized: bool) -> String {
+fn former_primary_error(server: &str, former: &FormerPrimary) -> String {
     let (timeline, highest) = (former.timeline, former.highest);
     let evidence = match &former.seen_on {
         Some(seen_on) => format!("{seen_on} was seen on timeline {highest}"),
         None => format!("the cluster has seen timeline {highest}"),
     };
-    let command = if is_finalized {
-        "run gcache cluster accept-restore"
-    } else {
-        "run gcache cluster finalize and then gcache cluster accept-restore, or restart the nodes \
-         without the promoted server in their settings"
-    };
     format!(
         "{server} is a former primary: it is on timeline {timeline}, but {evidence}; point origin.url at the \
-         current primary or, if this server was restored deliberately or the promoted one is a test copy, {command}"
+         current primary or, if this server was restored deliberately or the promoted one is a test copy, \
+         run gcache cluster accept-restore"
     )
 }
 
@@ -304,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn before_finalize_the_refusal_says_to_finalize_or_restart() {
+    fn the_refusal_of_a_former_primary_names_the_evidence_and_the_remedy() {
         let timelines = Timelines::new();
         let on = |timeline| History {
             system_id: 7,
@@ -314,7 +301,7 @@ mod tests {
         timelines.observe_replica(on(2), "db-2");
         assert_eq!(timelines.wal_epoch(), 1);
         let message = timelines.use_primary(on(1), "db-1").unwrap_err();
-        for phrase in ["db-2 was seen on timeline 2", "finalize", "restart"] {
+        for phrase in ["db-2 was seen on timeline 2", "accept-restore"] {
             assert!(message.contains(phrase), "{message}");
         }
     }

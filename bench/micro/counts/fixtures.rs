@@ -30,7 +30,6 @@ use crate::statements::{Binding, Dependency, Derivation, Derived, ParameterType,
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::placement::place;
-use crate::topology::state::versions::ARGUMENTS_VERSION;
 use crate::topology::view::fixed::CLUSTER;
 use crate::topology::{Member, View};
 
@@ -119,7 +118,7 @@ fn view(member: Member, changes: ChangesState) -> View {
     let table = place(&members, None, Epoch(1));
     let view = View::build(CLUSTER, Epoch(1), members, &table, vec![group]);
     let view = view.expect("the view is valid");
-    view.at_version(ARGUMENTS_VERSION).with_changes(changes)
+    view.with_changes(changes)
 }
 
 /// The analysis of [`SQL`].

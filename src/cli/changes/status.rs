@@ -44,7 +44,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
 
 /// Queries the members, and returns the JSON output of `changes status`.
 pub(in crate::cli) async fn summary(cluster: &Cluster, state: &State) -> Value {
-    // Nodes of older releases do not have the service.
+    // Without followed groups, the members have nothing to report.
     let is_used = !state.changes().groups.is_empty();
     let members = state.members();
     let members = members.filter(|member| is_used && member.status != MemberStatus::Down);

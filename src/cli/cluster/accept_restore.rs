@@ -8,13 +8,11 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 use crate::ids::Epoch;
 use crate::topology::commands::{Command, DatabaseCommand};
-use crate::topology::state::versions::DATABASES_VERSION;
 
 /// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
 pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::from_args(operator).await?;
     let state = cluster.state().await?;
-    check_version(state.version()).map_err(Failure::Failed)?;
     let command = Command::Database(DatabaseCommand::AcceptRestore);
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
@@ -27,26 +25,4 @@ pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failur
          were reset\n"
     );
     write(text.as_bytes(), false)
-}
-
-fn check_version(version: u32) -> Result<(), String> {
-    if version >= DATABASES_VERSION {
-        return Ok(());
-    }
-    Err(format!(
-        "accept-restore requires cluster version {DATABASES_VERSION}, but the cluster is at version {version}: run \
-         gcache cluster finalize first, or restart the nodes and run gcache group reset for each group"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn before_finalize_the_error_names_both_remedies() {
-        assert_eq!(check_version(DATABASES_VERSION), Ok(()));
-        let error = check_version(DATABASES_VERSION - 1).unwrap_err();
-        assert!(error.contains("cluster finalize") && error.contains("restart"));
-    }
 }

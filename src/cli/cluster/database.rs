@@ -12,7 +12,6 @@ use crate::topology::commands::{AdoptIdentity, Command, IdentityCommand};
 use crate::topology::model::identity::{DatabaseIdentity, Finding};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
-use crate::topology::state::versions::IDENTITY_VERSION;
 
 /// Returns once every node that holds a lease has stopped using the previous database and reset its groups.
 pub(super) async fn accept_database(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
@@ -46,13 +45,6 @@ pub(super) async fn accept_database(name: &str, operator: &OperatorArgs) -> Resu
 }
 
 fn adoption(state: &State, name: &str) -> Result<AdoptIdentity, String> {
-    let version = state.version();
-    if version < IDENTITY_VERSION {
-        return Err(format!(
-            "accept-database requires cluster version {IDENTITY_VERSION}, but the cluster is at version {version}: \
-             run gcache cluster finalize first"
-        ));
-    }
     let member = state
         .members()
         .find(|member| *member.name == *name && member.replaced_by.is_none());

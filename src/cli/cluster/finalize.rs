@@ -8,7 +8,6 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 use crate::topology::commands::{COMMAND_VERSION, Command, Finalize};
 use crate::topology::state::State;
-use crate::topology::state::versions::UNFINALIZED_VERSION;
 
 /// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
 pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
@@ -44,7 +43,7 @@ fn plan(state: &State, supported: u32) -> Result<Option<u32>, String> {
             "cluster version {active} is active, but this executable supports only versions up to {supported}: use a newer release"
         ));
     }
-    if active == supported || supported <= UNFINALIZED_VERSION {
+    if active == supported {
         return Ok(None);
     }
     let outdated = state.members().filter(|member| member.version < supported);

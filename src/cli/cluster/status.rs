@@ -70,7 +70,7 @@ pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
         "leader": leader.and_then(|id| state.member(id)).map(|member| &*member.name),
         "quorum": observed.stale.is_none() && has_members,
         "paused": state.is_paused(),
-        "connections": state.shares_connections().then(|| state.connections()),
+        "connections": state.connections(),
         "database": state.identity().adopted.as_ref().map(database::to_json),
         "databases": databases(state),
         "may_be_old": observed.json(),
@@ -244,11 +244,10 @@ fn members(state: &State, leader: Option<NodeId>, statuses: &[Option<StatusReply
             "zone": member.zone.as_str(),
             "host": &*member.host,
             "partitions": state.table().owned_by(member.id),
-            "connections": state.shares_connections().then_some(member.share.most),
+            "connections": member.share.most,
             "lag": lag,
             "other_database": database::other_database(state, member).map(database::to_json),
-            // Nodes of older releases do not report their TLS mode.
-            "tls": reply.as_ref().map(|reply| reply.tls.as_str()).filter(|mode| !mode.is_empty()),
+            "tls": reply.as_ref().map(|reply| reply.tls.as_str()),
         })
     };
     state.members().zip(statuses).map(member).collect()

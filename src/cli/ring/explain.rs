@@ -94,10 +94,7 @@ pub(in crate::cli) async fn explain(
         return Err(Failure::Usage(reason.into()));
     }
     // Frontends route by the normalized key.
-    let normalized = state
-        .view()
-        .ok()
-        .and_then(|view| view.normalize_key(group, key));
+    let normalized = group.normalize_key(key);
     let key = normalized.as_deref().unwrap_or(key);
     let mut response = as_json(&cluster, &state, group, key, is_confirmed).await;
     let owner = state.table()[KeyHash::of(group.id, key).partition()].owner;

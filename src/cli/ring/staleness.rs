@@ -80,9 +80,7 @@ async fn compare(
     let mut comparison = Comparison::NotCached;
     let target = cluster.target_of(owner);
     let result = verify(&target, request, |progress| {
-        if progress.is_truncated {
-            comparison = Comparison::Unknown("the owner runs an older release".into());
-        } else if !progress.mismatched_keys.is_empty() {
+        if !progress.mismatched_keys.is_empty() {
             comparison = Comparison::Differs;
         } else if progress.matched > 0 {
             comparison = Comparison::Matches;

@@ -9,7 +9,7 @@ use http::{StatusCode, header};
 use super::caching::NO_STORE;
 use super::json::{self, Value};
 use super::keys::Name;
-use crate::frontend::request::{Marks, Operation, Outcome, Problem, RouteError};
+use crate::frontend::request::{Core, Marks, Operation, Outcome, Problem, RouteError};
 use crate::frontend::response_budget::Reservation;
 use crate::http::{Reply, with_type};
 use crate::task::spawn_blocking;
@@ -159,9 +159,8 @@ impl<'a> Batch<'a> {
             if self.results[index].status != 0 {
                 continue;
             }
-            let Operation { core, group, .. } = self.operation;
             let key = self.results[index].name.key();
-            match key.and_then(|key| core.key(group, key)) {
+            match key.and_then(|key| Core::key(self.operation.group, key)) {
                 Ok(key) => keys.push((index, key)),
                 Err(problem) => self.fail(index, problem)?,
             }

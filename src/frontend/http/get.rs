@@ -102,7 +102,7 @@ impl Service {
                 return Some(FastPath::Done(*refusal));
             }
         };
-        if let Some(normalized) = core.normalized(&group, &key) {
+        if let Some(normalized) = group.normalize_key(&key) {
             key = normalized.into();
         }
         let read = core.router.read_near(ReadMode::Normal, &group, &key);

@@ -239,7 +239,7 @@ impl Service {
             ..self.core.operation(&group, ctx)
         };
         if let Some(key) = &mut key {
-            self.core.normalize(&group, key);
+            group.normalize(key);
         }
         let result = match (op, key) {
             (RequestOp::Get, Some(key)) => self.get(operation, key, head).await,

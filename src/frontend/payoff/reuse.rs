@@ -180,7 +180,7 @@ impl Reuse {
         let Some([load, overhead]) = self.means else {
             return 0.0;
         };
-        // An older node reports none.
+        // A node that has not loaded the statement reports none.
         let cost = self.cost.map_or(load - overhead, |it| it.as_secs_f64());
         if cost < COSTLY_SECONDS.max(2.0 * (overhead - OVERHEAD_SECONDS)) {
             (overhead / (overhead + load)).min(MAX_BREAK_EVEN)

@@ -34,7 +34,6 @@ use super::route::{RequestContext, Routed, Router};
 use crate::changes::After;
 use crate::config::{self, Scope};
 use crate::ids::Epoch;
-use crate::keys::uuid_case::lowercase_uuids;
 use crate::metrics::Registry;
 use crate::rpc::pipeline::after;
 use crate::rpc::proto;
@@ -166,25 +165,10 @@ impl Core {
 
     /// Validates and normalizes a client's key.
     #[inline]
-    pub(super) fn key(&self, group: &CacheGroup, mut key: Bytes) -> Result<Bytes, Problem> {
+    pub(super) fn key(group: &CacheGroup, mut key: Bytes) -> Result<Bytes, Problem> {
         check_key(&key).map_err(|error| Problem::invalid_key(error.to_string()))?;
-        self.normalize(group, &mut key);
+        group.normalize(&mut key);
         Ok(key)
-    }
-
-    /// Normalizes a valid key in place. Must precede routing, which hashes the key.
-    #[inline]
-    pub(super) fn normalize(&self, group: &CacheGroup, key: &mut Bytes) {
-        if let Some(normalized) = self.normalized(group, key) {
-            *key = normalized.into();
-        }
-    }
-
-    /// Returns the normalized form of a valid key, if it differs.
-    #[inline]
-    pub(super) fn normalized(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
-        let lowercase = lowercase_uuids(key, || group.definition.uuid_parts());
-        lowercase.filter(|_| self.router.routing().view.normalizes_uuids())
     }
 
     /// Parses the commits that a read of `group` must reflect: a token or `now`.

@@ -125,7 +125,7 @@ fn visit<'a>(
         if let Some(after) = command.after {
             mode = mode.after(Some(core.parse_after(group, after)?));
         }
-        let key = core.key(group, buffer.copy(key));
+        let key = Core::key(group, buffer.copy(key));
         let failed_key = (command.keys.len() > 1).then_some(name);
         on_key(
             group,

@@ -211,7 +211,7 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
                 .zip(configured.map(String::as_str)),
         );
     // JavaScript cannot parse 64-bit numbers.
-    let mut session = json!({
+    let session = json!({
         "system_id": (database.system_id != 0).then(|| database.system_id.to_string()),
         "database_oid": database.oid,
         "server_started_us": database.server.map(|server| server.started_at_unix_us.to_string()),
@@ -221,13 +221,9 @@ pub(super) fn describe_session(core: &Core, group: &CacheGroup) -> Option<String
         "ttl_ms": as_millis(group.definition.ttl),
         "settings": settings.collect::<Value>(),
         "comparison": derivation.comparison.as_deref().map(describe_comparison),
+        "max_argument_bytes": MAX_LONG_REQUEST_BYTES,
+        "features": ["columns", "nulls", "report", "sync", "zone", "intervals"],
     });
-    if routing.view.allows_any_arguments() {
-        session["max_argument_bytes"] = MAX_LONG_REQUEST_BYTES.into();
-        let mut features = vec!["columns", "nulls", "report", "sync", "zone"];
-        features.extend(routing.view.allows_interval_styles().then_some("intervals"));
-        session["features"] = features.into();
-    }
     Some(session.to_string())
 }
 

@@ -137,11 +137,7 @@ impl StatementRead<'_> {
         let (router, group) = (self.router, self.group);
         let statements = group.statements().expect("the group has statements");
         let mut request = Request::parse(statements, group.derivation.as_deref(), key);
-        let has_style = request.as_ref().is_ok_and(|it| it.interval_style.is_some());
-        if self.format == Format::Objects
-            || !self.allows_any_arguments()
-            || has_style && !router.routing().view.allows_interval_styles()
-        {
+        if self.format == Format::Objects {
             request = request.and_then(Request::require_plain);
         }
         let request = match request {
@@ -319,15 +315,12 @@ impl StatementRead<'_> {
         (self.router).read_locally(mode, &near_cache_key(self.group, key, hash), now)
     }
 
-    /// The derivation and version keys of a request, if this read and the cluster can use them.
+    /// The derivation and version keys of a request, if this read can use them.
     fn version_keys(&self, request: &Request<'_>) -> Option<(u64, Vec<Bytes>)> {
         let versions = request.version_keys()?;
-        let is_supported = !versions.is_widened || self.allows_any_arguments();
-        (is_supported && self.mode.allows_cached()).then_some((versions.id, versions.keys))
-    }
-
-    fn allows_any_arguments(&self) -> bool {
-        self.router.routing.borrow().view.allows_any_arguments()
+        self.mode
+            .allows_cached()
+            .then_some((versions.id, versions.keys))
     }
 
     fn result_key(&self, request: &Request<'_>, stamp: Option<Stamp>) -> Bytes {

@@ -10,7 +10,7 @@ use crate::rpc::changes::wire::{
     GetRefusalsResponse, LearnRequest, QueuedStatement, RefusedStatement,
 };
 use crate::statements::learning::learner::{Candidate, Learner};
-use crate::statements::learning::{MAX_SHORT_SQL_BYTES, MAX_SQL_BYTES, name_of};
+use crate::statements::learning::{MAX_SQL_BYTES, name_of};
 use crate::statements::matching::shape::literals::is_private;
 use crate::topology::view::View;
 
@@ -54,17 +54,12 @@ impl Learners {
                 .iter()
                 .for_each(|name| it.record_read(name, now.0))
         });
-        let max_bytes = if view.allows_long_sql() {
-            MAX_SQL_BYTES
-        } else {
-            MAX_SHORT_SQL_BYTES
-        };
         for offer in request.offers {
-            // An older frontend has a weaker rule for literals.
+            // The frontend has checked both, but a private literal must never reach the Raft log.
             let texts = offer
                 .variants
                 .into_iter()
-                .filter(|sql| sql.len() <= max_bytes && !is_private(sql));
+                .filter(|sql| sql.len() <= MAX_SQL_BYTES && !is_private(sql));
             let variants: Vec<_> = texts
                 .filter_map(|sql| Some((name_of(&sql)?, sql)))
                 .collect();

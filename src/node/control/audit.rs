@@ -20,7 +20,7 @@ pub(super) fn actor_name(connection: &Extensions) -> String {
     }
 }
 
-/// Wraps the command in an audit record, if the cluster version supports auditing.
+/// Wraps the command in an audit record, unless stored state without an audit log has yet to be finalized.
 pub(super) fn audited(state: &State, command: &Command, actor: &str) -> Command {
     if state.has_audit_log() {
         audit_record(actor, &describe(state, command), Some(command))

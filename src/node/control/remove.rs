@@ -7,7 +7,6 @@ use crate::node::member::proposals::REQUEST_TIMEOUT;
 use crate::rpc::control_proto::Removed;
 use crate::rpc::control_proto::remove_reply::Outcome as Reply;
 use crate::topology::leader::interface::Removal;
-use crate::topology::state::versions::AUDIT_VERSION;
 
 /// On the leader, removes member `id`. Takes up to [`REMOVAL_MAX_MS`](crate::topology::leader::REMOVAL_MAX_MS), plus
 /// the time to finish a step in progress.
@@ -19,10 +18,7 @@ pub(super) async fn remove(active_member: &ActiveMember, id: NodeId, actor: &str
         return Reply::Redirect(active_member.redirect(role.leader));
     }
     let state = active_member.raft.state().borrow().clone();
-    if let Some(member) = state
-        .member(id)
-        .filter(|_| state.version() >= AUDIT_VERSION)
-    {
+    if let Some(member) = state.member(id) {
         // Recorded before the first step, so that a partial removal is audited too.
         let request = audit_record(
             actor,

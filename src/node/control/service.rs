@@ -431,10 +431,7 @@ impl Control for Service {
         request: Request<CheckGroupsRequest>,
     ) -> Result<Response<CheckGroupsReply>, Status> {
         self.shared.gate.admit(&request, AllowedRoles::Operators)?;
-        let member = self.shared.active_member();
-        let version = member.map(|it| it.raft.state().borrow().version());
-        let inspector = self.inspector.at_version(version);
-        let reply = inspector.check(&request.get_ref().command).await?;
+        let reply = self.inspector.check(&request.get_ref().command).await?;
         Ok(Response::new(reply))
     }
 

@@ -133,7 +133,7 @@ impl Watchers {
 /// Unregisters a watcher when dropped.
 struct WatcherGuard {
     id: u64,
-    /// Whether a disconnect without notice may be a crash. Older releases never give notice.
+    /// Whether a disconnect without notice may be a crash.
     announces_stop: bool,
     watchers: Arc<Watchers>,
 }

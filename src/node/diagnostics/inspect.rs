@@ -23,7 +23,6 @@ use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
 use crate::topology::commands::Command;
 use crate::topology::model::group::{CacheGroup, GroupDefinition, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, invalid_field, is_group_name};
-use crate::topology::state::versions::ADMISSION_VERSION;
 use crate::topology::view::View;
 
 /// Maximum queued requests; further ones are rejected.
@@ -44,8 +43,6 @@ pub(in crate::node) struct Inspector {
     deadline: Duration,
     /// The largest value that this node can send to a frontend.
     transport_bytes: u64,
-    /// Whether the reader widens a dependency to fit a replica identity, instead of refusing the statement.
-    can_widen: bool,
     queue: Arc<Semaphore>,
     mutex: Arc<Mutex<()>>,
 }
@@ -63,17 +60,8 @@ impl Inspector {
             group_timeout: config.origin.timeout,
             deadline: config.node.max_deadline.min(MAX_DEADLINE),
             transport_bytes: transport_limit(config) as u64,
-            can_widen: true,
             queue: Arc::new(Semaphore::new(1 + MAX_QUEUED)),
             mutex: Arc::default(),
-        }
-    }
-
-    /// Returns the inspector for a cluster that is finalized at this command version, if the node has joined one.
-    pub(in crate::node) fn at_version(&self, version: Option<u32>) -> Self {
-        Self {
-            can_widen: version.is_none_or(|it| it >= ADMISSION_VERSION),
-            ..self.clone()
         }
     }
 
@@ -235,13 +223,10 @@ impl Inspector {
 
     /// Runs the origin's inspection on the load runtime. Cancel-safe.
     async fn inspect(&self, group: CacheGroup) -> Result<Vec<Finding>, LoadError> {
-        let (origin, can_widen) = (Arc::clone(&self.origin), self.can_widen);
+        let origin = Arc::clone(&self.origin);
         // Dropping the set aborts the task.
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(
-            async move { origin.inspect_for_reader(&group, can_widen).await },
-            &self.runtime,
-        );
+        tasks.spawn_on(async move { origin.inspect(&group).await }, &self.runtime);
         match tasks.join_next().await {
             Some(Ok(result)) => result,
             _ => Err(LoadError::new(

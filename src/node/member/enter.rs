@@ -13,7 +13,6 @@ use crate::rpc::control_proto::enter_reply::Outcome as Reply;
 use crate::rpc::control_proto::{EnterRequest, Entered};
 use crate::rpc::pipeline::Target;
 use crate::topology::commands::Command;
-use crate::topology::state::versions::UNFINALIZED_VERSION;
 
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -29,9 +28,7 @@ pub(super) async fn submit_command(
     command: &Command,
     targets: Vec<Target>,
 ) -> Result<Option<Entered>, Obstacle> {
-    // Only the leader knows whether the cluster supports a newer command version.
-    let command = command.clone().for_version(UNFINALIZED_VERSION).encode();
-    submit_encoded(shared, cluster, command, targets).await
+    submit_encoded(shared, cluster, command.encode(), targets).await
 }
 
 /// As [`submit_command`], for an encoded command.

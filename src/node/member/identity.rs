@@ -15,7 +15,6 @@ use crate::ownership::identity::adoption;
 use crate::topology::commands::{AdoptIdentity, Audited, Command, IdentityCommand};
 use crate::topology::model::audit_log::{MAX_WHAT_BYTES, shortened};
 use crate::topology::state::State;
-use crate::topology::state::versions::IDENTITY_VERSION;
 
 /// How long this node may take to apply a command that the leader has committed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +35,7 @@ pub(super) async fn run(timelines: &Timelines, shared: &MemberContext, member: &
         }
         let since_ms = adopted_at.map_or(u64::MAX, |at| shared.clock.now().since(at));
         let remaining = Duration::from_millis(adoption::RETURN_MS.saturating_sub(since_ms));
-        let is_active = state.version() >= IDENTITY_VERSION && leads != KnownLeader::Nobody;
+        let is_active = leads != KnownLeader::Nobody;
         // Do not delegate when nodes share an origin, or while the leader may be on another server.
         if shared.origin.is_some() {
             let is_agreed = adoption::votes(&state).iter().all(|(_, it)| it.is_none());

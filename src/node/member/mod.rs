@@ -172,7 +172,6 @@ impl MemberContext {
             origin.limit_connections(Some(0), 0);
         }
         self.has_been_up.send_replace(false);
-        self.gate.set_named(false);
         self.me.set(NodeId(0));
         self.views.send_replace(Arc::new(empty_view()));
     }

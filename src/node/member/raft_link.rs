@@ -98,7 +98,6 @@ pub(super) async fn publish_views(
         // While earlier near-cache leases run, this node cannot get a lease. It stays unready, so frontends use the
         // standbys.
         let is_delayed = !shared.renewer.earlier_leases_remaining().is_zero();
-        shared.gate.set_named(state.cluster_name().is_some());
         shared.paused.set(f64::from(u8::from(state.is_paused())));
         if let Some(timelines) = &shared.timelines {
             // Update the timelines before the view, so that no load of a reset group uses a connection to the previous

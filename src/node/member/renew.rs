@@ -413,11 +413,7 @@ impl RenewalClient {
                     renewal,
                     epoch: Epoch(granted.epoch),
                     settled: Epoch(granted.settled),
-                    lease_ms: match granted.lease_ms {
-                        // A leader of an older release sends no duration.
-                        0 => LEASE_MS,
-                        lease_ms => lease_ms,
-                    },
+                    lease_ms: granted.lease_ms,
                 });
                 return Some(true);
             }

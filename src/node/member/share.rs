@@ -87,7 +87,7 @@ pub(super) async fn enforce(
 struct Quota {
     share: Share,
     allowed: Option<u32>,
-    /// The cluster-wide limit; 0 if there is none.
+    /// The cluster-wide limit.
     cluster_limit: u32,
     members: usize,
     /// The connections of the change reader and its spare.
@@ -105,11 +105,7 @@ impl Quota {
             reserved: reserved.sum(),
             share: share.unwrap_or_default(),
             allowed: allowed(state, node, has_had_lease),
-            cluster_limit: if state.shares_connections() {
-                state.connections()
-            } else {
-                0
-            },
+            cluster_limit: state.connections(),
         }
     }
 

@@ -15,7 +15,6 @@ use crate::origin::Timelines;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
-use crate::topology::state::versions::DATABASES_VERSION;
 
 /// How long a starting node waits for a leader before it falls back to the timelines in its own Raft log. Reads must
 /// not depend on a quorum.
@@ -59,7 +58,7 @@ async fn report(timelines: &Timelines, shared: &MemberContext, active_member: &A
     loop {
         let state = states.borrow_and_update().clone();
         let unreported = timelines.unreported(state.databases());
-        if let Some(history) = unreported.filter(|_| state.version() >= DATABASES_VERSION) {
+        if let Some(history) = unreported {
             let command = Command::Database(DatabaseCommand::Observe(Observation {
                 reporter: active_member.ident.node,
                 history,

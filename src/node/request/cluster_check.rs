@@ -8,8 +8,7 @@ use crate::ids::Epoch;
 use crate::rpc::server::cluster_header::other;
 use crate::topology::view::View;
 
-/// The cluster ID that a pipeline expects. Older frontends send none, so their pipelines bind to the node's first
-/// cluster.
+/// The cluster ID that a pipeline expects. A pipeline that names none binds to the node's first cluster.
 pub(super) struct ExpectedCluster(OnceLock<String>);
 
 impl ExpectedCluster {

@@ -107,8 +107,6 @@ pub(in crate::node) struct Deferred {
 pub(in crate::node) enum Caller {
     /// A frontend that marks reads from a replica, and can retry on another node.
     Frontend,
-    /// A frontend that would serve such a read unmarked.
-    OlderFrontend,
     /// A client of the unary API.
     Client,
 }

@@ -26,7 +26,6 @@ use crate::node::moves::Moves;
 use crate::overload::permits::{Gate, PermitLimits};
 use crate::rpc::pipeline::core_balance::say_crowded;
 use crate::rpc::pipeline::outbox::{BatchLimits, Outbox, OutboxStream, QueuePolicy, outbox};
-use crate::rpc::pipeline::parts::takes_parts;
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::pipeline::{after, behind, body, replica_read};
 use crate::rpc::proto::cache_server::Cache;
@@ -118,17 +117,15 @@ impl Service {
     fn session(
         &self,
         expected_cluster: ExpectedCluster,
-        features: Features,
+        in_parts: bool,
     ) -> (PipelineSession, OutboxStream<PipelineReply>) {
         let accounting = QueuePolicy::Count {
             unsent: self.unsent.clone(),
-            in_parts: features.takes_parts,
+            in_parts,
         };
         let (outbox, sending): (Outbox<PipelineReply>, _) =
             outbox(self.settings.batch, self.batches.sent.clone(), accounting);
         let session = PipelineSession {
-            caller: features.caller,
-            supports_behind: features.supports_behind,
             service: self.clone(),
             lease: PipelineLease::new(self.path.trackers()),
             outbox,
@@ -138,28 +135,6 @@ impl Service {
             _core_guard: self.core.pipeline(),
         };
         (session, sending)
-    }
-}
-
-/// What the frontend of a pipeline supports.
-#[derive(Clone, Copy)]
-struct Features {
-    caller: Caller,
-    supports_behind: bool,
-    takes_parts: bool,
-}
-
-impl Features {
-    fn of(headers: &MetadataMap) -> Self {
-        Self {
-            caller: if replica_read::is_accepted(headers) {
-                Caller::Frontend
-            } else {
-                Caller::OlderFrontend
-            },
-            supports_behind: behind::is_accepted(headers),
-            takes_parts: takes_parts(headers),
-        }
     }
 }
 
@@ -196,8 +171,9 @@ impl Cache for Service {
         let expected_cluster = ExpectedCluster::new(meant(request.metadata()));
         expected_cluster.check(&self.path.view())?;
         Ticket::from_request(&request).admit(Purpose::Lookups)?;
+        behind::require(request.metadata())?;
         self.startup.opened().await?;
-        let (session, sending) = self.session(expected_cluster, Features::of(request.metadata()));
+        let (session, sending) = self.session(expected_cluster, true);
         let offer = session.lease.offer();
         let affinity = request.extensions().get::<Affinity>().cloned();
         let task = session.run(request.into_inner());
@@ -243,7 +219,7 @@ impl Cache for Service {
             epoch: view.epoch().0,
             ..Call::default()
         };
-        let key = view.normalize_key(group, &key).map_or(key, Bytes::from);
+        let key = group.normalize_key(&key).map_or(key, Bytes::from);
         let bare_key = key.clone();
         let key = after.map_or(key, |after| after::attach(after, &mut call, &bare_key));
         let ResponseItem { answer, value } = match self.path.begin(call, key, &view, span) {

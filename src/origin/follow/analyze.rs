@@ -247,7 +247,7 @@ async fn read_source(
         } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
         GroupSource::Statements(listed) => {
             let batch = boxed(Batch::read(session, listed, OnLock::Wait)).await?;
-            // Readers of earlier releases widen no dependency, and must derive the same.
+            // A stored start that predates admissions has widened no dependency, and must derive the same.
             let mut derived = batch.derive(&LoggedColumns::new(), server);
             if server.is_some() && derived.read_oids.is_empty() {
                 derived = batch.derive(&LoggedColumns::new(), None);

@@ -10,7 +10,7 @@ use crate::origin::publication::identity::IdentityPreference;
 use crate::origin::publication::publish::{Missing, RequiredTable, with_remedy};
 use crate::origin::publication::server::Server;
 use crate::origin::publication::wal_cost;
-use crate::origin::publication::widening::{Stage, Widening};
+use crate::origin::publication::widening::Stage;
 use crate::origin::replication::old_minor::lost_default_warning;
 use crate::origin::schema::relations::Relations;
 use crate::origin::schema::session::{OnLock, Session};
@@ -29,12 +29,10 @@ struct Inspection<'a> {
     warnings: Vec<String>,
 }
 
-/// `can_widen` is whether the cluster's reader widens a dependency to fit a replica identity.
 pub(crate) async fn findings(
     session: Session<'_>,
     definition: &GroupDefinition,
     publication: &str,
-    can_widen: bool,
 ) -> Result<Vec<Finding>, PgError> {
     let server = match Server::read(session, publication, None).await {
         Ok(server) => server,
@@ -54,7 +52,7 @@ pub(crate) async fn findings(
         warnings,
     };
     let checked = match definition.statements() {
-        Some(listed) => boxed(inspection.check_statements(listed, can_widen)).await,
+        Some(listed) => boxed(inspection.check_statements(listed)).await,
         None => boxed(inspection.check_follow_list(definition)).await,
     };
     match checked {
@@ -99,11 +97,7 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    async fn check_statements(
-        &mut self,
-        listed: &Statements,
-        can_widen: bool,
-    ) -> Result<(), Rejection> {
+    async fn check_statements(&mut self, listed: &Statements) -> Result<(), Rejection> {
         let session = self.session;
         let batch = boxed(Batch::read(session, listed, OnLock::Skip)).await?;
         let skipped: Vec<String> = listed
@@ -119,16 +113,11 @@ impl Inspection<'_> {
                 advice::name_list(skipped)
             ));
         }
-        let widening = if can_widen {
-            batch.widening(session, self.server, Stage::Current).await?
-        } else {
-            Widening::default()
-        };
+        let widening = batch.widening(session, self.server, Stage::Current).await?;
         let derived = batch.derive(&widening.logged, None);
         self.errors.extend(derived.refusals());
         self.warnings.extend(widening.notes);
-        self.warnings
-            .extend(advice::exceeded_limits(&derived).filter(|_| can_widen));
+        self.warnings.extend(advice::exceeded_limits(&derived));
         let busy = advice::busy_tables(session, &derived.derivation, &derived.relations);
         self.warnings.extend(busy.await?);
         self.check_tables(&derived.relations, &derived.needs)

@@ -94,7 +94,7 @@ pub(crate) struct Malformed(&'static str);
 /// Requests the status of the node at `target`. Connecting and the response may each take `timeout`.
 ///
 /// # Errors
-/// The node does not respond, or runs an older release.
+/// The node does not respond.
 pub(crate) async fn status(
     target: &Target,
     timeout: Duration,

@@ -28,7 +28,7 @@ pub(crate) fn write_admin_port(port: u16, headers: &mut MetadataMap) {
     headers.insert(ADMIN_PORT_HEADER, port.into());
 }
 
-/// Queries the status of the node at `target`, and its admin port unless it runs an older release. Cancel-safe.
+/// Queries the status of the node at `target`, and its admin port. Cancel-safe.
 pub(crate) async fn status_and_admin_port(
     target: &Target,
     timeout: Duration,

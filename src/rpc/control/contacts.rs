@@ -1,5 +1,4 @@
-//! Exchanges [`Contact`]s in a header of the `Status` call, whose released types are frozen. Nodes of older releases
-//! ignore it.
+//! Exchanges [`Contact`]s in a header of the `Status` call, whose released types are frozen.
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ const MAX_HEADER_BYTES: usize = 4 << 10;
 /// A node's status, and the addresses that came with it.
 pub(crate) struct Exchange {
     pub(crate) status: StatusReply,
-    /// The node's advertised host, or the target's host if the node runs an older release.
+    /// The node's advertised host, or else the target's.
     pub(crate) host: String,
     pub(crate) contacts: Vec<Contact>,
 }

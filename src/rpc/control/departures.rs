@@ -1,6 +1,4 @@
 //! Carries the departure of followers in gRPC metadata, which leaves the released message types unchanged.
-//!
-//! Processes of older releases neither send nor read these headers, and so report no departures.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response};
@@ -130,7 +128,6 @@ mod tests {
             .into_response(FollowerList::request().metadata());
         assert_eq!(FollowerList::from_response(response), list);
 
-        // This is also the response of a node of an older release.
         let plain = list.clone().into_response(&MetadataMap::new());
         let current = FollowerList {
             followers: list.followers,

@@ -1,4 +1,4 @@
-//! The header that carries a member's load with its lease renewal. Older releases neither send nor read it.
+//! The header that carries a member's load with its lease renewal.
 
 use tonic::metadata::MetadataMap;
 

@@ -197,7 +197,7 @@ pub async fn reach(
 /// Lists the processes that watch the topology through the node at `target`.
 ///
 /// # Errors
-/// The request fails or times out, or the node runs an older release.
+/// The request fails or times out.
 pub async fn followers(target: &Target, timeout: Duration) -> Result<Vec<Process>, RequestFailure> {
     let reply: FollowersReply = call_control(target, timeout, async move |mut client| {
         client.followers(FollowersRequest {}).await
@@ -225,8 +225,6 @@ pub(crate) async fn announce_stop(
     timeout: Duration,
 ) -> Result<(), RequestFailure> {
     let mut request = tonic::Request::new(stream::iter([WatchRequest {
-        // Nodes of older releases treat this as a watch, and need not send a topology.
-        epoch: u64::MAX,
         follower: Some(follower),
         ..WatchRequest::default()
     }]));

@@ -1,7 +1,6 @@
 //! Requests an immediate check of the origin from a node.
 //!
-//! The request is a topology watch with a header. A node of an older release ignores the header, and its first message
-//! reports the result of its most recent logins.
+//! The request is a topology watch with a header. Its only message has the result.
 
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
 //! The wire format of a read that may miss commits older than its group's `max_staleness`.
 //!
-//! A frontend declares support for the mark when it opens a pipeline. An older one receives `isolated` instead, which
-//! also implies unbounded staleness.
+//! A frontend declares support for the mark when it opens a pipeline, and a node refuses a pipeline that does not.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::replica_read::DETAIL_HEADER;
-use crate::rpc::proto::{Answer, Detail};
+use crate::rpc::proto::Answer;
+use crate::topology::state::versions::MIN_RELEASE;
 
 /// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-behind-reads";
@@ -25,14 +25,6 @@ pub(crate) fn is_marked(answer: &Answer) -> bool {
     answer.detail() == Detail::Behind
 }
 
-/// Downgrades the `behind` mark, if present, to `isolated` for an older frontend.
-#[inline]
-pub(crate) fn downgrade(answer: &mut Answer) {
-    if is_marked(answer) {
-        answer.set_detail(Detail::Isolated);
-    }
-}
-
 /// Repeats the mark of `answer`, if it has one, in the metadata of a unary response.
 pub(crate) fn copy_mark(answer: &Answer, metadata: &mut MetadataMap) {
     if is_marked(answer) {
@@ -45,7 +37,12 @@ pub(in crate::rpc) fn accept(headers: &mut MetadataMap) {
     headers.insert(ACCEPT_HEADER, MetadataValue::from_static("true"));
 }
 
-/// Whether the frontend supports the mark.
-pub(crate) fn is_accepted(headers: &MetadataMap) -> bool {
-    headers.contains_key(ACCEPT_HEADER)
+/// Refuses a frontend that lacks the mark. One that has it also accepts reads from a replica and values in parts.
+pub(crate) fn require(headers: &MetadataMap) -> Result<(), tonic::Status> {
+    if headers.contains_key(ACCEPT_HEADER) {
+        return Ok(());
+    }
+    Err(tonic::Status::failed_precondition(format!(
+        "the frontend is older than release {MIN_RELEASE}, the oldest that this node serves: upgrade the frontend"
+    )))
 }

@@ -1,9 +1,7 @@
 //! The wire format of content hashes and conditional reads on a pipeline.
 //!
-//! A read uses flags in its operation and a
-//! suffix of its key, and a successful response carries the hash in `message`. A node declares its support when it
-//! opens a pipeline. Calls to an older node are sent without flags and suffix, and the frontend hashes the value
-//! itself.
+//! A read uses flags in its operation and a suffix of its key, and a successful response carries the hash in
+//! `message`.
 
 use bytes::Bytes;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -21,14 +19,9 @@ const OP_WANTS_HASH: i32 = 0x10;
 const OP_IF_NONE_MATCH: i32 = 0x20;
 const OP_FLAGS: i32 = OP_WANTS_HASH | OP_IF_NONE_MATCH;
 
-/// Declares in `headers` that this node supports a [`Validator`].
+/// Declares in `headers` that this node supports a [`Validator`]. A frontend of release d935b66a sends none otherwise.
 pub(in crate::rpc) fn offer(headers: &mut MetadataMap) {
     headers.insert(HEADER, MetadataValue::from_static("true"));
-}
-
-/// Whether the node supports validators.
-pub(in crate::rpc) fn is_offered(headers: &MetadataMap) -> bool {
-    headers.contains_key(HEADER)
 }
 
 /// Requests the stored hash of a large value, or makes a read conditional on it. Has no effect for a small value.

@@ -1,8 +1,7 @@
-//! Negotiation and reassembly of large values that are sent in parts.
+//! Reassembly of large values that are sent in parts.
 //!
 //! The first part carries the response's fields and the remaining length; later parts have the same call ID. A node
-//! finishes one value before starting the next, but interleaves small responses. Older frontends do not declare
-//! support, and receive whole values.
+//! finishes one value before starting the next, but interleaves small responses.
 
 use bytes::BytesMut;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -13,15 +12,10 @@ use crate::rpc::wire::Reply;
 /// The request header that declares support for parts.
 const HEADER: &str = "gcache-takes-parts";
 
-/// Declares in `headers` that this frontend accepts values in parts.
+/// Declares in `headers` that this frontend accepts values in parts. A node of release d935b66a sends whole values
+/// otherwise.
 pub(in crate::rpc) fn accept_parts(headers: &mut MetadataMap) {
     headers.insert(HEADER, MetadataValue::from_static("true"));
-}
-
-/// Whether the frontend accepts values in parts.
-#[must_use]
-pub fn takes_parts(headers: &MetadataMap) -> bool {
-    headers.contains_key(HEADER)
 }
 
 /// A part that is inconsistent with the previous parts, or belongs to an oversized value.
@@ -158,13 +152,5 @@ mod tests {
             Reassembler::new(MAX).take(part(1, "a", 10)).is_err(),
             "too long"
         );
-    }
-
-    #[test]
-    fn a_frontend_advertises_support_for_parts() {
-        let mut headers = MetadataMap::new();
-        assert!(!takes_parts(&headers), "an older one does not");
-        accept_parts(&mut headers);
-        assert!(takes_parts(&headers));
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::net::{PING, open};
 use crate::rpc::connect::Target;
 
-/// Reconnect delay after the node closes the connection, which older releases do immediately.
+/// Reconnect delay after the node closes the connection.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// Interval between keepalive pings.
@@ -64,7 +64,6 @@ impl PingChannel {
         loop {
             // The first ping is unconditional, because it identifies the protocol to the node.
             stream.write_all(&[PING]).await?;
-            // An older node responds with an HTTP/2 frame.
             if timeout(TIMEOUT, stream.read_u8()).await?? != PING {
                 return Err(ErrorKind::InvalidData.into());
             }

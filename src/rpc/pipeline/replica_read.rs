@@ -1,7 +1,6 @@
 //! The wire format of a read that a replica served while the primary was unreachable.
 //!
-//! Such a value can predate an acknowledged invalidation. A frontend declares support for marking these reads when it
-//! opens a pipeline. Older frontends do not, and never receive such a value.
+//! Such a value can predate an acknowledged invalidation.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -39,12 +38,7 @@ pub(crate) fn copy_mark(answer: &Answer, metadata: &mut MetadataMap) {
     }
 }
 
-/// Declares in `headers` that this frontend marks such reads.
+/// Declares in `headers` that this frontend marks such reads. A node of release d935b66a withholds them otherwise.
 pub(in crate::rpc) fn accept(headers: &mut MetadataMap) {
     headers.insert(ACCEPT_HEADER, MetadataValue::from_static("true"));
-}
-
-/// Whether the frontend supports the mark.
-pub(crate) fn is_accepted(headers: &MetadataMap) -> bool {
-    headers.contains_key(ACCEPT_HEADER)
 }

@@ -17,7 +17,7 @@ pub(in crate::rpc) fn set_cluster_id(cluster: &str, headers: &mut MetadataMap) {
     }
 }
 
-/// The cluster ID that a pipeline expects; `None` for a frontend of an older release.
+/// The cluster ID that a pipeline expects, if it names one.
 #[must_use]
 pub fn meant(headers: &MetadataMap) -> Option<&str> {
     headers.get(HEADER)?.to_str().ok()
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn a_pipeline_names_its_target_cluster() {
         let mut headers = MetadataMap::new();
-        assert_eq!(meant(&headers), None, "an older frontend sends no ID");
+        assert_eq!(meant(&headers), None);
         set_cluster_id("0123-ab", &mut headers);
         assert_eq!(meant(&headers), Some("0123-ab"));
         let refused = other("01", "02");

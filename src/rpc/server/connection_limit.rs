@@ -143,8 +143,7 @@ impl Drop for Slot {
 enum State {
     /// No calls so far, or only calls that give no access to the reserve, such as a rejected lookup.
     Idle,
-    /// The connection watches the topology without identifying itself as a frontend: an operator, or a frontend of an
-    /// older release.
+    /// The connection watches the topology without identifying itself as a frontend, as an operator does.
     Watching,
     /// The connection has made a call that [uses the reserve](uses_reserve).
     Exempt,

@@ -11,9 +11,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::statements::matching::request::Request;
 use crate::statements::model::rows::Row;
 
-/// The command version from which every new reader waits until all nodes know its term.
-pub(crate) const SETTLED_TERMS_VERSION: u32 = 22;
-
 /// The size of a hash in the log.
 const HASH_BYTES: usize = size_of::<u64>();
 

@@ -14,9 +14,6 @@ use crate::statements::model::keys::{
     ResultKey, request_key, version_key,
 };
 
-/// The first cluster version with [`Request::interval_style`].
-pub(crate) const INTERVAL_STYLES_VERSION: u32 = 22;
-
 /// Beyond this many versions, dependencies are widened, because the lookups would cost more than the query.
 const MAX_VERSIONS: usize = 256;
 
@@ -30,8 +27,6 @@ pub(crate) struct VersionKeys {
     pub(crate) id: u64,
     /// Distinct, and in a fixed order.
     pub(crate) keys: Vec<Bytes>,
-    /// Whether one stands for any change of a narrowed dependency, which older readers do not invalidate.
-    pub(crate) is_widened: bool,
 }
 
 /// Why a key does not lead to a result. The messages contain no argument.
@@ -186,7 +181,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Fails unless the request is valid in a read by name, and before [`ARGUMENTS_VERSION`](crate::statements::ARGUMENTS_VERSION).
+    /// Fails unless the request is valid in a read by name.
     pub(crate) fn require_plain(self) -> Result<Self, RequestError> {
         if self.key.len() > MAX_REQUEST_BYTES {
             Err(RequestError::too_long(self.name, MAX_REQUEST_BYTES))
@@ -253,7 +248,7 @@ impl<'a> Request<'a> {
         }) {
             return None;
         }
-        let (mut keys, mut is_widened) = (Vec::with_capacity(derived.bindings.len()), false);
+        let mut keys = Vec::with_capacity(derived.bindings.len());
         for (position, binding) in derived.bindings.iter().enumerate() {
             let dependency = match admission {
                 Some(admission) => DependencyId::Admitted(admission.dependencies[position]),
@@ -267,16 +262,11 @@ impl<'a> Request<'a> {
                 admission?;
                 keys.truncate(before);
                 keys.push(version_key(dependency, [].into_iter()).into());
-                is_widened |= !binding.parameters.is_empty();
             }
         }
         keys.sort_unstable();
         keys.dedup();
-        Some(VersionKeys {
-            id,
-            keys,
-            is_widened,
-        })
+        Some(VersionKeys { id, keys })
     }
 
     /// The values that these parameters have together: one tuple, or one for each element if one of them is a list.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::admission::{Admission, Admissions};
 use super::comparison::Comparison;
 use crate::sql_names::spelling;
-use crate::topology::state::versions::TEXT_LISTS_VERSION;
 
 /// The maximum length of the reason why a statement is refused.
 pub(crate) const MAX_REASON_BYTES: usize = 256;
@@ -212,16 +211,6 @@ impl Derivation {
     pub(crate) fn has_text_lists(&self) -> bool {
         let mut accepted = self.statements.values().flatten();
         accepted.any(|it| !it.text_lists.is_empty())
-    }
-
-    /// Omits the text lists, unless a cluster of this version can store them.
-    pub(crate) fn for_version(mut self: Arc<Self>, version: u32) -> Arc<Self> {
-        if version < TEXT_LISTS_VERSION && self.has_text_lists() {
-            for derived in Arc::make_mut(&mut self).statements.values_mut().flatten() {
-                derived.text_lists.clear();
-            }
-        }
-        self
     }
 
     pub(crate) fn admission(&self, name: &str) -> Option<&Admission> {

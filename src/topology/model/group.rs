@@ -4,11 +4,14 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::follow::{Consistency, Follow};
 use crate::entry_key::EntryKind;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::keys::KeyType;
 pub use crate::keys::MAX_KEY_COLUMNS;
+use crate::keys::uuid_case::lowercase_uuids;
 use crate::statements::{Derivation, Learning, Statements};
 
 /// A group in the topology: its definition and its assigned identity.
@@ -32,6 +35,20 @@ pub struct CacheGroup {
 }
 
 impl CacheGroup {
+    /// Normalizes a valid key in place. Must precede routing, which hashes the key.
+    #[inline]
+    pub(crate) fn normalize(&self, key: &mut Bytes) {
+        if let Some(normalized) = self.normalize_key(key) {
+            *key = normalized.into();
+        }
+    }
+
+    /// Returns the normalized form of a client's `key`, or `None` if normalization does not change it.
+    #[inline]
+    pub(crate) fn normalize_key(&self, key: &[u8]) -> Option<Vec<u8>> {
+        lowercase_uuids(key, || self.definition.uuid_parts())
+    }
+
     /// A group in its first generation.
     pub(crate) fn new(id: GroupId, name: Arc<str>, definition: GroupDefinition) -> Self {
         Self {

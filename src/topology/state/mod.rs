@@ -391,8 +391,7 @@ impl State {
     pub fn view(&self) -> Result<View, ViewError> {
         let groups = self.groups.values().cloned().collect();
         let cluster = self.cluster.to_string();
-        let view = View::build(cluster, self.epoch, self.ring(), &self.table, groups)?;
-        let mut view = view.at_version(self.version);
+        let mut view = View::build(cluster, self.epoch, self.ring(), &self.table, groups)?;
         view.database.clone_from(&self.identity.adopted);
         Ok(view.with_changes(self.changes.clone()))
     }

@@ -13,18 +13,14 @@ use std::sync::Arc;
 
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
-use crate::statements::dependencies::key_plan::SETTLED_TERMS_VERSION;
 use crate::topology::model::identity::DatabaseIdentity;
 
-use crate::keys::uuid_case::lowercase_uuids;
 use crate::topology::model::changes::{ChangesState, Following};
 use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
-use crate::topology::state::versions::{
-    ARGUMENTS_VERSION, LONG_SQL_VERSION, NORMALIZED_UUIDS_VERSION,
-};
+use crate::topology::state::versions::{ARGUMENTS_VERSION, LONG_SQL_VERSION};
 
 pub use check::{PartitionRule, ViewError};
 pub use stamps::PartitionRole;
@@ -47,11 +43,6 @@ pub struct View {
     /// Sorted by ID.
     groups: Box<[Arc<CacheGroup>]>,
     groups_by_name: HashMap<Arc<str>, Arc<CacheGroup>, foldhash::fast::RandomState>,
-    normalizes_uuids: bool,
-    allows_any_arguments: bool,
-    allows_interval_styles: bool,
-    allows_long_sql: bool,
-    has_settled_terms: bool,
     has_group_tokens: bool,
     /// The database that the cluster has adopted.
     pub(crate) database: Option<DatabaseIdentity>,
@@ -180,26 +171,10 @@ impl View {
             groups_by_name: groups.iter().map(|g| (g.name.clone(), g.clone())).collect(),
             has_group_tokens: groups.iter().any(|it| it.definition.has_token()),
             groups,
-            normalizes_uuids: false,
-            allows_any_arguments: false,
-            allows_interval_styles: false,
-            allows_long_sql: false,
-            has_settled_terms: false,
             database: None,
             changes: ChangesState::default(),
             following: Box::default(),
         })
-    }
-
-    /// Returns the view of a cluster that is finalized at this command version.
-    pub(crate) fn at_version(mut self, version: u32) -> Self {
-        self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
-        self.allows_any_arguments = version >= ARGUMENTS_VERSION;
-        self.allows_interval_styles =
-            version >= crate::statements::matching::request::INTERVAL_STYLES_VERSION;
-        self.allows_long_sql = version >= LONG_SQL_VERSION;
-        self.has_settled_terms = version >= SETTLED_TERMS_VERSION;
-        self
     }
 
     /// Returns the view with this state of the change stream.
@@ -235,46 +210,15 @@ impl View {
 
     /// Whether both views have the same members, and route every key in the same way.
     pub(crate) fn has_same_placement(&self, other: &Self) -> bool {
-        (&self.cluster, self.normalizes_uuids, &self.members)
-            == (&other.cluster, other.normalizes_uuids, &other.members)
+        (&self.cluster, &self.members) == (&other.cluster, &other.members)
             && (&self.slots, &self.copies, &self.moving)
                 == (&other.slots, &other.copies, &other.moving)
-    }
-
-    /// Whether the [UUIDs in a client's key are lowercased](lowercase_uuids) before routing.
-    pub(crate) fn normalizes_uuids(&self) -> bool {
-        self.normalizes_uuids
-    }
-
-    /// Whether the cluster has reached [`ARGUMENTS_VERSION`](crate::ARGUMENTS_VERSION).
-    pub(crate) fn allows_any_arguments(&self) -> bool {
-        self.allows_any_arguments
-    }
-
-    /// Whether every node can load a result under another `IntervalStyle`.
-    pub(crate) fn allows_interval_styles(&self) -> bool {
-        self.allows_interval_styles
-    }
-
-    /// Whether the cluster has reached [`LONG_SQL_VERSION`](crate::LONG_SQL_VERSION).
-    pub(crate) fn allows_long_sql(&self) -> bool {
-        self.allows_long_sql
-    }
-
-    /// Whether the cluster has reached [`SETTLED_TERMS_VERSION`].
-    pub(crate) fn has_settled_terms(&self) -> bool {
-        self.has_settled_terms
     }
 
     /// Whether any group requires its own token.
     #[inline]
     pub(crate) fn has_group_tokens(&self) -> bool {
         self.has_group_tokens
-    }
-
-    /// Returns the normalized form of a client's `key`, or `None` if normalization does not change it.
-    pub(crate) fn normalize_key(&self, group: &CacheGroup, key: &[u8]) -> Option<Vec<u8>> {
-        lowercase_uuids(key, || group.definition.uuid_parts()).filter(|_| self.normalizes_uuids)
     }
 
     /// The cluster ID.

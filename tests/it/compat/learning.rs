@@ -292,7 +292,10 @@ async fn the_undo_of_a_stored_setup_names_a_table_that_was_restored_and_renamed(
 
 #[tokio::test]
 async fn a_stored_private_number_is_erased_on_every_node() {
-    let (workload, mut cluster) = (Workload::read(LEARNING_RELEASE), Builder::new(NODES).build());
+    let (workload, mut cluster) = (
+        Workload::read(LEARNING_RELEASE),
+        Builder::new(NODES).build(),
+    );
     let (_files, postgres) = restore(LEARNING_RELEASE, cluster.folder());
     let config = std::fs::read_to_string(cluster.folder().join("gcache.toml")).unwrap();
     let config: toml::Table = config.parse().unwrap();

@@ -6,15 +6,15 @@ use gcache::topology::model::member::MemberStatus;
 
 use crate::harness::control::logs;
 use crate::harness::followed::{Followed, Options, followed_table};
-use crate::testkit::builder::Builder;
-use crate::testkit::processes::Processes;
 use crate::harness::learning::{Application, TOKEN, learning_group};
-use crate::testkit::rows::group;
 use crate::harness::versions::{Versions, rows};
+use crate::testkit::builder::Builder;
 use crate::testkit::cluster::RPC_TIMEOUT;
 use crate::testkit::http::get;
 use crate::testkit::process::{GCACHE, previous_release};
+use crate::testkit::processes::Processes;
 use crate::testkit::resp;
+use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
 const NODES: usize = 3;

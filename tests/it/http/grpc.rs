@@ -155,12 +155,7 @@ pub(super) async fn a_malformed_message_ends_its_own_pipeline_and_no_other(clust
 
 #[tokio::test]
 async fn the_pipeline_of_an_older_frontend_is_refused() {
-    let cluster = Cluster::start(Setup {
-        nodes: 1,
-        frontends: 0,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Builder::new(1).serve().await;
     let mut client = CacheClient::new(connect(&cluster, 0).await);
     let opening = client.pipeline(tokio_stream::pending::<PipelineRequest>());
     let refusal = in_time("the node responds", opening).await.unwrap_err();

@@ -2,12 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
 use gcache::net::{Caller, Connection};
 use gcache::rpc::proto::cache_client::CacheClient;
-use gcache::rpc::proto::{Call, GetRequest, PipelineRequest, Status, Via};
+use gcache::rpc::proto::{GetRequest, Via};
 use serde_json::json;
 use tempfile::TempDir;
 use tonic::transport::Channel;
@@ -18,7 +16,7 @@ use crate::testkit::builder::Builder;
 use crate::testkit::http::{Answer, ask, ask_raw, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::processes::Processes;
-use crate::testkit::wait::{in_time, until};
+use crate::testkit::wait::until;
 
 const SQL: &str = "create table rows (k text primary key, v text); \
     insert into rows select n, 'old' from generate_series(0, 999) n; \
@@ -229,31 +227,6 @@ async fn grpc_clients_see_the_mark_and_older_frontends_and_other_groups_get_an_e
 
     let group = setup.cluster.json(&["group", "show", "lenient"]).await;
     assert_eq!(group["on_primary_down"], "replica");
-    let call = Call {
-        id: 1,
-        group: u32::try_from(group["id"].as_u64().unwrap()).unwrap(),
-        key_bytes: 1,
-        ..Call::default()
-    };
-    let message = PipelineRequest {
-        calls: vec![call],
-        keys: Bytes::from("1"),
-        ..PipelineRequest::default()
-    };
-    until("the row is withheld", async || {
-        let calls = stream::iter([message.clone()]).chain(stream::pending());
-        let mut replies = client.pipeline(calls).await.unwrap().into_inner();
-        let answer = loop {
-            let reply = in_time("the node responds", replies.message()).await;
-            if let Some(answer) = reply.unwrap().unwrap().answers.pop() {
-                break answer;
-            }
-        };
-        assert_ne!(answer.status(), Status::Ok, "{answer:?}");
-        let is_withheld = answer.message.contains("does not allow a stale read");
-        is_withheld.then_some(()).ok_or(answer)
-    })
-    .await;
 }
 
 #[tokio::test]

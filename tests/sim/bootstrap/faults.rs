@@ -9,7 +9,7 @@ pub(super) enum Scenario {
     DiskLoss,
     /// The first seed resolves to different nodes on different nodes.
     AmbiguousSeed,
-    /// One initial member has other seeds, or runs an older release.
+    /// One initial member has other seeds, or lacks `bootstrap_expect`.
     Misconfigured,
 }
 

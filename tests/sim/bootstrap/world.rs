@@ -41,7 +41,7 @@ impl Disk {
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) name: String,
-    /// None for a node of an older release, which never creates a cluster here.
+    /// None for a node without `bootstrap_expect`, which never creates a cluster here.
     pub(super) seeds: Option<Vec<usize>>,
     /// The nodes that each seed resolves to on this node.
     pub(super) dns: Vec<Vec<usize>>,
@@ -433,7 +433,7 @@ impl Process {
     fn bootstrap(&mut self) -> &mut Bootstrap {
         self.bootstrap
             .as_mut()
-            .expect("older releases run no rounds")
+            .expect("a node without seeds runs no rounds")
     }
 }
 

@@ -69,10 +69,8 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
     for result in join_all(members.map(get)).await {
         match result {
             Ok(mut node) => {
-                match node.costs.take() {
-                    Some(costs) => own_queries = own_queries.saturating_add(costs.own_queries),
-                    None => complain("gcache: the report lacks the own queries of an older node"),
-                }
+                let costs = node.costs.take().unwrap_or_default();
+                own_queries = own_queries.saturating_add(costs.own_queries);
                 age_ms = age_ms.max(node.age_ms);
                 total.merge(usage::from_wire(node));
             }

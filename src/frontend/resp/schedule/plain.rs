@@ -139,7 +139,7 @@ impl<'a> Schedule<'a> {
         totals.grant.get_or_insert(authorized.grant);
         check_key(key).ok()?;
         let group = self.queue.group(authorized.index);
-        let (group_id, normalized) = (group.id, self.core.normalized(group, key));
+        let (group_id, normalized) = (group.id, group.normalize_key(key));
         let key = normalized.as_deref().unwrap_or(key);
         let copy = |value: Option<&[u8]>| match value {
             Some(value) if value.len() > VALUE_MAX_BYTES => None,

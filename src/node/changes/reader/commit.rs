@@ -63,11 +63,6 @@ impl Committer {
         }
     }
 
-    /// The finalized version, or 0 if it is unknown.
-    pub(super) fn cluster_version(&self) -> u32 {
-        self.context.proposer.state().map_or(0, |it| it.version())
-    }
-
     pub(super) async fn start(&self, group: GroupId, start: Start) -> Result<(), Reason> {
         let command = |header| FollowCommand::StartFollowing {
             header,
@@ -80,7 +75,7 @@ impl Committer {
         let command = |header| match start.derivation {
             Some(derivation) => Command::StartStatements(StartStatements {
                 start: command(header),
-                derivation: derivation.for_version(self.cluster_version()),
+                derivation,
             }),
             None => command(header).into(),
         };

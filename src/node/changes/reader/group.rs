@@ -14,8 +14,8 @@ use super::context::{
     CoveredGroup, Extraction, MAX_WRITERS_PAUSE, MIN_WRITERS_PAUSE, NodePositions, Request,
     StreamContext,
 };
+use super::statements::StatementGroup;
 use super::statements::task::AdmissionTask;
-use super::statements::{StatementGroup, can_admit};
 use super::{revision, settings};
 use crate::changes::takeover::restart;
 use crate::changes::{GroupStart, Position};
@@ -270,7 +270,7 @@ impl GroupStarter {
         }
     }
 
-    /// Checks the group against the catalog. A group with admissions has its rules in the second value.
+    /// Checks the group against the catalog. A statement group has its rules in the second value.
     async fn resolve(
         &self,
         group: &CacheGroup,
@@ -278,7 +278,7 @@ impl GroupStarter {
         let (context, database) = (self.context(), &self.shared.database);
         let comparison = settings::comparison(&self.shared, group, Duration::ZERO).await;
         let whole = || boxed(database.resolve(&group.definition, &context.publication));
-        let Some(listed) = group.statements().filter(|_| can_admit(context)) else {
+        let Some(listed) = group.statements() else {
             return Ok((Arc::new(whole().await?.with_comparison(comparison)), None));
         };
         let resolved = database

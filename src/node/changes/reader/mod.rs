@@ -170,7 +170,7 @@ impl Term<'_> {
     /// commits that this one is about to invalidate. Cancel-safe.
     async fn settle(&self) -> Result<(), ReaderError> {
         let view = self.context.view();
-        if view.has_settled_terms() && view.cache_groups().any(|it| it.statements().is_some()) {
+        if view.cache_groups().any(|it| it.statements().is_some()) {
             let settled = timeout(SETTLE_TIMEOUT, self.context.proposer.settled(view.epoch()));
             settled.await.map_err(|_| ReaderError::Unsettled)?;
         }

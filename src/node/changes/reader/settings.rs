@@ -8,13 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{Database, transient, with_query_timeout};
 use super::context::{KnownSettings, StreamContext};
-use super::statements::can_admit;
 use crate::origin::changes::SettingsVersion;
 use crate::origin::follow::FollowError;
 use crate::statements::model::comparison::Comparison;
 use crate::task::boxed;
 use crate::topology::model::group::CacheGroup;
-use crate::topology::state::versions::COMPARISON_VERSION;
 
 /// The longest pause between checks, which is otherwise half of the group's `max_staleness`.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,7 +23,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(10);
 /// How often they are tried again after the server has refused a query, which it logs.
 const REFUSED_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Returns when the group is a statement group that must restart with another comparison, or with admissions.
+/// Returns when the group is a statement group that must restart with another comparison, or because its stored
+/// start predates admissions.
 pub(super) async fn until_changed(
     shared: &StreamContext,
     group: &CacheGroup,
@@ -37,7 +36,7 @@ pub(super) async fn until_changed(
     let interval = MAX_CHECK_INTERVAL.min(follow.max_staleness / 2);
     loop {
         sleep(interval).await;
-        if !has_admissions && can_admit(&shared.committer.context) {
+        if !has_admissions {
             return;
         }
         if comparison(shared, group, interval).await != published(shared, group) {
@@ -58,15 +57,6 @@ pub(super) async fn comparison(
 ) -> Option<Arc<Comparison>> {
     group.definition.statements()?;
     let published = published(shared, group);
-    let version = shared
-        .committer
-        .context
-        .proposer
-        .state()
-        .map(|it| it.version());
-    if version < Some(COMPARISON_VERSION) {
-        return published;
-    }
     let mut known = shared.settings.lock().await;
     if known
         .as_ref()

@@ -9,7 +9,7 @@ use super::connection::{CHECK_TIMEOUT, Connections, Database, observed, timed_ou
 use super::error::ReaderError;
 use super::progress::publish_blocking;
 use super::retention::{CHECK_INTERVAL, Retention};
-use super::statements::{StatementGroup, can_admit};
+use super::statements::StatementGroup;
 use crate::changes::Lsn;
 use crate::changes::takeover::{continues, is_usable};
 use crate::ids::GroupId;
@@ -254,7 +254,7 @@ async fn check_group(
 ) -> Result<(), FollowError> {
     let (client, publication, now) = (connection.client(), &*context.publication, Instant::now());
     // The start analyzes all statements, and does not wait for a locked table.
-    if let Some(listed) = group.definition.statements().filter(|_| can_admit(context)) {
+    if let Some(listed) = group.definition.statements() {
         let end = listed.texts().keys().nth(SAMPLED_STATEMENTS);
         let sample = listed.only(|name| end.is_none_or(|end| name < end.as_str()));
         let resolved = retry(connection, now, || {

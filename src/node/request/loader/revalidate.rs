@@ -197,7 +197,7 @@ impl<'a> ResultLoad<'a> {
     /// The reader's position, if no commit up to there has affected the value.
     async fn unaffected_until(&mut self, key: &[u8], value: &[u8], record: &Record) -> Option<u64> {
         let (started_at, statement) = (Instant::now(), self.stamp.derivation);
-        self.confirm_reader(record).await?;
+        self.confirm_reader(record)?;
         let compared = self.compare_keys(value, record).await;
         if let Some(compared) = compared.as_ref().filter(|it| it.is_unaffected) {
             return Some(compared.position);
@@ -216,7 +216,7 @@ impl<'a> ResultLoad<'a> {
     }
 
     /// Checks that the record's reader has decoded every commit that has invalidated a version so far.
-    async fn confirm_reader(&mut self, record: &Record) -> Option<()> {
+    fn confirm_reader(&self, record: &Record) -> Option<()> {
         let (tracker, view) = (&self.parts.tracker, &self.shared.view);
         let (group, partition) = (self.group.id, self.hash.partition());
         let scope = || KeyScope::of(&view.borrow(), group, partition);
@@ -224,14 +224,6 @@ impl<'a> ResultLoad<'a> {
         // The lease comes before the view: while it lasts, no reader of a term after the view's begins.
         (self.parts.lease.is_valid(now) && tracker.coverage().is_group_current(&scope()?, now))
             .then_some(())?;
-        let has_settled_terms = view.borrow().has_settled_terms();
-        if !has_settled_terms {
-            let request = tracker.request_barrier();
-            let covered = || tracker.coverage().checkpoint(&scope()?, request);
-            let deadline = Instant::now() + record.step_timeout();
-            tracker.wait_until(deadline, |_| covered().is_some()).await;
-            self.checkpoint = covered()?;
-        }
         let view = view.borrow();
         // The reader of a later start need not have all changes since the predecessor.
         let is_same_start = view.cache_group(group)?.generation == self.group.generation;

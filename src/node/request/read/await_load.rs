@@ -49,8 +49,8 @@ impl ReadPath {
         let is_unfenced = |completed: &CompletedLoad| {
             completed.fallback == Fallback::Replica && !is_error(completed)
         };
-        let allows_unfenced = load.allows_unfenced && caller != Caller::OlderFrontend;
-        let is_withheld = |completed: &CompletedLoad| is_unfenced(completed) && !allows_unfenced;
+        let is_withheld =
+            |completed: &CompletedLoad| is_unfenced(completed) && !load.allows_unfenced;
         let has_failed = completed
             .as_ref()
             .is_none_or(|completed| is_error(completed) || is_withheld(completed));
@@ -68,7 +68,7 @@ impl ReadPath {
         }
         if completed.fallback == Fallback::Unverified
             && caller == Caller::Frontend
-            && (allows_unfenced || self.shared.loader.is_on_other_database())
+            && (load.allows_unfenced || self.shared.loader.is_on_other_database())
             && self.has_substitute(call.role())
         {
             // The frontend skips a node that has no topology, and tries the next one.

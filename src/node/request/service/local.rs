@@ -4,22 +4,14 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 
-use super::{Features, Service};
+use super::Service;
 use crate::changes::tags::SyncPoint;
 use crate::node::request::cluster_check::ExpectedCluster;
-use crate::node::request::read::Caller;
 use crate::rpc::changes::sync::SyncQuery;
 use crate::rpc::pipeline::local::{LocalReads, LocalService, StatementEntry};
 use crate::rpc::pipeline::outbox::OutboxStream;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::ResponseItem;
-
-/// Parts would only add a copy, because no value occupies a connection.
-const FEATURES: Features = Features {
-    caller: Caller::Frontend,
-    supports_behind: true,
-    takes_parts: false,
-};
 
 impl LocalService for Service {
     fn open<'a>(
@@ -34,7 +26,8 @@ impl LocalService for Service {
             if self.shutdown.has_begun() {
                 return Err(Status::unavailable("this node is shutting down"));
             }
-            let (session, responses) = self.session(expected_cluster, FEATURES);
+            // Parts would only add a copy, because no value occupies a connection.
+            let (session, responses) = self.session(expected_cluster, false);
             drop(self.shutdown.spawn(session.run(requests.map(Ok))));
             Ok(responses)
         })

@@ -18,8 +18,8 @@ use crate::node::request::near_cache::PipelineLease;
 use crate::node::request::read::{Caller, Deferred, Dispatch, mark_lent};
 use crate::overload::permits::{Full, Gate, Permit};
 use crate::rpc::near_cache::FILL;
+use crate::rpc::pipeline::after;
 use crate::rpc::pipeline::outbox::Outbox;
-use crate::rpc::pipeline::{after, behind};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::ResponseItem;
 use crate::topology::view::View;
@@ -32,9 +32,6 @@ type Inbound = Result<PipelineRequest, Status>;
 
 /// The state of one pipeline.
 pub(super) struct PipelineSession {
-    pub(super) caller: Caller,
-    /// Whether the frontend supports the `behind` mark.
-    pub(super) supports_behind: bool,
     pub(super) service: Service,
     pub(super) lease: PipelineLease,
     pub(super) outbox: Outbox<PipelineReply>,
@@ -178,11 +175,11 @@ impl PipelineSession {
     ) -> Option<ResponseItem> {
         let (path, call) = (&self.service.path, incoming.call);
         let span = self.service.tracer.goes_on(incoming.trace, "look up");
-        let mut item = match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
+        let item = match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
             Dispatch::Now(item) => item,
             // A new version needs no query, and so no task on another thread.
             Dispatch::Deferred(deferred) if deferred.is_loaded() => {
-                let response = deferred.response(self.caller).now_or_never();
+                let response = deferred.response(Caller::Frontend).now_or_never();
                 response.expect("the load has finished")
             }
             Dispatch::Deferred(mut deferred) => match self.slots.enter(GroupId(call.group)) {
@@ -197,9 +194,6 @@ impl PipelineSession {
                 }),
             },
         };
-        if !self.supports_behind {
-            behind::downgrade(&mut item.answer);
-        }
         Some(item)
     }
 
@@ -212,14 +206,10 @@ impl PipelineSession {
         let wants_position = call.borrow_ms == FILL && after::is_attached(&call);
         let stream = self.lease.stream().filter(|_| wants_position).cloned();
         let call = (call.id, GroupId(call.group));
-        let (caller, supports_behind) = (self.caller, self.supports_behind);
         let waiting = async move {
-            let mut item = deferred.response(caller).await;
+            let mut item = deferred.response(Caller::Frontend).await;
             if let Some(stream) = stream {
                 path.announce_position(call.1, &stream);
-            }
-            if !supports_behind {
-                behind::downgrade(&mut item.answer);
             }
             validator.apply(&mut item);
             // Loads complete even if the frontend stops reading, so their buffered values are limited here.

@@ -8,11 +8,13 @@ use tonic::transport::Channel;
 use super::super::proto::raft_client::RaftClient;
 use super::super::wire::{chunks, encode};
 use super::*;
+use crate::net::{Caller, Connection};
 
 /// Connects a client that does not enforce the transport's limits.
-async fn client(node: &Node) -> RaftClient<Channel> {
-    let client = RaftClient::connect(format!("http://{}", node.address));
-    client.await.unwrap()
+async fn client(node: &Node) -> RaftClient<Connection> {
+    let endpoint = Channel::from_shared(format!("http://{}", node.address)).unwrap();
+    let channel = endpoint.connect().await.unwrap();
+    RaftClient::new(Caller::from(std::net::Ipv4Addr::LOCALHOST).over(channel))
 }
 
 /// Sends appends on a new stream, and returns its final error code, if any.

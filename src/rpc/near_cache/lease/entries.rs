@@ -172,7 +172,7 @@ impl NearCache {
         if !is_lent || answer.ttl_ms <= 0 || bytes > self.store.max_value_bytes() {
             return None;
         }
-        // An older node sends no hash.
+        // The response has a hash only if the call has requested one.
         let hash = || etag::hash_of(answer).unwrap_or_else(|| content_hash(value));
         let share = || SharedValue {
             // A slice would keep the node's whole message in memory.

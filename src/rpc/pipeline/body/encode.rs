@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,7 +12,6 @@ use tonic::Status;
 
 use super::PREFIX_BYTES;
 use crate::rpc::codec::{RECORDS, put_bytes, put_payload_header, records};
-use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::pipeline::outbox::{self, ControlFields, OutboxStream};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::{CallItem, RECORD_BYTES, ResponseItem, len_u32, trace_record};
@@ -71,10 +68,7 @@ pub(super) trait Encode {
 }
 
 /// Encodes calls from a frontend to a node.
-pub(super) struct CallEncoder {
-    /// Whether the node supports a [`Validator`]. Set before the first call is queued.
-    pub(super) has_validators: Arc<AtomicBool>,
-}
+pub(super) struct CallEncoder;
 
 impl Encode for CallEncoder {
     type Message = PipelineRequest;
@@ -82,7 +76,6 @@ impl Encode for CallEncoder {
     const IS_RESPONSE: bool = false;
 
     fn encode(&self, control: ControlFields, items: &mut VecDeque<CallItem>, output: &mut Output) {
-        let has_validators = self.has_validators.load(Ordering::Relaxed);
         let mut fields = PipelineRequest {
             ping: control.ping,
             ..PipelineRequest::default()
@@ -90,11 +83,6 @@ impl Encode for CallEncoder {
         let calls = items.make_contiguous();
         let mut key_bytes = 0;
         for (index, item) in calls.iter_mut().enumerate() {
-            if !has_validators {
-                let mut key = &item.key[..];
-                Validator::detach(&mut item.call, &mut key);
-                item.key.truncate(key.len());
-            }
             item.call.key_bytes = len_u32(item.key.len());
             key_bytes += item.key.len();
             if let Some(context) = item.trace {

@@ -11,7 +11,6 @@ mod tests;
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -72,11 +71,7 @@ pub(in crate::rpc) async fn open(
     sending: OutboxStream<PipelineRequest>,
     max_message_bytes: usize,
 ) -> Result<(MetadataMap, Replies), Status> {
-    let has_validators = Arc::new(AtomicBool::new(false));
-    let calls = CallEncoder {
-        has_validators: Arc::clone(&has_validators),
-    };
-    let mut request = http::Request::new(Body::new(Encoded::new(sending, calls)));
+    let mut request = http::Request::new(Body::new(Encoded::new(sending, CallEncoder)));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(PATH);
     *request.version_mut() = Version::HTTP_2;
@@ -96,7 +91,6 @@ pub(in crate::rpc) async fn open(
         return Err(Status::unknown(reason));
     }
     let metadata = MetadataMap::from_headers(head.headers);
-    has_validators.store(etag::is_offered(&metadata), Ordering::Relaxed);
     let decoder = Decoder::new(max_message_bytes);
     let source = Source::Http2(body);
     Ok((metadata, Replies { source, decoder }))

@@ -155,22 +155,19 @@ fn only_a_node_that_understands_validators_receives_them() {
             });
         }
     };
-    for (is_offered, expected) in [(true, validators), (false, [Validator::None; 3])] {
-        let has_validators = Arc::new(AtomicBool::new(is_offered));
-        let chunks = chunks(filled(fill), CallEncoder { has_validators });
-        let message: PipelineRequest = decode_with_prost(&chunks).remove(0);
-        assert_eq!(message.ping, 9);
-        let received = wire::calls(message).unwrap().map(|(mut call, key, span)| {
-            let mut key = &key[..];
-            let validator = Validator::detach(&mut call, &mut key);
-            assert_eq!(
-                (call.op, key, span),
-                (Op::Cached.into(), &b"Tom"[..], trace)
-            );
-            validator
-        });
-        assert!(received.eq(expected));
-    }
+    let chunks = chunks(filled(fill), CallEncoder);
+    let message: PipelineRequest = decode_with_prost(&chunks).remove(0);
+    assert_eq!(message.ping, 9);
+    let received = wire::calls(message).unwrap().map(|(mut call, key, span)| {
+        let mut key = &key[..];
+        let validator = Validator::detach(&mut call, &mut key);
+        assert_eq!(
+            (call.op, key, span),
+            (Op::Cached.into(), &b"Tom"[..], trace)
+        );
+        validator
+    });
+    assert!(received.eq(validators));
 }
 
 #[test]

@@ -535,7 +535,6 @@ mod tests {
         start.derivation = Arc::clone(&revision.derivation);
         let hash = |it: &Derivation| it.widened(&[Vec::new()]).hash;
         assert_eq!(hash(&start.derivation), hash(&plain));
-        assert_eq!(Arc::clone(&start.derivation).for_version(21), plain);
         for command in [
             Command::StartStatements(start),
             Command::ReviseStatements(revision),

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use gcache::rpc::proto::{Call, Detail, PipelineRequest};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
@@ -18,7 +15,7 @@ use crate::harness::followed::{
 use crate::harness::metrics::sum;
 use crate::testkit::http::ask;
 use crate::testkit::resp;
-use crate::testkit::wait::{in_time, until};
+use crate::testkit::wait::until;
 
 const SQL: &str = "create table t (k int primary key, v text); \
     insert into t select k, 'old' from generate_series(0, 9) k";
@@ -183,42 +180,6 @@ async fn every_client_sees_the_mark(f: &Followed) {
             .ok_or(found)
     })
     .await;
-
-    // A pipeline that declares nothing is that of an older frontend. The first key is a hit, the second a miss.
-    let id = f.cluster.json(&["group", "show", "serve"]).await["id"].as_u64();
-    let call = |call_id, key_bytes| Call {
-        id: call_id,
-        group: id
-            .and_then(|id| id.try_into().ok())
-            .expect("a group has an id"),
-        key_bytes,
-        borrow_ms: 500,
-        ..Call::default()
-    };
-    let message = PipelineRequest {
-        calls: vec![call(1, 1), call(2, 2)],
-        keys: Bytes::from("299"),
-        ..PipelineRequest::default()
-    };
-    let calls = stream::iter([message]).chain(stream::pending());
-    let mut replies = grpc(f, 0)
-        .await
-        .pipeline(calls)
-        .await
-        .expect("it opens")
-        .into_inner();
-    let mut answers = Vec::new();
-    while answers.len() < 2 {
-        let reply = in_time("the node responds", replies.message()).await;
-        answers.extend(reply.expect("it works").expect("it stays open").answers);
-    }
-    for answer in answers {
-        assert_eq!(
-            (answer.detail, answer.lent_ms),
-            (Detail::Isolated.into(), 0),
-            "{answer:?}"
-        );
-    }
 }
 
 async fn only_plain_reads_survive_the_primary(f: &Followed) {

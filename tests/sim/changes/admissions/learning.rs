@@ -1,7 +1,7 @@
 //! Histories in which the group lists one statement, and learns the others beside a flood of shapes that nobody reads.
 //!
-//! The learner is the production code. `LearnStatements` is private, so this file models it. A history begins at a
-//! cluster version without learning, where the group lists its statements, until an upgrade changes the definition.
+//! The learner is the production code. `LearnStatements` is private, so this file models it. At the start of a history,
+//! the group lists its statements, until an upgrade to `learn` changes the definition.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -20,7 +20,6 @@ use crate::node::changes::reader::jobs::{CheckedGroup, Fingerprint};
 use crate::node::changes::reader::setup::ContinuedGroup;
 use crate::node::changes::reader::statements::StatementGroup;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
-use crate::topology::state::versions::FINGERPRINT_UPDATE_VERSION;
 use crate::topology::view::View;
 
 pub(super) struct FollowedGroup {
@@ -228,8 +227,6 @@ impl Driver {
     }
 
     pub(super) fn compare(&mut self, fingerprints: Vec<Fingerprint>) {
-        let state = self.context.proposer.state();
-        let can_update = state.is_some_and(|state| state.version() >= FINGERPRINT_UPDATE_VERSION);
         let mut unchanged = Vec::with_capacity(fingerprints.len());
         for Fingerprint {
             group,
@@ -241,7 +238,7 @@ impl Driver {
             let Some(rules) = rules.filter(|rules| Arc::ptr_eq(&rules.resolved, &resolved)) else {
                 continue;
             };
-            let can_continue = can_update && self.machine.is_covered(group);
+            let can_continue = self.machine.is_covered(group);
             match verdict {
                 SchemaVerdict::Unchanged => {
                     unchanged.extend((!rules.is_suspended).then_some(group))

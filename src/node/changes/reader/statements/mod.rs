@@ -19,19 +19,12 @@ use self::state::{Outcomes, Resolved, State};
 use crate::changes::rules::TableRule;
 use crate::entry_key::id_of;
 use crate::ids::Millis;
-use crate::node::changes::context::Context;
 use crate::origin::follow::{ResolvedGroup, SchemaVerdict};
 use crate::statements::Derivation;
 use crate::topology::model::group::CacheGroup;
-use crate::topology::state::versions::ADMISSION_VERSION;
 
 /// How long a job waits for a withdrawal to be committed. Meanwhile the same job of other groups waits too.
 const WITHDRAWAL_WAIT: Duration = Duration::from_millis(200);
-
-/// Whether the cluster's version has admissions.
-pub(super) fn can_admit(context: &Context) -> bool {
-    (context.proposer.state()).is_some_and(|state| state.version() >= ADMISSION_VERSION)
-}
 
 /// The state that a group's task shares with the driver. Cheap to clone.
 #[derive(Clone)]

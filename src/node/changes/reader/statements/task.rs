@@ -20,14 +20,10 @@ use crate::node::changes::reader::context::{
 use crate::origin::follow::FollowError;
 use crate::statements::Statements;
 use crate::task::boxed;
-use crate::topology::state::versions::TEXT_LISTS_VERSION;
 use crate::topology::view::View;
 
 /// How long a refused revision waits for the new definition that would explain the refusal.
 const DEFINITION_WAIT: Duration = Duration::from_secs(5);
-
-/// How often the cluster version is read while it is too old, because finalizing changes no view.
-const VERSION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Beyond `max_staleness`, how long after a takeover a node may still be covered by a former reader's barriers.
 const FORMER_READER_MARGIN: Duration = Duration::from_secs(30);
@@ -96,13 +92,9 @@ impl<'a> AdmissionTask<'a> {
             if (applied.replace(Arc::clone(&listed))).is_none_or(|it| !Arc::ptr_eq(&it, &listed)) {
                 self.group.0.send_modify(|it| it.define(&listed));
             }
-            let version = committer.cluster_version();
             let (revision, derivation) = {
                 let state = states.borrow();
-                (
-                    state.roster.revision(),
-                    state.derivation().for_version(version),
-                )
+                (state.roster.revision(), state.derivation())
             };
             if group.derivation.as_ref() != Some(&derivation)
                 && let Err(reason) = committer.revise(self.start, definition, derivation).await
@@ -116,14 +108,7 @@ impl<'a> AdmissionTask<'a> {
             tokio::select! {
                 () = async { drop(states.wait_for(|it| it.roster.revision() != revision).await) } => {}
                 () = self.until_redefined(definition, &listed) => {}
-                () = self.until_finalized(version), if version < TEXT_LISTS_VERSION => {}
             }
-        }
-    }
-
-    async fn until_finalized(&self, old_version: u32) {
-        while self.shared.committer.cluster_version() == old_version {
-            sleep(VERSION_INTERVAL).await;
         }
     }
 

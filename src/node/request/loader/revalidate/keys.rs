@@ -33,9 +33,6 @@ impl ResultLoad<'_> {
     /// Finds the statement's key plan, if it has one. Cancel-safe.
     pub(in crate::node::request::loader) async fn find_plan(&mut self) {
         let (statement, clock) = (self.stamp.derivation, self.shared.clock);
-        if !self.shared.view.borrow().has_settled_terms() {
-            return;
-        }
         let is_due = self.parts.plans.lock().is_due(statement, clock.now());
         if is_due {
             let fetched = boxed(self.fetch_plan()).await;
