@@ -20,7 +20,6 @@ use crate::topology::model::group::CacheGroup;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
-use crate::topology::state::versions::{ARGUMENTS_VERSION, LONG_SQL_VERSION};
 
 pub use check::{PartitionRule, ViewError};
 pub use stamps::PartitionRole;
