@@ -1,6 +1,6 @@
 //! The kinds of cache entries, and the key prefixes that distinguish them. Pure.
 //!
-//! `statements::keys` has the whole formats.
+//! `statements::model::keys` has the whole formats.
 
 /// The start of a version's key.
 pub(crate) const VERSION_MARKER: &str = "v/";

@@ -8,7 +8,7 @@ use branches::prefetch_read_data;
 use parking_lot::RwLock;
 use triomphe::ThinArc;
 
-use super::{Covered, Key, Loan};
+use super::{Covered, Loan};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 

@@ -40,14 +40,20 @@ mod timelines;
 mod url;
 
 pub use self::changes::ChangeSource;
+pub use self::error::OpenError;
+pub use self::finding::Finding;
+pub(crate) use self::keys::redacted;
 pub(crate) use self::pg_error::PgError;
 pub(crate) use self::pool::dial::upstream::{Duplex, Upstream};
 pub(crate) use self::pool::session::OUTPUT_SETTINGS;
+pub(crate) use self::request::{FallbackRequest, ValueLimit};
+pub use self::request::{MarkedRowCallback, Row, RowCallback};
 pub use self::setup::role::Reader;
 pub(crate) use self::setup::role::{
     Administrator, Progress, ReaderAccess, password, provision_reader, search_path_in,
     verify_reader, with_password, with_search_path,
 };
+pub use self::timelines::Timelines;
 
 use std::future::Future;
 use std::path::Path;
@@ -58,11 +64,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::database::Postgres;
-pub use self::error::OpenError;
-pub use self::finding::Finding;
 use self::memory::rows::{self, RowsError};
-pub use self::request::{MarkedRowCallback, Row, RowCallback};
-pub use self::timelines::Timelines;
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
 use crate::entry_key::EntryKind;
@@ -72,10 +74,6 @@ use crate::ownership::replica_fences::{Position, ServerRequirement};
 use crate::statements::dependencies::row_filter::RowTest;
 use crate::statements::{Derivation, Learning, Statements};
 use crate::topology::model::group::{CacheGroup, GroupDefinition};
-
-pub(crate) use self::keys::redacted;
-pub(crate) use self::request::FallbackRequest;
-pub(crate) use self::request::ValueLimit;
 
 /// A boxed future, so that an origin can be chosen when the process starts.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

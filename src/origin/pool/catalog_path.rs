@@ -4,8 +4,6 @@
 //! role, or as the administrator of a setup. A catalog query is therefore parsed under the catalog's path. It still runs
 //! under the application's, on which functions such as `pg_table_is_visible` and `current_schemas` depend.
 
-use tokio_postgres::Error;
-
 /// Sets the catalog's path until the transaction ends. It also makes `regclass` print qualified names.
 pub(crate) const CATALOG_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Inner, Timelines};
 
 /// A server that has not been seen accepting logins for this long is checked.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The same for the other nodes, in case the leader's node cannot log in.
 const DELEGATED_CHECK_INTERVAL: Duration = Duration::from_mins(1);

@@ -10,7 +10,7 @@ use crate::statements::fuzz::shop;
 use crate::statements::matching::functions;
 use crate::statements::matching::shape::Shape;
 use crate::statements::usage::masking::mask_numbers;
-use crate::statements::{Binding, Dependency, Derived};
+use crate::statements::{Binding, Dependency, Derived, Learning};
 
 const HOUR_MS: u64 = 3_600_000;
 
