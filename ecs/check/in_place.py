@@ -1,4 +1,4 @@
-"""Checks that environments of the previous release update in place.
+"""Checks that environments of earlier releases update in place.
 
 Both versions of the templates are resolved with the same parameters and compared. CloudFormation's resource schemas,
 as shipped with cfn-lint, say which property changes replace a resource.
@@ -17,8 +17,9 @@ from .resolve import ECS, GIVEN, ORDER, PSEUDO, Stack, environment, resolve
 
 Stacks = dict[str, Stack]
 
-# The oldest listed release, whose templates differ most from the current ones.
-RELEASE = (ECS.parent / "tests/data/previous-release").read_text().split()[0]
+# Stacks are stored data, so the first templates must update in place as well as those of the previous release.
+FIRST_RELEASE = "dddd1340d22fa9d28acbfb4b2be67181639b9563"
+RELEASES = [FIRST_RELEASE, (ECS.parent / "tests/data/previous-release").read_text().strip()]
 PRESETS = ["dev", "small", "large"]
 
 # The zones that `Fn::GetAZs` gave the old subnets, which a deployment may pass explicitly.
@@ -32,24 +33,24 @@ MOVED = {
 
 @functools.cache
 def released(*arguments: str) -> str:
-    """Runs a Git command that reads the release. Exits if the clone lacks it."""
+    """Runs a Git command that reads a release. Exits if the clone lacks it."""
     done = subprocess.run(["git", *arguments], cwd=ECS, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         sys.exit(
-            f"cannot read commit {RELEASE[:7]}: {done.stderr.strip()}\n"
+            f"cannot read a release: {done.stderr.strip()}\n"
             "This check needs a Git clone with the full history; in a shallow clone, run: git fetch --unshallow"
         )
     return done.stdout
 
 
 @functools.cache
-def deployments() -> list[tuple[str, Stacks, dict[str, str]]]:
+def deployments(release: str) -> list[tuple[str, Stacks, dict[str, str]]]:
     """Environments of the release: a label, the resolved stacks, and the parameters that the update changes."""
-    files = released("ls-tree", "--name-only", RELEASE).split()
-    sources = {stack: released("show", f"{RELEASE}:./{stack}.yaml") for stack in ORDER if f"{stack}.yaml" in files}
+    files = released("ls-tree", "--name-only", release).split()
+    sources = {stack: released("show", f"{release}:./{stack}.yaml") for stack in ORDER if f"{stack}.yaml" in files}
     found = [("defaults", resolve(GIVEN, sources)[0], {"Zones": ZONES})]
     for preset in PRESETS:
-        stacks, _ = resolve({**json.loads(released("show", f"{RELEASE}:./env/{preset}.json")), **GIVEN}, sources)
+        stacks, _ = resolve({**json.loads(released("show", f"{release}:./env/{preset}.json")), **GIVEN}, sources)
         found += [(preset, stacks, {}), (f"{preset} with the current preset", stacks, environment(preset))]
     return found
 
@@ -110,11 +111,12 @@ def changes(old: Stacks, new: Stacks) -> Iterator[str]:
 
 
 def check(sources: dict[str, str]) -> list[str]:
-    """Returns what would fail, be replaced or be lost in an update from the release to these template texts."""
+    """Returns what would fail, be replaced or be lost in an update from a release to these template texts."""
     found = []
-    for label, old, changed in deployments():
-        # A parameter that a deployment omits keeps its deployed value, not the template's default.
-        held = {key: value for stack in old.values() for key, value in stack.values.items()}
-        new, errors = resolve({**held, **changed}, sources)
-        found += [f"update of {label} from {RELEASE[:7]}, {each}" for each in errors or changes(old, new)]
+    for release in RELEASES:
+        for label, old, changed in deployments(release):
+            # A parameter that a deployment omits keeps its deployed value, not the template's default.
+            held = {key: value for stack in old.values() for key, value in stack.values.items()}
+            new, errors = resolve({**held, **changed}, sources)
+            found += [f"update of {label} from {release[:7]}, {each}" for each in errors or changes(old, new)]
     return found

@@ -28,10 +28,10 @@ FROM_NODES = ["monitoring", "snapshots", "frontends", "nodes"]
 
 
 def deploy_previous_release(folder: Path) -> None:
-    """Deploys with the oldest listed release's own tool, templates and executable."""
-    commit = (ROOT / "tests/data/previous-release").read_text().split()[0]
-    gcache = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "oldest-release" / commit / "gcache"
-    require(gcache.exists(), f"{gcache} not found; build it with './justw oldest-release'")
+    """Deploys with that release's own tool, templates and executable."""
+    commit = (ROOT / "tests/data/previous-release").read_text().strip()
+    gcache = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "previous-release" / commit / "gcache"
+    require(gcache.exists(), f"{gcache} not found; build it with './justw previous-release'")
     archive = subprocess.run(["git", "archive", commit, "ecs"], cwd=ROOT, stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     deploy = ["deploy", "local", f"Image={image(str(gcache), 'previous')}", "--groups", str(GROUPS)]

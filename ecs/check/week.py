@@ -75,8 +75,8 @@ def changes():
 
 
 def snapshots(env):
-    """The dated snapshots in an environment's bucket. The monitoring stack of the previous release has its own."""
-    bucket = (stacks.outputs(env, "snapshots") or stacks.outputs(env, "monitoring"))["Snapshots"]
+    """The dated snapshots in an environment's bucket."""
+    bucket = stacks.outputs(env, "snapshots")["Snapshots"]
     return [each for each in aws.call("s3api", "list-objects-v2", "--bucket", bucket).get("Contents", []) if each["Key"][0].isdigit()]
 
 
