@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::nodes::Routing;
 use crate::ids::{GroupId, Millis};
 use crate::net::Caller;
-use crate::rpc::changes::learning::learn;
+use crate::rpc::changes::statements::learn;
 use crate::rpc::changes::wire::{LearnRequest, learn_request};
 use crate::rpc::pipeline::Target;
 use crate::shutdown::Shutdown;

@@ -34,6 +34,7 @@ pub mod control;
 pub mod explain;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+pub(crate) mod headers;
 pub(crate) mod near_cache;
 pub mod pipeline;
 pub mod server;

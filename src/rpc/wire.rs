@@ -3,14 +3,13 @@
 //! Keys and values are stored outside their records, so that a receiver can slice them from the frame without copying.
 //! `body` encodes the same format without building these messages.
 
-mod items;
+pub(crate) mod etag;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-pub use self::items::{ReceivedCall, ResponseItem};
-use super::pipeline::outbox::{ControlFields, Frame};
 use super::proto::{Answer, Call, PipelineReply, PipelineRequest, Trace};
+use crate::cache::Entry;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
 
@@ -19,6 +18,34 @@ pub(super) const RECORD_BYTES: usize = 32;
 
 /// A larger value is not copied if it is the only one in its message.
 const MAX_COPIED_BYTES: usize = 1_024;
+
+/// A message made of a batch of items.
+pub trait Frame: Sized + Send + 'static {
+    /// The type of the batched items.
+    type Item: Send + 'static;
+
+    /// The approximate encoded size of an item in bytes, used to limit the message size.
+    fn weight(item: &Self::Item) -> usize;
+
+    /// Splits off a first part of about the given size. Returns `None` if the rest fits or the item cannot be split.
+    fn cut(_item: &mut Self::Item, _bytes: usize) -> Option<Self::Item> {
+        None
+    }
+
+    /// Builds a message from control fields and zero or more items.
+    fn assemble(control: ControlFields, items: Vec<Self::Item>) -> Self;
+}
+
+/// The control fields of a message, which bypass the item queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ControlFields {
+    /// The sequence number of a ping or pong; 0 if none.
+    pub ping: u64,
+    /// Whether the sender is shutting down.
+    pub draining: bool,
+    /// Forces a message as a heartbeat, even if it is otherwise empty.
+    pub alive: bool,
+}
 
 /// A call and its key, waiting to be sent.
 #[derive(Debug)]
@@ -219,6 +246,41 @@ fn check(claimed: usize, present: usize) -> Result<(), Malformed> {
         Ok(())
     } else {
         Err(Malformed { claimed, present })
+    }
+}
+
+/// A received call, with its key and the caller's span.
+pub type ReceivedCall = (Call, Bytes, Option<SpanContext>);
+
+/// A response and its value, waiting to be sent.
+#[derive(Clone, Debug)]
+pub struct ResponseItem {
+    /// The record. Before sending, `value_bytes` is 0 for a whole value. For a part, it is the part's length, and
+    /// `rest_bytes` is the length that follows.
+    pub answer: Answer,
+    /// The entry that holds the value, if any.
+    pub value: Option<Entry>,
+}
+
+impl ResponseItem {
+    /// The value, or the part of it that this item carries.
+    #[inline]
+    pub(in crate::rpc) fn bytes(&self) -> &[u8] {
+        let value = self.value.as_ref().map_or(&[][..], Entry::value);
+        match self.answer.value_bytes as usize {
+            0 => value,
+            part => {
+                let end = value.len() - self.answer.rest_bytes as usize;
+                &value[end - part..end]
+            }
+        }
+    }
+}
+
+/// Lets a message reference a large cached value without copying it.
+impl AsRef<[u8]> for ResponseItem {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
     }
 }
 

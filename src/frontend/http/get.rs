@@ -23,7 +23,7 @@ use crate::frontend::request::{
 };
 use crate::frontend::route::{LocalMiss, Routed};
 use crate::http::{Reply, RequestTimer};
-use crate::rpc::pipeline::etag::Validator;
+use crate::rpc::wire::etag::Validator;
 use crate::topology::model::group::CacheGroup;
 use crate::trace::Span;
 

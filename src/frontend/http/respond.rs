@@ -14,8 +14,8 @@ use crate::frontend::route::Routed;
 use crate::hash::{ContentHash, content_hash};
 use crate::http::Reply;
 use crate::rpc::pipeline::behind;
-use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::proto::Status;
+use crate::rpc::wire::etag::Validator;
 use crate::topology::model::group::CacheGroup;
 
 /// Upper bound of the length of a `Cache-Status` value.
@@ -38,7 +38,7 @@ impl ValueRequest<'_> {
         let mut tags = lists.flat_map(|list| members(list.as_bytes(), Quoted::EntityTags));
         let hash = tags.find_map(|tag| {
             let quoted = tag.strip_prefix(b"W/").unwrap_or(tag);
-            crate::rpc::pipeline::etag::parse(quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?)
+            crate::rpc::wire::etag::parse(quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?)
         });
         hash.map_or(Validator::Hash, Validator::IfNoneMatch)
     }

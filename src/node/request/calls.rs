@@ -2,8 +2,8 @@
 
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
-use crate::rpc::pipeline::etag::Validator;
 use crate::rpc::proto::{Call, PipelineRequest, Trace};
+use crate::rpc::wire::etag::Validator;
 use crate::rpc::wire::{self, Malformed};
 
 /// A call of a message, with its validator detached.

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use tonic::Status;
 
 use crate::ids::Epoch;
-use crate::rpc::server::cluster_header::other;
+use crate::rpc::headers::other;
 use crate::topology::view::View;
 
 /// The cluster ID that a pipeline expects. A pipeline that names none binds to the node's first cluster.

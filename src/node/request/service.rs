@@ -24,7 +24,7 @@ use crate::node::diagnostics::explain::Explainer;
 use crate::node::diagnostics::metrics::BatchMetrics;
 use crate::node::moves::Moves;
 use crate::overload::permits::{Gate, PermitLimits};
-use crate::rpc::pipeline::core_balance::say_crowded;
+use crate::rpc::headers::{meant, say_crowded};
 use crate::rpc::pipeline::outbox::{BatchLimits, Outbox, OutboxStream, QueuePolicy, outbox};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::pipeline::{after, behind, body, replica_read};
@@ -33,7 +33,6 @@ use crate::rpc::proto::{
     Answer, Call, DemandReply, DemandRequest, ExplainReply, ExplainRequest, GetReply, GetRequest,
     HandOverMessage, HandOverReply, PipelineReply, PipelineRequest,
 };
-use crate::rpc::server::cluster_header::meant;
 use crate::rpc::server::connection_limit::{Purpose, Ticket};
 use crate::rpc::status::to_grpc;
 use crate::rpc::wire::ResponseItem;

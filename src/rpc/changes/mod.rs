@@ -1,6 +1,5 @@
 //! The `Changes` service: the messages between the reader and the nodes, and the clients.
 
-pub(crate) mod learning;
 pub(crate) mod statements;
 pub(crate) mod sync;
 pub(crate) mod usage;

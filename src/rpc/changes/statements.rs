@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use super::wire::changes_client::ChangesClient;
 use super::wire::{
-    ChangedRowsRequest, ChangedRowsResponse, DeriveRequest, DeriveResponse, PeekVersionsRequest,
-    PeekVersionsResponse,
+    ChangedRowsRequest, ChangedRowsResponse, DeriveRequest, DeriveResponse, GetRefusalsRequest,
+    GetRefusalsResponse, LearnRequest, PeekVersionsRequest, PeekVersionsResponse,
 };
+use crate::ids::GroupId;
 use crate::rpc::connect::Target;
 use crate::rpc::control::{RequestFailure, call_node};
+
+/// The timeout of `Learn` and `GetRefusals`.
+const LEARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Calls `Derive`.
 pub(crate) async fn derive(
@@ -46,4 +50,20 @@ pub(crate) async fn get_changed_rows(
             .await
     })
     .await
+}
+
+/// Calls `Learn`.
+pub(crate) async fn learn(target: &Target, request: LearnRequest) -> Result<(), RequestFailure> {
+    let send = async |connection| ChangesClient::new(connection).learn(request).await;
+    call_node(target, LEARNING_TIMEOUT, send).await.map(drop)
+}
+
+/// Calls `GetRefusals`.
+pub(crate) async fn refusals(
+    target: &Target,
+    group: GroupId,
+) -> Result<GetRefusalsResponse, RequestFailure> {
+    let request = GetRefusalsRequest { group: group.0 };
+    let send = async |connection| ChangesClient::new(connection).get_refusals(request).await;
+    call_node(target, LEARNING_TIMEOUT, send).await
 }

@@ -11,14 +11,13 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Status, Streaming};
 
-use super::RequestFailure;
 use super::departures::StopNotice;
-use super::renewal;
+use super::{RequestFailure, renewal};
 use crate::ids::Epoch;
 use crate::net::Expiry;
 use crate::rpc::connect::Target;
 use crate::rpc::control_proto::{Topology, WatchRequest};
-use crate::rpc::server::connection_limit::mark_replacement;
+use crate::rpc::headers::mark_replacement;
 
 /// The messages of a topology watch.
 pub(crate) type Topologies = BoxStream<'static, Result<Topology, Status>>;

@@ -4,9 +4,9 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::etag;
 use crate::changes::{After, Lsn, Position};
 use crate::rpc::proto::{Call, Op};
+use crate::rpc::wire::etag;
 
 /// The name of the HTTP header, and of the metadata of a unary call.
 pub(crate) const HEADER: &str = "gcache-after";

@@ -6,8 +6,6 @@
 pub(crate) mod after;
 pub(crate) mod behind;
 pub(crate) mod body;
-pub(crate) mod core_balance;
-pub(crate) mod etag;
 pub(crate) mod flusher;
 mod in_flight;
 pub(crate) mod inbox;

@@ -17,9 +17,7 @@ use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
 
 use self::listener::Listener;
-use super::behind;
 use super::body::{self, Replies};
-use super::core_balance::is_crowded;
 use super::flusher::Flusher;
 use super::local::LocalService;
 use super::outbox::{Outbox, OutboxStream, QueueFilter, QueuePolicy, SendMetrics, outbox};
@@ -27,16 +25,15 @@ use super::parts::accept_parts;
 use super::peer_gauges::{PeerGauges, PipelineGauges};
 use super::pending::Pending;
 use super::ping_channel::PingChannel;
-use super::replica_read;
 use super::settings::Settings;
+use super::{behind, replica_read};
 use crate::metrics::{Histogram, Registry};
 use crate::net::{Expiry, chain, jittered};
 use crate::rpc::connect::{Activity, Target, connect, is_unresponsive};
+use crate::rpc::headers::{is_crowded, is_refusal, mark_replacement, set_cluster_id};
 use crate::rpc::near_cache::Offer;
 use crate::rpc::near_cache::lease::{Lessee, Session, Ticket};
 use crate::rpc::proto::PipelineRequest;
-use crate::rpc::server::cluster_header::set_cluster_id;
-use crate::rpc::server::connection_limit::{is_refusal, mark_replacement};
 use crate::rpc::wire::CallItem;
 use crate::shutdown::Shutdown;
 

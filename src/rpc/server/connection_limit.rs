@@ -16,15 +16,12 @@ use std::time::Duration;
 use metrics::Counter;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 pub(super) use self::capacity::Capacity;
 pub(super) use self::connection::{Info, Limited, identify};
 use crate::metrics::{NODE_REFUSED_CALLS, Registry};
-
-/// The request header that marks a call as replacing a call on another connection, which the client then closes.
-const REPLACEMENT_HEADER: &str = "gcache-replacement";
+use crate::rpc::headers::REPLACEMENT_HEADER;
 
 /// How long a connection that is idle, or that only watches the topology, stays outside the limits. This is long enough
 /// for an operator's command to read the topology.
@@ -69,16 +66,6 @@ impl Ticket {
             _ => Ok(()),
         }
     }
-}
-
-/// Marks a call as the replacement of an admitted one, so that a full port does not prevent a certificate renewal.
-pub(in crate::rpc) fn mark_replacement(headers: &mut MetadataMap) {
-    headers.insert(REPLACEMENT_HEADER, MetadataValue::from_static("true"));
-}
-
-/// Whether opening a pipeline failed because the node has reached its limit.
-pub(in crate::rpc) fn is_refusal(status: &Status) -> bool {
-    status.code() == Code::ResourceExhausted
 }
 
 /// The connections of one port, by use.

@@ -2,7 +2,6 @@
 //!
 //! One task accepts all connections. Each connection is served by one core at a time.
 
-pub(crate) mod cluster_header;
 pub(super) mod connection;
 pub(crate) mod connection_limit;
 pub(super) mod health;

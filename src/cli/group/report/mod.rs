@@ -90,7 +90,7 @@ pub(super) async fn report(args: &Report) -> Result<(), Failure> {
         .find(|it| reader.is_some_and(|reader| reader.node == it.id))
     {
         let target = cluster.target_of(reader);
-        match changes::learning::refusals(&target, group.id).await {
+        match changes::statements::refusals(&target, group.id).await {
             Ok(response) => offers = response,
             Err(error) => {
                 is_complete = false;

@@ -9,9 +9,8 @@ use crate::hash::{ContentHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Millis, as_millis};
 use crate::metrics::Registry;
 use crate::near_cache::{Covered, Entry, Key, Loan, LookupResult, Prefetch, Store};
-use crate::rpc::pipeline::etag;
 use crate::rpc::proto::{Answer, Detail, Status, Via};
-use crate::rpc::wire::Reply;
+use crate::rpc::wire::{Reply, etag};
 
 /// The largest value that is stored inside its entry. A hit copies it, which costs less than following a pointer.
 const INLINE_MAX_BYTES: usize = 512;

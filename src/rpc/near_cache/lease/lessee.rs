@@ -11,9 +11,8 @@ use crate::hash::KeyHash;
 use crate::ids::Millis;
 use crate::near_cache::{self, Holder, Key};
 use crate::rpc::near_cache::FILL;
-use crate::rpc::pipeline::etag;
 use crate::rpc::proto::Call;
-use crate::rpc::wire::Reply;
+use crate::rpc::wire::{Reply, etag};
 use crate::topology::model::group::CacheGroup;
 
 /// The permission to store the response to one call.

@@ -12,9 +12,11 @@ use tonic::Status;
 
 use super::PREFIX_BYTES;
 use crate::rpc::codec::{RECORDS, put_bytes, put_payload_header, records};
-use crate::rpc::pipeline::outbox::{self, ControlFields, OutboxStream};
+use crate::rpc::pipeline::outbox::{self, OutboxStream};
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
-use crate::rpc::wire::{CallItem, RECORD_BYTES, ResponseItem, len_u32, trace_record};
+use crate::rpc::wire::{
+    CallItem, ControlFields, RECORD_BYTES, ResponseItem, len_u32, trace_record,
+};
 
 /// The target size of a DATA frame, since each frame costs a system call. Ready messages share a frame until it reaches
 /// this size. A value of at least this size gets its own frame and is not copied.

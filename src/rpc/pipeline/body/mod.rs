@@ -26,10 +26,10 @@ use tower::ServiceExt;
 
 pub(in crate::rpc) use self::decode::{Decoder, Received};
 use self::encode::{CHUNK_BYTES, CallEncoder, Encoded, ResponseEncoder};
-use super::etag;
 use super::outbox::OutboxStream;
 use crate::net::Connection;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
+use crate::rpc::wire::etag;
 
 const PATH: &str = "/gcache.v1.Cache/Pipeline";
 

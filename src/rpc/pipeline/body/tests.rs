@@ -12,11 +12,11 @@ use super::*;
 use crate::cache::{Entry, EntryParts, Kind};
 use crate::hash::content_hash;
 use crate::ids::{Generation, GroupId, Millis, Partition, SpanContext, Tenure};
-use crate::rpc::pipeline::etag::Validator;
-use crate::rpc::pipeline::outbox::{BatchLimits, Frame, Outbox, QueuePolicy, SendMetrics, outbox};
+use crate::rpc::pipeline::outbox::{BatchLimits, Outbox, QueuePolicy, SendMetrics, outbox};
 use crate::rpc::pipeline::unsent::Unsent;
 use crate::rpc::proto::{Answer, Call, Op};
-use crate::rpc::wire::{self, CallItem, ResponseItem};
+use crate::rpc::wire::etag::Validator;
+use crate::rpc::wire::{self, CallItem, Frame, ResponseItem};
 
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 

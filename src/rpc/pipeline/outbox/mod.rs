@@ -28,34 +28,7 @@ pub use self::sending::OutboxStream;
 use super::unsent::Unsent;
 use crate::metrics::Histogram;
 use crate::metrics::catalogue::Kind;
-
-/// A message made of a batch of items.
-pub trait Frame: Sized + Send + 'static {
-    /// The type of the batched items.
-    type Item: Send + 'static;
-
-    /// The approximate encoded size of an item in bytes, used to limit the message size.
-    fn weight(item: &Self::Item) -> usize;
-
-    /// Splits off a first part of about the given size. Returns `None` if the rest fits or the item cannot be split.
-    fn cut(_item: &mut Self::Item, _bytes: usize) -> Option<Self::Item> {
-        None
-    }
-
-    /// Builds a message from control fields and zero or more items.
-    fn assemble(control: ControlFields, items: Vec<Self::Item>) -> Self;
-}
-
-/// The control fields of a message, which bypass the item queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ControlFields {
-    /// The sequence number of a ping or pong; 0 if none.
-    pub ping: u64,
-    /// Whether the sender is shutting down.
-    pub draining: bool,
-    /// Forces a message as a heartbeat, even if it is otherwise empty.
-    pub alive: bool,
-}
+use crate::rpc::wire::{ControlFields, Frame};
 
 /// Limits of one message.
 #[derive(Clone, Copy, Debug)]

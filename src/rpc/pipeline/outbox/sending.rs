@@ -10,7 +10,8 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{BatchLimits, ControlFields, Frame, QueuePolicy, SendMetrics, State};
+use super::{BatchLimits, QueuePolicy, SendMetrics, State};
+use crate::rpc::wire::{ControlFields, Frame};
 
 /// Backlog duration after which a queue of cancellable items switches to LIFO.
 pub(super) const LIFO_THRESHOLD: Duration = Duration::from_millis(100);

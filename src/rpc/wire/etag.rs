@@ -93,7 +93,7 @@ pub(crate) fn request_hash(call: &mut Call) {
 
 /// Removes the flags from a call's operation, and returns them.
 #[inline]
-pub(super) fn take_flags(call: &mut Call) -> i32 {
+pub(crate) fn take_flags(call: &mut Call) -> i32 {
     let flags = call.op & OP_FLAGS;
     call.op &= !OP_FLAGS;
     flags
