@@ -1,7 +1,6 @@
 //! The frontend: a stateless HTTP and RESP server that routes each key to the node that owns it.
 
 mod client_security;
-mod gate;
 mod http;
 mod isolation;
 mod nodes;
@@ -11,7 +10,6 @@ mod ports;
 mod request;
 mod resp;
 mod response_budget;
-mod retry_budget;
 mod route;
 mod seeds;
 mod startup;
@@ -269,14 +267,13 @@ fn router(
     registry: &Registry,
 ) -> route::Router {
     let frontend = &config.frontend;
-    let budget =
-        retry_budget::RetryBudget::new(frontend.retry_ratio, frontend.retry_floor_per_second);
+    let budget = route::RetryBudget::new(frontend.retry_ratio, frontend.retry_floor_per_second);
     let limits = PermitLimits {
         in_all: frontend.max_waiting,
         per_group: frontend.max_waiting_per_group,
     };
     let response_budget = response_budget::ResponseBudget::new(frontend.max_unread.0);
-    let gate = gate::Gate::new(limits, response_budget, registry);
+    let gate = route::Gate::new(limits, response_budget, registry);
     route::Router::new(routing, isolation, budget, gate, near_cache, registry)
 }
 

@@ -14,7 +14,6 @@ use metrics::Gauge;
 use tokio::sync::watch;
 
 use self::reroute::Owners;
-use super::isolation::Reachability;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
@@ -327,5 +326,24 @@ impl PipelineManager {
         // backoff.
         open.pipelines.iter().for_each(Pipeline::hurry);
         open.pipelines.clone()
+    }
+}
+
+/// The reachability of the members that are not down, as seen from one frontend.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reachability {
+    pub(super) members: usize,
+    pub(super) reachable: usize,
+    /// The number of members that time out. Refused connections are excluded, because they show that the network works.
+    pub(super) silent: usize,
+}
+
+impl Reachability {
+    pub(super) fn is_minority(self) -> bool {
+        2 * self.reachable < self.members
+    }
+
+    pub(super) fn is_mostly_silent(self) -> bool {
+        2 * self.silent > self.members
     }
 }

@@ -14,10 +14,13 @@
 
 mod attempt;
 mod failover;
+mod gate;
 mod hold;
 mod invalidate;
 mod lookups;
 mod near_cache;
+mod read_mode;
+mod retry_budget;
 mod statements;
 
 use std::pin::pin;
@@ -33,19 +36,19 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::attempt::attempt;
 use self::failover::Failover;
+pub(super) use self::gate::{Gate, WhenFull};
 pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near_cache::LocalReads;
 use self::near_cache::{FillMode, near_cache_key};
+pub(super) use self::read_mode::ReadMode;
+pub(super) use self::retry_budget::RetryBudget;
 use self::statements::StatementMetrics;
 pub(super) use self::statements::{Access, local};
-use super::gate::{Gate, WhenFull};
 use super::isolation::Isolation;
 use super::nodes::Routing;
 use super::offers::Offers;
 use super::payoff::{Advice, Payoff};
-use super::request::{ReadMode, RouteError};
-use super::retry_budget::RetryBudget;
 use super::statement_costs::CostRequests;
 use crate::clock::Clock;
 use crate::hash::{ContentHash, KeyHash};
@@ -492,4 +495,19 @@ fn call((op, role): (Op, Role), group: &CacheGroup, routing: &Routing) -> Call {
         epoch: routing.view.epoch().0,
         ..Call::default()
     }
+}
+
+/// The reason that a request got no response from a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RouteError {
+    /// No eligible member is reachable, or the retry budget is exhausted.
+    Unreachable,
+    /// The limit in this setting was reached.
+    Overloaded(&'static str),
+    /// The request's deadline passed.
+    Deadline,
+    /// An invalidation was sent, and may or may not have been applied.
+    Unknown,
+    /// The members did not agree on the key's owner in time.
+    Unsettled,
 }

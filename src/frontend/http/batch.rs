@@ -9,8 +9,9 @@ use http::{StatusCode, header};
 use super::caching::NO_STORE;
 use super::json::{self, Value};
 use super::keys::Name;
-use crate::frontend::request::{Core, Marks, Operation, Outcome, Problem, RouteError};
+use crate::frontend::request::{Core, Marks, Operation, Outcome, Problem};
 use crate::frontend::response_budget::Reservation;
+use crate::frontend::route::RouteError;
 use crate::http::{Reply, with_type};
 use crate::task::spawn_blocking;
 

@@ -6,8 +6,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::batch::Batch;
 use super::keys::Name;
-use crate::frontend::request::{Marks, Operation, Outcome, RouteError};
-use crate::frontend::route::Progress;
+use crate::frontend::request::{Marks, Operation, Outcome};
+use crate::frontend::route::{Progress, RouteError};
 use crate::http::Reply;
 use crate::rpc::proto::Op;
 

@@ -18,10 +18,8 @@ use super::path::{self, Path};
 use super::respond::ValueRequest;
 use super::service::Service;
 use crate::config::Scope;
-use crate::frontend::request::{
-    Admitted, Grant, Op, Operation, Outcome, ReadMode, RequestLabels, RouteError,
-};
-use crate::frontend::route::{LocalMiss, Routed};
+use crate::frontend::request::{Admitted, Grant, Op, Operation, Outcome, RequestLabels};
+use crate::frontend::route::{LocalMiss, ReadMode, RouteError, Routed};
 use crate::http::{Reply, RequestTimer};
 use crate::rpc::wire::etag::Validator;
 use crate::topology::model::group::CacheGroup;

@@ -11,9 +11,8 @@ use super::batch::Batch;
 use super::json::{Value, format_for};
 use super::keys::Name;
 use super::query::Format;
-use crate::frontend::gate::WhenFull;
-use crate::frontend::request::{Marks, Operation, Outcome, Problem, ReadMode, RouteError};
-use crate::frontend::route::{Hold, Lookups, Progress, Routed};
+use crate::frontend::request::{Marks, Operation, Outcome, Problem};
+use crate::frontend::route::{Hold, Lookups, Progress, ReadMode, RouteError, Routed, WhenFull};
 use crate::http::Reply;
 
 /// A parsed multi-get request.

@@ -148,7 +148,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::frontend::request::RouteError;
+    use crate::frontend::route::RouteError;
     use crate::rpc::proto::{Answer, Status};
 
     fn retry_after_header(problem: &Problem) -> Option<String> {

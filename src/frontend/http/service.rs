@@ -21,12 +21,10 @@ use super::{delete_many, get_many, keys, query};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
-use crate::frontend::gate::WhenFull;
 use crate::frontend::request::{
-    Admitted, Core, Op as RequestOp, Operation, Outcome, Problem, ReadMode, RequestLabels,
-    RouteError, finish_span,
+    Admitted, Core, Op as RequestOp, Operation, Outcome, Problem, RequestLabels, finish_span,
 };
-use crate::frontend::route::{RequestContext, Routed};
+use crate::frontend::route::{ReadMode, RequestContext, RouteError, Routed, WhenFull};
 use crate::http::{Client, Reply, RequestTimer, empty, text, with_type};
 use crate::rpc::pipeline::after;
 use crate::rpc::proto::{Op, Status};

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::frontend::nodes::Reachability;
+
 /// Consecutive failed probes of the origin that make the frontend unready.
 const FAILED_PROBES: u32 = 2;
 
@@ -15,25 +17,6 @@ const HOLD_AFTER_HEALING: Duration = Duration::from_secs(5);
 /// How long an unready frontend holds requests. A load balancer that still routes to it afterwards has no better
 /// target.
 const HOLD_WHILE_UNREADY: Duration = Duration::from_secs(30);
-
-/// The reachability of the members that are not down, as seen from one frontend.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::frontend) struct Reachability {
-    pub(in crate::frontend) members: usize,
-    pub(in crate::frontend) reachable: usize,
-    /// The number of members that time out. Refused connections are excluded, because they show that the network works.
-    pub(in crate::frontend) silent: usize,
-}
-
-impl Reachability {
-    pub(super) fn is_minority(self) -> bool {
-        2 * self.reachable < self.members
-    }
-
-    fn is_mostly_silent(self) -> bool {
-        2 * self.silent > self.members
-    }
-}
 
 /// The isolation state, derived from successive observations. Times are relative to any fixed instant.
 #[derive(Clone, Copy, Debug, Default)]

@@ -15,8 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::detector::Detector;
-pub(super) use self::detector::Reachability;
-use super::nodes::Routing;
+use super::nodes::{Reachability, Routing};
 use crate::net::Caller;
 use crate::rpc::control::probe::{ORIGIN_TIMEOUT, reaches_origin};
 use crate::rpc::pipeline::Target;

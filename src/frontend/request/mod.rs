@@ -9,11 +9,9 @@ mod cache_status;
 mod group_token;
 mod key;
 mod metrics;
-mod route_error;
 // Imports `Core`, which creates each `Operation` and implements its steps.
 mod operation;
 mod problem;
-mod read_mode;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +26,7 @@ pub(super) use self::key::{KeyError, check_key};
 pub(super) use self::metrics::{Metrics, Op, Outcome, Protocol, RequestLabels};
 pub(super) use self::operation::Operation;
 pub(super) use self::problem::Problem;
-pub(super) use self::read_mode::ReadMode;
-pub(super) use self::route_error::RouteError;
-use super::route::{RequestContext, Routed, Router};
+use super::route::{RequestContext, RouteError, Routed, Router};
 use crate::changes::After;
 use crate::config::{self, Scope};
 use crate::ids::Epoch;

@@ -10,10 +10,7 @@ use super::Core;
 use super::access::Grant;
 use super::metrics::Outcome;
 use super::problem::Problem;
-use super::read_mode::ReadMode;
-use super::route_error::RouteError;
-use crate::frontend::gate::WhenFull;
-use crate::frontend::route::{RequestContext, Routed, Router};
+use crate::frontend::route::{ReadMode, RequestContext, RouteError, Routed, Router, WhenFull};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::CacheGroup;
 

@@ -8,7 +8,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::access::Refusal;
-use super::route_error::RouteError;
+use crate::frontend::route::RouteError;
 use crate::rpc::pipeline::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 

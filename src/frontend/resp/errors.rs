@@ -130,7 +130,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::frontend::request::{Refusal, RouteError};
+    use crate::frontend::request::Refusal;
+    use crate::frontend::route::RouteError;
 
     #[test]
     fn only_transient_failures_invite_a_retry() {

@@ -13,7 +13,8 @@ use super::errors::{ErrorReply, excerpt};
 use super::query::{ColumnsId, Query, require_statements};
 use super::store::check_cursor;
 use crate::config::Scope;
-use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
+use crate::frontend::request::{Admitted, Core, Credential, Problem};
+use crate::frontend::route::ReadMode;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 

@@ -5,8 +5,7 @@
 
 use super::command::{parse_read, split_key};
 use super::parser::Parser;
-use crate::frontend::request::ReadMode;
-use crate::frontend::route::Router;
+use crate::frontend::route::{ReadMode, Router};
 use crate::hash::KeyHash;
 
 /// Shorter input has too few keys for their memory accesses to overlap.

@@ -11,8 +11,8 @@ use super::errors::ErrorReply;
 use super::order::Ticket;
 use super::output::{self, Output, Version};
 use super::query::{ColumnsId, append_advice};
-use crate::frontend::request::{Op, Outcome, ReadMode, cache_status};
-use crate::frontend::route::Routed;
+use crate::frontend::request::{Op, Outcome, cache_status};
+use crate::frontend::route::{ReadMode, Routed};
 use crate::rpc::proto::{Status, Via};
 use crate::topology::model::group::CacheGroup;
 

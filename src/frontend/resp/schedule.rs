@@ -28,8 +28,8 @@ use super::record::{CommandContext, Recorder};
 use super::reply::{Progress, Slot};
 use super::stats::KeyCounts;
 use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
-use crate::frontend::request::{Core, Credential, Outcome, Problem, RouteError};
-use crate::frontend::route::LocalReads;
+use crate::frontend::request::{Core, Credential, Outcome, Problem};
+use crate::frontend::route::{LocalReads, RouteError};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 
 /// The capacity that the queues of an idle connection keep.

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use super::command::{self, Command, Hello, KeyCommand, Login};
 use super::errors::ErrorReply;
-use super::keys;
 use super::output::{self, Version};
 use super::parser::Args;
 use super::query::Query;
 use super::stats::{KeyCounts, REDIS_VERSION, Stats};
-use super::{query, store};
+use super::{keys, query, store};
 use crate::config::Scope;
-use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem, RouteError};
+use crate::frontend::request::{ConnectionPermit, Core, Credential, Problem};
 use crate::frontend::response_budget::Reservation;
+use crate::frontend::route::RouteError;
 use crate::statements::usage::Usage;
 use crate::token_proof::Ends;
 use crate::topology::model::group::CacheGroup;

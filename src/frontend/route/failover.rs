@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{Candidate, Router};
 use crate::frontend::nodes::Routing;
-use crate::frontend::request::RouteError;
+use crate::frontend::route::RouteError;
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
 use crate::rpc::proto::Role;

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{FillMode, RequestContext, Routed, Router};
-use crate::frontend::gate::WhenFull;
-use crate::frontend::request::{ReadMode, RouteError};
+use crate::frontend::route::{ReadMode, RouteError, WhenFull};
 use crate::hash::KeyHash;
 use crate::net::jittered;
 use crate::rpc::proto::{Op, Status};

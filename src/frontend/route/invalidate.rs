@@ -5,8 +5,7 @@ use tokio::time::timeout_at;
 
 use super::attempt::attempt;
 use super::{RequestContext, Routed, Router, call};
-use crate::frontend::gate::WhenFull;
-use crate::frontend::request::RouteError;
+use crate::frontend::route::{RouteError, WhenFull};
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
 use crate::rpc::pipeline::CallError;

@@ -2,7 +2,7 @@
 
 use super::{Routed, Router};
 use crate::frontend::payoff::Advice;
-use crate::frontend::request::ReadMode;
+use crate::frontend::route::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::near_cache::{Covered, Key, LookupResult, Prefetch};

@@ -12,14 +12,14 @@ use tokio::time::Instant;
 
 use super::queue::{Command, Key, State};
 use super::{Entry, Schedule};
-use crate::frontend::request::{Core, Credential, Grant, Op, Outcome, ReadMode, check_key};
+use crate::frontend::request::{Core, Credential, Grant, Op, Outcome, check_key};
 use crate::frontend::resp::command::{KeyCommand, Verb, split_key};
 use crate::frontend::resp::order::Access;
 use crate::frontend::resp::output::{self, Version};
 use crate::frontend::resp::record::{CommandContext, Tally};
 use crate::frontend::resp::reply::{Progress, Slot};
 use crate::frontend::resp::window::IN_FLIGHT_MAX;
-use crate::frontend::route::{LocalReads, Routed};
+use crate::frontend::route::{LocalReads, ReadMode, Routed};
 use crate::rpc::proto::{Answer, Role, Status};
 use crate::rpc::wire::Reply;
 use crate::topology::model::group::CacheGroup;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::Schedule;
-use crate::frontend::request::{Outcome, Problem, RouteError};
+use crate::frontend::request::{Outcome, Problem};
 use crate::frontend::resp::command::Verb;
 use crate::frontend::resp::errors::ErrorReply;
-use crate::frontend::route::{Routed, local};
+use crate::frontend::route::{RouteError, Routed, local};
 use crate::rpc::proto::Status;
 
 impl Schedule<'_> {

@@ -7,9 +7,8 @@ use tokio::time::Instant;
 
 use super::Outcome;
 use crate::frontend::nodes::Routing;
-use crate::frontend::request::ReadMode;
 use crate::frontend::route::failover::Failover;
-use crate::frontend::route::{FillMode, Router};
+use crate::frontend::route::{FillMode, ReadMode, Router};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::permits::Permits;

@@ -2,8 +2,7 @@
 
 use super::Lookups;
 use crate::frontend::nodes::Routing;
-use crate::frontend::request::ReadMode;
-use crate::frontend::route::{Routed, call};
+use crate::frontend::route::{ReadMode, Routed, call};
 use crate::rpc::pipeline::local::{LocalRead, LocalReads, LocalService, into_reply};
 use crate::rpc::proto::Role;
 use crate::topology::view::MemberIndex;

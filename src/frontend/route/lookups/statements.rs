@@ -6,8 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Lookups;
-use crate::frontend::gate::WhenFull;
-use crate::frontend::route::Access;
+use crate::frontend::route::{Access, WhenFull};
 use crate::trace::Span;
 
 impl Lookups<'_> {

@@ -9,8 +9,7 @@ use tokio::time::Instant;
 
 use super::Lookups;
 use super::batch::QueuedRead;
-use crate::frontend::gate::WhenFull;
-use crate::frontend::request::ReadMode;
+use crate::frontend::route::{ReadMode, WhenFull};
 use crate::overload::permits::{Full, Permits};
 use crate::topology::model::group::CacheGroup;
 

@@ -10,8 +10,7 @@ use tokio::time::timeout_at;
 
 use super::StatementRead;
 use crate::frontend::nodes::Routing;
-use crate::frontend::request::RouteError;
-use crate::frontend::route::{FillMode, Routed, call, near_cache_key};
+use crate::frontend::route::{FillMode, RouteError, Routed, call, near_cache_key};
 use crate::hash::KeyHash;
 use crate::rpc::near_cache::lease::Fill;
 use crate::rpc::pipeline::inbox::{Delivery, Inbox};

@@ -8,8 +8,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{StatementRead, local};
 use crate::frontend::payoff::{Advice, Outcome, Read, Skip};
-use crate::frontend::request::{ReadMode, RouteError};
-use crate::frontend::route::Routed;
+use crate::frontend::route::{ReadMode, RouteError, Routed};
 use crate::rpc::proto::{Status, Via};
 use crate::statements::matching::request::Request;
 use crate::statements::model::keys::{Format, Stamp, cached_hash};

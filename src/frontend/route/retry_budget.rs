@@ -50,7 +50,7 @@ fn counter_at(counts: &Counts, second: u64) -> &Count {
 }
 
 /// Counts first attempts and grants retries. Shared by all requests of a frontend.
-pub(super) struct RetryBudget {
+pub(crate) struct RetryBudget {
     ratio: f64,
     floor_per_second: u32,
     first_attempts: Counts,
@@ -60,7 +60,7 @@ pub(super) struct RetryBudget {
 
 impl RetryBudget {
     /// Allows `ratio` retries per first attempt, plus `floor_per_second`.
-    pub(super) fn new(ratio: f64, floor_per_second: u32) -> Self {
+    pub(crate) fn new(ratio: f64, floor_per_second: u32) -> Self {
         Self {
             ratio,
             floor_per_second,
@@ -70,18 +70,18 @@ impl RetryBudget {
     }
 
     /// Counts a first attempt.
-    pub(super) fn first_attempt(&self, now: Millis) {
+    pub(crate) fn first_attempt(&self, now: Millis) {
         self.count_first_attempts(now, 1);
     }
 
     /// Counts the first attempts of a batch.
-    pub(super) fn count_first_attempts(&self, now: Millis, count: u64) {
+    pub(crate) fn count_first_attempts(&self, now: Millis, count: u64) {
         let second = now.0 / 1000;
         counter_at(&self.first_attempts, second).add(second, count);
     }
 
     /// Withdraws one retry from the budget. Returns false if the budget is exhausted.
-    pub(super) fn may_retry(&self, now: Millis) -> bool {
+    pub(crate) fn may_retry(&self, now: Millis) -> bool {
         let retries = self.retries.lock();
         let second = now.0 / 1000;
         let since = second.saturating_sub(WINDOW_SECONDS - 1);

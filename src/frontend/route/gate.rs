@@ -9,8 +9,8 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::request::RouteError;
-use super::response_budget::{Reservation, ResponseBudget};
+use super::RouteError;
+use crate::frontend::response_budget::{Reservation, ResponseBudget};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
 use crate::overload::permits::{self, Full, Permit, PermitLimits, Permits};
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What a lookup does if it gets no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum WhenFull {
+pub(crate) enum WhenFull {
     /// Fail at once. For a request with one key.
     Shed,
     /// Wait until the deadline. For a read in a larger request, which would otherwise fail partway.
@@ -43,7 +43,7 @@ pub(super) enum WhenFull {
 type Queue = Arc<tokio::sync::Mutex<()>>;
 
 /// The concurrency and memory limits. Shared by all requests of a frontend.
-pub(super) struct Gate {
+pub(crate) struct Gate {
     permits: permits::Gate,
     /// The limits for each [`WhenFull`], by its discriminant.
     limits: [PermitLimits; 3],
@@ -68,7 +68,7 @@ const LIMITS: [&str; 5] = [
 ];
 
 impl Gate {
-    pub(super) fn new(
+    pub(crate) fn new(
         limits: PermitLimits,
         response_budget: ResponseBudget,
         registry: &Registry,
@@ -90,14 +90,14 @@ impl Gate {
     }
 
     /// Acquires a permit for a lookup in `group`. Otherwise counts the refusal, and returns the limit that was reached.
-    pub(super) fn acquire(&self, group: &CacheGroup) -> Result<Permit, RouteError> {
+    pub(crate) fn acquire(&self, group: &CacheGroup) -> Result<Permit, RouteError> {
         let result = self.permits.enter(group.id);
         result.map_err(|full| self.refuse_permit(group, full))
     }
 
     /// Acquires between one and `count` permits without waiting. Counts no refusal.
     #[inline]
-    pub(super) fn try_acquire(
+    pub(crate) fn try_acquire(
         &self,
         group: GroupId,
         count: usize,
@@ -108,7 +108,7 @@ impl Gate {
     }
 
     /// Waits for between one and `count` permits, until `deadline`. Cancel-safe.
-    pub(super) async fn wait_for(
+    pub(crate) async fn wait_for(
         &self,
         group: GroupId,
         count: usize,
@@ -130,7 +130,7 @@ impl Gate {
     }
 
     /// Continues a lookup that [`try_acquire`](Self::try_acquire) has rejected as `full`. Cancel-safe.
-    pub(super) async fn wait_or_refuse(
+    pub(crate) async fn wait_or_refuse(
         &self,
         group: &CacheGroup,
         full: Full,
@@ -146,7 +146,7 @@ impl Gate {
     }
 
     /// Counts a lookup that got no permit, and returns the limit that was reached.
-    pub(super) fn refuse_permit(&self, group: &CacheGroup, full: Full) -> RouteError {
+    pub(crate) fn refuse_permit(&self, group: &CacheGroup, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "frontend.max_waiting"),
             Full::PerGroup => self.refuse(group, "frontend.max_waiting_per_group"),
@@ -154,17 +154,17 @@ impl Gate {
     }
 
     /// Bytes reserved for responses that are being assembled or have not been read.
-    pub(super) fn unread_bytes(&self) -> u64 {
+    pub(crate) fn unread_bytes(&self) -> u64 {
         self.response_budget.bytes()
     }
 
     /// Returns an empty reservation for a response.
-    pub(super) fn reserve(&self) -> Reservation {
+    pub(crate) fn reserve(&self) -> Reservation {
         self.response_budget.reserve()
     }
 
     /// Grows a reservation, or releases it and counts the refusal.
-    pub(super) fn grow(
+    pub(crate) fn grow(
         &self,
         group: &CacheGroup,
         reservation: &mut Reservation,
@@ -178,18 +178,18 @@ impl Gate {
     }
 
     /// Charges a response body to the memory budget until its client has read it, or counts the refusal.
-    pub(super) fn hold(&self, group: &CacheGroup, body: Bytes) -> Result<Bytes, RouteError> {
+    pub(crate) fn hold(&self, group: &CacheGroup, body: Bytes) -> Result<Bytes, RouteError> {
         let charged = self.response_budget.hold(body);
         charged.ok_or_else(|| self.refuse_unread(group))
     }
 
     /// Counts the refusal of a value that does not fit in `frontend.max_unread`.
-    pub(super) fn refuse_unread(&self, group: &CacheGroup) -> RouteError {
+    pub(crate) fn refuse_unread(&self, group: &CacheGroup) -> RouteError {
         self.refuse(group, "frontend.max_unread")
     }
 
     /// Counts a call that a full pipeline rejected, and returns the limit that was reached.
-    pub(super) fn refuse_pipeline_call(&self, group: &CacheGroup, full: Full) -> RouteError {
+    pub(crate) fn refuse_pipeline_call(&self, group: &CacheGroup, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "pipeline.max_in_flight"),
             Full::PerGroup => self.refuse(group, "pipeline.max_in_flight_per_group"),
@@ -207,12 +207,12 @@ impl Gate {
     }
 
     /// Returns the number of lookups in flight.
-    pub(super) fn permits_in_use(&self) -> usize {
+    pub(crate) fn permits_in_use(&self) -> usize {
         self.permits.taken()
     }
 
     /// Registers a group's refusal counters, so that they are exported before the first refusal.
-    pub(super) fn register_group(&self, group: &CacheGroup) {
+    pub(crate) fn register_group(&self, group: &CacheGroup) {
         self.with_refusal_counters(group, |_| ());
     }
 
@@ -233,27 +233,27 @@ impl Gate {
     }
 
     /// Records the latency of a lookup that waited for a load.
-    pub(super) fn record_load_time(&self, group: GroupId, elapsed: Duration) {
+    pub(crate) fn record_load_time(&self, group: GroupId, elapsed: Duration) {
         let mut load_times = self.load_times.lock();
         let mean = load_times.entry(group).or_insert(elapsed);
         *mean = *mean * (WEIGHT - 1) / WEIGHT + elapsed / WEIGHT;
     }
 
     /// Records the mean value size of a multi-get.
-    pub(super) fn record_value_size(&self, group: GroupId, bytes: u64) {
+    pub(crate) fn record_value_size(&self, group: GroupId, bytes: u64) {
         let mut sizes = self.sizes.lock();
         let mean = sizes.entry(group).or_insert(bytes);
         *mean = u64::midpoint(*mean, bytes);
     }
 
     /// Returns the expected size of a value of `group`, if a multi-get has read any.
-    pub(super) fn expected_size(&self, group: GroupId) -> Option<u64> {
+    pub(crate) fn expected_size(&self, group: GroupId) -> Option<u64> {
         self.sizes.lock().get(&group).copied()
     }
 
     /// Returns the retry delay for a rejected request: the group's average load latency, after which the current
     /// lookups should have completed.
-    pub(super) fn retry_after(&self, group: GroupId) -> Duration {
+    pub(crate) fn retry_after(&self, group: GroupId) -> Duration {
         let mean = self.load_times.lock().get(&group).copied();
         mean.unwrap_or_default().min(MAX_RETRY_AFTER)
     }
