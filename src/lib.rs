@@ -70,7 +70,7 @@
 // 3. Every node's `src/node/changes/subscriber.rs` has a stream (`src/rpc/changes/`) to the reader's node, where
 //    `src/node/changes/service.rs` attaches it to `hub.rs`.
 // 4. `src/node/request/invalidate/batch.rs` passes each key to `delete.rs`, as for a client's delete. That invalidates
-//    it in the cache and, through `src/node/request/near_cache/`, in the frontends. The node acknowledges the keys, and
+//    it in the cache and, through `src/node/near_cache/`, in the frontends. The node acknowledges the keys, and
 //    the reader then confirms the WAL position to PostgreSQL.
 // 5. The subscriber also requests barriers (`src/changes/reader/barriers.rs`): stream messages that prove that all
 //    earlier commits have been delivered. `src/changes/coverage/` records them. Without a recent one,

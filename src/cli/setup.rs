@@ -14,9 +14,9 @@ use crate::config::{
 };
 use crate::machine::cache_bytes;
 use crate::net::listen;
-use crate::node::settings::transport_limit;
 use crate::origin::memory::Faults;
 use crate::origin::{self, Backend};
+use crate::rpc::pipeline::transport_limit;
 use crate::telemetry::LostLines;
 use crate::topology::model::group::GroupDefinition;
 use crate::{escape, file, identity};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::lease::SharedLease;
-use super::local_id::LocalId;
 use super::member::Renewer;
+use super::state::LocalId;
+use super::state::lease::SharedLease;
 use crate::net::{Caller, Gate};
 use crate::topology::view::View;
 

@@ -1,20 +1,20 @@
 //! The node role: owns partitions, caches their values in memory, and loads misses from the origin.
 
-mod change_tracker;
+mod admin;
 mod changes;
 pub mod control;
 mod control_state;
 mod diagnostics;
 mod leader;
-mod lease;
 mod load_probe;
-mod local_id;
 mod maintenance;
 mod member;
 mod moves;
+mod near_cache;
 mod port;
 mod request;
-pub(crate) mod settings;
+mod settings;
+mod state;
 #[cfg(test)]
 mod tests;
 mod topology_source;
@@ -26,15 +26,17 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use self::control_state::ControlState;
-use self::diagnostics::{explain, inspect, metrics, probe, targets};
+use self::diagnostics::{explain, inspect, metrics};
 use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
 use self::port::{Services, Stages, serve};
 use self::request::startup::StartupGate;
-use self::request::{fencing, loader, near_cache, read, service};
+use self::request::{loader, read, service};
 use self::settings::{
     cache_limits, loader_settings, max_message, near_cache_settings, read_settings,
     service_settings,
 };
+use self::state::change_tracker::ChangeTracker;
+use self::state::{LocalId, fencing};
 pub use self::topology_source::TopologySource;
 use crate::admin::{Probe, Targets, export_readiness};
 use crate::cache::Cache;
@@ -140,7 +142,7 @@ pub(crate) fn spawn_with_service(
     let ending = stages.shut_down(server, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("node shutdown", ending);
     let leave_handle = control.as_ref().map(control::Service::leaver);
-    let ready = changes.extend_probe(probe::probe(
+    let ready = changes.extend_probe(admin::probe(
         origin,
         view,
         unusable,
@@ -150,7 +152,7 @@ pub(crate) fn spawn_with_service(
     export_readiness(&ready, &registry);
     let node = Node {
         leaver: leave_handle.unwrap_or_else(member::LeaveHandle::noop),
-        targets: targets::targets(control.as_ref(), config),
+        targets: admin::targets(control.as_ref(), config),
         ready,
     };
     (node, local)
@@ -185,12 +187,17 @@ fn data_plane(
     } = *shared;
     let (me, view) = (control_state.me.clone(), control_state.view.clone());
     let cache = Cache::new(cache_limits(config));
-    let ownership = fencing::Ownership::new(&control_state, clock);
+    let ownership = fencing::Ownership::new(
+        control_state.me.clone(),
+        control_state.view.clone(),
+        control_state.node_lease.clone(),
+        clock,
+    );
     let loading: Arc<dyn Loading> = origin.clone();
     let fencing = fencing::Fencing::start(&loading, ownership, registry, shutdown);
     let moves = moves(&control_state, &cache, &fencing, shared);
     let unsent = unsent(config, registry);
-    let tracker = change_tracker::ChangeTracker::new(clock);
+    let tracker = ChangeTracker::new(clock);
     let revalidator = loader::Revalidator::new(&control_state, &cache, &tracker);
     let loader = loader::Loader::new(
         (loading, fencing),
@@ -244,7 +251,7 @@ fn data_plane(
 fn lease_service(
     control_state: &ControlState,
     path: &read::ReadPath,
-    changes: change_tracker::ChangeTracker,
+    changes: ChangeTracker,
     stages: &Stages,
 ) -> near_cache::LeaseService {
     let trackers = path.trackers().clone();
@@ -263,7 +270,7 @@ fn follow_changes(
     control: Option<&control::Service>,
     path: &read::ReadPath,
     cache: Cache,
-    tracker: change_tracker::ChangeTracker,
+    tracker: ChangeTracker,
     shared: &DataPlaneContext<'_>,
 ) -> changes::Service {
     let hub = changes::Hub::new();
@@ -363,7 +370,7 @@ fn watch_views(
 
 /// Starts pool maintenance and the group checker. Returns the shared map of groups that cannot be loaded.
 fn check_groups(
-    me: local_id::LocalId,
+    me: LocalId,
     view: watch::Receiver<Arc<View>>,
     startup: StartupGate,
     shared: &DataPlaneContext<'_>,

@@ -8,10 +8,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::request::near_cache;
 use super::request::service;
 use super::settings::max_message;
-use super::{changes, control};
+use super::{changes, control, near_cache};
 use crate::config::RuntimeConfig;
 use crate::metrics::Registry;
 use crate::net::Cores;

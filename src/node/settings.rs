@@ -1,23 +1,16 @@
 //! Derives the settings of each part of a node from the configuration.
 
-use super::request::near_cache;
+use super::near_cache;
 use super::request::{loader, read, service};
 use crate::cache::Limits;
 use crate::config::RuntimeConfig;
 use crate::machine::cache_bytes;
 use crate::rpc::pipeline::outbox::BatchLimits;
+use crate::rpc::pipeline::transport_limit;
 use crate::rpc::pipeline::unsent::Unsent;
-
-/// Bytes reserved in a message for everything except values.
-const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
 
 pub(super) fn max_message(config: &RuntimeConfig) -> usize {
     usize::try_from(config.pipeline.max_message.0).unwrap_or(usize::MAX)
-}
-
-/// The largest value that fits in a message to a frontend.
-pub(crate) fn transport_limit(config: &RuntimeConfig) -> usize {
-    max_message(config) - MESSAGE_OVERHEAD_BYTES.min(max_message(config) / 2)
 }
 
 /// Creates the budget for unsent responses.

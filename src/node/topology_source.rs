@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::control;
 use super::control_state::ControlState;
 use super::diagnostics::inspect;
-use super::lease::SharedLease;
+use super::state::lease::SharedLease;
 use crate::changes::{Applied, Barrier, Coverage, GroupStart, PartitionSet, Position};
 use crate::clock::Clock;
 use crate::config::NodeAddress;

@@ -13,7 +13,7 @@ use crate::changes::KeyScope;
 use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, Partition};
 use crate::metrics::Registry;
-use crate::node::change_tracker::ChangeTracker;
+use crate::node::state::change_tracker::ChangeTracker;
 use crate::topology::model::group::CacheGroup;
 use crate::topology::view::View;
 

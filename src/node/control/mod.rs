@@ -31,7 +31,7 @@ use crate::membership::origin_gate::Verdict;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::diagnostics::inspect::Inspector;
-use crate::node::local_id::LocalId;
+use crate::node::state::LocalId;
 use crate::origin::{Administration, Backend};
 use crate::raft::driver::Settings;
 use crate::rpc::control::seed_monitor::SeedMonitor;

@@ -11,8 +11,8 @@ use crate::cache::{Cache, Entry, Kind, Phase, Retention, Role, StampValidity, St
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
-use crate::node::local_id::LocalId;
-use crate::node::request::near_cache::Trackers;
+use crate::node::near_cache::Trackers;
+use crate::node::state::LocalId;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,
 };

@@ -11,10 +11,10 @@ use metrics::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::throttle::{Throttle, TimerDelay};
 use crate::cache::{Cache, Entry, SweepCursor};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
+use crate::node::state::throttle::{Throttle, TimerDelay};
 use crate::shutdown::Shutdown;
 use crate::task::spawn_blocking;
 

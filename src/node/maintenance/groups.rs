@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
-use crate::node::local_id::LocalId;
+use crate::node::state::LocalId;
 use crate::origin::Administration;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::CacheGroup;

@@ -5,5 +5,4 @@ pub(super) mod groups;
 pub(super) mod pool_maintenance;
 pub(super) mod reclaim;
 pub(super) mod sweep;
-pub(super) mod throttle;
 pub(super) mod view_watcher;

@@ -15,9 +15,9 @@ use crate::metrics::Registry;
 use crate::node::control_state::ControlState;
 use crate::node::diagnostics::demand::DemandMetrics;
 use crate::node::diagnostics::metrics::{self, ReadMetrics};
-use crate::node::lease::SharedLease;
-use crate::node::local_id::LocalId;
 use crate::node::request::loader::Loader;
+use crate::node::state::LocalId;
+use crate::node::state::lease::SharedLease;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::reclaim::Reclaimer;
-use super::throttle::Throttle;
 use crate::cache::{Cache, Retention};
 use crate::ids::Generation;
 use crate::near_cache::Recall;
 use crate::node::control_state::ControlState;
 use crate::node::moves;
-use crate::node::request::near_cache::Trackers;
+use crate::node::near_cache::Trackers;
+use crate::node::state::throttle::Throttle;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
 use crate::task::spawn_blocking;

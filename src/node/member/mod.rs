@@ -60,7 +60,7 @@ use crate::membership::leave::Stage;
 use crate::membership::origin_gate::Verdict;
 use crate::membership::seed_status::KnownLeader;
 use crate::net::{Caller, Gate, jittered};
-use crate::node::local_id::LocalId;
+use crate::node::state::LocalId;
 use crate::origin::{Administration, Timelines};
 use crate::raft::latch::Root;
 use crate::raft::log::Ident;

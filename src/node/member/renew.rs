@@ -17,7 +17,7 @@ use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::metrics::Registry;
 use crate::near_cache::{MAX_TERM_MS, term_end};
 use crate::node::leader::handle::LeaderHandle;
-use crate::node::lease::SharedLease;
+use crate::node::state::lease::SharedLease;
 use crate::rpc::control::leader::named_leader;
 use crate::rpc::control::{CachedClient, to_wire};
 use crate::rpc::control_proto::renew_reply::Outcome;

@@ -18,7 +18,7 @@ use super::Moves;
 use crate::cache::{AckStatus, Receipt, StreamId};
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
-use crate::node::maintenance::throttle::TimerDelay;
+use crate::node::state::throttle::TimerDelay;
 use crate::ownership::streams;
 use crate::rpc::proto::hand_over_message::What;
 use crate::rpc::proto::hand_over_reply::What as Reply;

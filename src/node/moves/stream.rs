@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::Moves;
 use crate::cache::{Entry, ExportProgress, Feed, Item, Retention, Role, StampValidity};
 use crate::net::Connection;
-use crate::node::maintenance::throttle::TimerDelay;
+use crate::node::state::throttle::TimerDelay;
 use crate::ownership::streams::CopyStamps;
 use crate::rpc::proto::cache_client::CacheClient;
 use crate::rpc::proto::hand_over_message::What;

@@ -2,10 +2,8 @@
 
 mod calls;
 mod cluster_check;
-pub(super) mod fencing;
 pub(super) mod invalidate;
 pub(super) mod loader;
-pub(super) mod near_cache;
 pub(super) mod read;
 pub(super) mod responses;
 pub(super) mod service;

@@ -14,7 +14,6 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::session::PipelineSession;
 use super::cluster_check::ExpectedCluster;
-use super::near_cache::PipelineLease;
 use super::read::{Caller, Dispatch, ReadPath};
 use super::startup::StartupGate;
 use crate::hash::KeyHash;
@@ -23,6 +22,7 @@ use crate::net::{Affinity, AllowedRoles, Core, Gate as ClusterGate};
 use crate::node::diagnostics::explain::Explainer;
 use crate::node::diagnostics::metrics::BatchMetrics;
 use crate::node::moves::Moves;
+use crate::node::near_cache::PipelineLease;
 use crate::overload::permits::{Gate, PermitLimits};
 use crate::rpc::headers::{meant, say_crowded};
 use crate::rpc::pipeline::outbox::{BatchLimits, Outbox, OutboxStream, QueuePolicy, outbox};

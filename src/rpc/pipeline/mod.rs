@@ -37,6 +37,7 @@ use self::local::LocalService;
 pub(crate) use self::pending::MAX_BATCH_CALLS;
 use self::pending::{Mask, Pending};
 pub use self::settings::Settings;
+pub(crate) use self::settings::transport_limit;
 pub use self::stream::Metrics;
 use self::stream::PipelineState;
 pub use super::connect::Target;

@@ -6,6 +6,9 @@ use super::outbox::BatchLimits;
 use crate::config;
 use crate::overload::permits::PermitLimits;
 
+/// Bytes reserved in a message for everything except values.
+const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
+
 /// Pipeline limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -61,4 +64,10 @@ impl Settings {
             bytes: SOFT_BYTES.min(self.max_message_bytes / 2),
         }
     }
+}
+
+/// The largest value that fits in a message to a frontend.
+pub(crate) fn transport_limit(config: &config::RuntimeConfig) -> usize {
+    let max_bytes = Settings::from(&config.pipeline).max_message_bytes;
+    max_bytes - MESSAGE_OVERHEAD_BYTES.min(max_bytes / 2)
 }

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::cache::{AckStatus, InvalidationResult, Receipt, Role};
 use crate::node::diagnostics::metrics::CallOutcome;
+use crate::node::near_cache::Revocations;
 use crate::node::request::loader::Loader;
-use crate::node::request::near_cache::Revocations;
 use crate::node::request::read::context::{ISOLATED, ReadContext, ValidatedCall};
 use crate::node::request::responses::{self, refusal};
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};

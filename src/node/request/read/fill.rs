@@ -9,7 +9,7 @@ use crate::changes::KeyScope;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Partition};
 use crate::near_cache::Covered;
-use crate::node::request::near_cache::LeaseStream;
+use crate::node::near_cache::LeaseStream;
 use crate::ownership::Authority;
 use crate::rpc::pipeline::after;
 use crate::rpc::proto::{Call, Detail, Op, Status, Via};

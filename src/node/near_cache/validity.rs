@@ -9,10 +9,10 @@ use super::Trackers;
 use crate::changes::KeyScope;
 use crate::ids::{Epoch, GroupId, Millis, Partition};
 use crate::near_cache::{MAX_TERM_MS, Validity};
-use crate::node::change_tracker::ChangeTracker;
 use crate::node::control_state::ControlState;
-use crate::node::lease::SharedLease;
-use crate::node::local_id::LocalId;
+use crate::node::state::LocalId;
+use crate::node::state::change_tracker::ChangeTracker;
+use crate::node::state::lease::SharedLease;
 use crate::topology::view::View;
 
 /// How long per-group limits are cached. Computing them can scan all partitions, and stale limits are only stricter.

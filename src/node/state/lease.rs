@@ -17,7 +17,7 @@ use crate::topology::view::Route;
 
 /// This node's current lease. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedLease(Arc<Inner>);
+pub(crate) struct SharedLease(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -31,14 +31,14 @@ struct Inner {
 impl SharedLease {
     /// Returns a lease that never expires, for a node with a fixed view.
     #[must_use]
-    pub(super) fn unlimited() -> Self {
+    pub(crate) fn unlimited() -> Self {
         let node_lease = Self::default();
         node_lease.set(Millis(u64::MAX), Epoch(u64::MAX));
         node_lease
     }
 
     /// Sets the expiry time and the settled epoch.
-    pub(super) fn set(&self, until: Millis, settled: Epoch) {
+    pub(crate) fn set(&self, until: Millis, settled: Epoch) {
         self.0.until.store(until.0, Ordering::Release);
         self.0.settled.store(settled.0, Ordering::Release);
         self.0.changed.notify_waiters();
@@ -47,7 +47,7 @@ impl SharedLease {
     /// Returns a snapshot of the lease.
     #[must_use]
     #[inline]
-    pub(super) fn state(&self) -> LeaseState {
+    pub(crate) fn state(&self) -> LeaseState {
         LeaseState {
             until: Millis(self.0.until.load(Ordering::Acquire)),
             settled: Epoch(self.0.settled.load(Ordering::Acquire)),
@@ -56,17 +56,17 @@ impl SharedLease {
 
     /// Whether the lease is unexpired. A node without a valid lease is isolated.
     #[must_use]
-    pub(super) fn is_valid(&self, now: Millis) -> bool {
+    pub(crate) fn is_valid(&self, now: Millis) -> bool {
         self.state().is_valid(now)
     }
 
     /// Whether a lease has been granted, even if it has since expired.
-    pub(super) fn was_granted(&self) -> bool {
+    pub(crate) fn was_granted(&self) -> bool {
         self.state().until > Millis(0)
     }
 
     /// Waits for the first lease. Cancel-safe.
-    pub(super) async fn wait_for_first(&self) {
+    pub(crate) async fn wait_for_first(&self) {
         loop {
             let changed = self.0.changed.notified();
             if self.was_granted() {
@@ -78,7 +78,7 @@ impl SharedLease {
 
     /// Waits until this node is the active owner of `route`, or until the deadline. Returns its [`Authority`] at that
     /// time. Cancel-safe.
-    pub(super) async fn wait_until_active(
+    pub(crate) async fn wait_until_active(
         &self,
         route: &Route,
         clock: Clock,

@@ -17,9 +17,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::task::yield_now;
 
 use self::service::Slot;
-pub(in crate::node) use self::service::{LeaseService, PipelineLease};
-pub(in crate::node) use self::stream::LeaseStream;
-pub(in crate::node) use self::validity::ValiditySource;
+pub(super) use self::service::{LeaseService, PipelineLease};
+pub(super) use self::stream::LeaseStream;
+pub(super) use self::validity::ValiditySource;
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
@@ -40,16 +40,16 @@ const RESETTING: u64 = u64::MAX;
 
 /// The limits of a node's lease streams.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Settings {
+pub(super) struct Settings {
     /// `hot.max_age`. Unless it is 0, it limits the leases and enables them for all groups that are not strict.
-    pub(in crate::node) max_age: Duration,
+    pub(super) max_age: Duration,
     /// The memory for the tracked keys of all streams.
-    pub(in crate::node) tracking_bytes: u64,
+    pub(super) tracking_bytes: u64,
 }
 
 /// All lease streams of this node. Clones share them.
 #[derive(Clone)]
-pub(in crate::node) struct Trackers(Arc<TrackersState>);
+pub(super) struct Trackers(Arc<TrackersState>);
 
 struct TrackersState {
     max_age_ms: u64,
@@ -79,7 +79,7 @@ struct Streams {
 /// The revocations that an invalidation must [wait for](Trackers::wait) before it is acknowledged.
 #[derive(Default)]
 #[must_use]
-pub(in crate::node) struct Revocations(Vec<PendingRevocation>);
+pub(super) struct Revocations(Vec<PendingRevocation>);
 
 struct PendingRevocation {
     stream: Arc<LeaseStream>,
@@ -109,19 +109,14 @@ impl PendingRevocation {
 }
 
 impl Revocations {
-    pub(in crate::node) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
 impl Trackers {
     /// Creates the empty state for a view with `epoch`.
-    pub(in crate::node) fn new(
-        settings: Settings,
-        epoch: Epoch,
-        clock: Clock,
-        registry: &Registry,
-    ) -> Self {
+    pub(super) fn new(settings: Settings, epoch: Epoch, clock: Clock, registry: &Registry) -> Self {
         let recalled =
             |outcome| registry.counter("gcache_node_recalled_keys_total", &[("outcome", outcome)]);
         let bytes = usize::try_from(settings.tracking_bytes).unwrap_or(usize::MAX);
@@ -156,18 +151,18 @@ impl Trackers {
     }
 
     /// The epoch of the view under which keys are lent.
-    pub(in crate::node) fn epoch(&self) -> Epoch {
+    pub(super) fn epoch(&self) -> Epoch {
         self.0.streams.read().epoch
     }
 
     /// The number of keys that count against the budget.
-    pub(in crate::node) fn tracked_keys(&self) -> usize {
+    pub(super) fn tracked_keys(&self) -> usize {
         let streams = self.0.streams.read();
         streams.all.iter().map(|stream| stream.tracked_keys()).sum()
     }
 
     /// Whether `view` enables the near cache for `group`.
-    pub(in crate::node) fn is_enabled_for(&self, view: &View, group: GroupId) -> bool {
+    pub(super) fn is_enabled_for(&self, view: &View, group: GroupId) -> bool {
         if self.0.max_age_ms == 0 {
             return view
                 .cache_group(group)
@@ -180,19 +175,19 @@ impl Trackers {
     /// Whether a frontend may hold a value of `group` that was removed from the cache before this call.
     ///
     /// Another view may have enabled the near cache, so `view` is conclusive only if its epoch is `clean_epoch`.
-    pub(in crate::node) fn may_be_held(&self, view: &View, group: GroupId) -> bool {
+    pub(super) fn may_be_held(&self, view: &View, group: GroupId) -> bool {
         self.0.stream_count.load(Ordering::SeqCst) > 0
             && (self.0.clean_epoch.load(Ordering::SeqCst) != view.epoch().0
                 || self.is_enabled_for(view, group))
     }
 
     /// Each stream's share of the budget.
-    pub(in crate::node) fn max_keys_per_stream(&self) -> usize {
+    pub(super) fn max_keys_per_stream(&self) -> usize {
         self.0.max_keys / self.0.stream_count.load(Ordering::Relaxed).max(1)
     }
 
     /// Adds a stream. Pass it to [`remove`](Self::remove) when it has ended.
-    pub(in crate::node) fn open(&self) -> Arc<LeaseStream> {
+    pub(super) fn open(&self) -> Arc<LeaseStream> {
         let mut streams = self.0.streams.write();
         let stream = Arc::new(LeaseStream::new(
             streams.epoch,
@@ -208,7 +203,7 @@ impl Trackers {
 
     /// Closes a stream, and removes it once its frontend can no longer serve its keys. If cancelled, the stream is
     /// never removed.
-    pub(in crate::node) async fn remove(&self, stream: &Arc<LeaseStream>) {
+    pub(super) async fn remove(&self, stream: &Arc<LeaseStream>) {
         if let Some(revocation) = stream.close() {
             stream.wait(revocation).await;
         }
@@ -221,7 +216,7 @@ impl Trackers {
 
     /// Recalls some keys of each stream that exceeds its share of the budget. Returns whether any stream still exceeds
     /// it.
-    pub(in crate::node) fn shrink(&self) -> bool {
+    pub(super) fn shrink(&self) -> bool {
         let streams = self.0.streams.read();
         let max_keys = self.max_keys_per_stream();
         streams
@@ -233,7 +228,7 @@ impl Trackers {
     }
 
     /// Recalls a key whose value has been dropped. Allocates nothing if there is nothing to wait for.
-    pub(in crate::node) fn recall(&self, hash: KeyHash) -> Revocations {
+    pub(super) fn recall(&self, hash: KeyHash) -> Revocations {
         let streams = self.0.streams.read();
         let now = self.0.clock.now();
         let recall = |stream| PendingRevocation::recall(stream, &[hash], now, |_| ());
@@ -243,7 +238,7 @@ impl Trackers {
     /// Recalls keys whose values have been dropped, and yields between streams if there are many. Calls `on_wait` with
     /// the index of each key that must wait, once for each stream and under its lock. If it is cancelled, some
     /// frontends keep the keys, so their invalidation must be repeated.
-    pub(in crate::node) async fn recall_batch(
+    pub(super) async fn recall_batch(
         &self,
         hashes: &[KeyHash],
         mut on_wait: impl FnMut(usize),
@@ -264,7 +259,7 @@ impl Trackers {
     }
 
     /// Announces a position on `stream`, and on the streams of its frontend's other workers, whose entries it reads too.
-    pub(in crate::node) fn announce(&self, stream: &LeaseStream, group: GroupId, covered: Covered) {
+    pub(super) fn announce(&self, stream: &LeaseStream, group: GroupId, covered: Covered) {
         if stream.announce(group, covered) {
             let streams = self.0.streams.read();
             for other in streams.all.iter().filter(|it| it.has_same_frontend(stream)) {
@@ -275,7 +270,7 @@ impl Trackers {
 
     /// Issues a view's recall, and lends under that view from now on. Resolves when no frontend can serve a recalled
     /// value. Calls must not overlap.
-    pub(in crate::node) async fn apply_view(&self, epoch: Epoch, recall: &Recall) {
+    pub(super) async fn apply_view(&self, epoch: Epoch, recall: &Recall) {
         self.0.clean_epoch.store(RESETTING, Ordering::SeqCst);
         let streams = {
             let mut streams = self.0.streams.write();
@@ -296,7 +291,7 @@ impl Trackers {
     }
 
     /// Waits until each frontend has confirmed or its lease has ended, which takes one term at most. Cancel-safe.
-    pub(in crate::node) async fn wait(&self, revocations: Revocations) {
+    pub(super) async fn wait(&self, revocations: Revocations) {
         for pending in revocations.0 {
             let is_confirmed = pending.stream.wait(pending.revocation).await;
             let counter = if is_confirmed {
@@ -309,7 +304,7 @@ impl Trackers {
     }
 
     /// The number of streams whose frontend may serve this key now.
-    pub(in crate::node) fn count(&self, hash: KeyHash) -> usize {
+    pub(super) fn count(&self, hash: KeyHash) -> usize {
         let streams = self.0.streams.read();
         streams
             .all
@@ -319,7 +314,7 @@ impl Trackers {
     }
 
     /// Records recalled keys that a frontend reports as hot. Call this before applying their confirmation.
-    pub(in crate::node) fn report_hot(&self, hashes: impl Iterator<Item = KeyHash>) {
+    pub(super) fn report_hot(&self, hashes: impl Iterator<Item = KeyHash>) {
         let mut hot_keys = self.0.hot_keys.lock();
         if hot_keys.len() + MAX_HOT_KEYS > MAX_REPORTED_KEYS {
             hot_keys.clear();
@@ -328,7 +323,7 @@ impl Trackers {
     }
 
     /// Whether the key has been reported as hot since the last call.
-    pub(in crate::node) fn take_hot(&self, hash: KeyHash) -> bool {
+    pub(super) fn take_hot(&self, hash: KeyHash) -> bool {
         self.0.hot_keys.lock().remove(&hash)
     }
 }

@@ -15,9 +15,8 @@ use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Partition, Tenure};
 use crate::metrics::Registry;
-use crate::node::control_state::ControlState;
-use crate::node::lease::SharedLease;
-use crate::node::local_id::LocalId;
+use crate::node::state::LocalId;
+use crate::node::state::lease::SharedLease;
 use crate::origin::{Loading, Timelines};
 use crate::ownership::Authority;
 use crate::ownership::replica_fences::{FENCED_KEYS_MAX, Fences, LoadKey, ServerRequirement};
@@ -43,11 +42,16 @@ pub(in crate::node) struct Ownership {
 }
 
 impl Ownership {
-    pub(in crate::node) fn new(control_state: &ControlState, clock: Clock) -> Self {
+    pub(in crate::node) fn new(
+        me: LocalId,
+        view: watch::Receiver<Arc<View>>,
+        node_lease: SharedLease,
+        clock: Clock,
+    ) -> Self {
         Self {
-            me: control_state.me.clone(),
-            view: control_state.view.clone(),
-            node_lease: control_state.node_lease.clone(),
+            me,
+            view,
+            node_lease,
             clock,
         }
     }

@@ -1,4 +1,9 @@
-//! Shared access to this node's member ID.
+//! The state that the parts of a node share. It imports none of them.
+
+pub(super) mod change_tracker;
+pub(super) mod fencing;
+pub(super) mod lease;
+pub(super) mod throttle;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -27,11 +27,11 @@ const SAMPLES_PER_BATCH: usize = 8;
 const MAX_ROW_REQUESTS: usize = 256;
 
 /// A request for changed rows, on its way to this node's reader.
-pub(super) type RowRequest = (ChangedRowsRequest, oneshot::Sender<ChangedRowsResponse>);
+pub(crate) type RowRequest = (ChangedRowsRequest, oneshot::Sender<ChangedRowsResponse>);
 
 /// Tracks this node's coverage and its barrier requests. Cheap to clone. Without a subscriber, nothing is covered.
 #[derive(Clone)]
-pub(super) struct ChangeTracker(Arc<TrackerState>);
+pub(crate) struct ChangeTracker(Arc<TrackerState>);
 
 struct TrackerState {
     clock: Clock,
@@ -66,14 +66,14 @@ struct TrackerState {
 
 /// The spare's status for the reader of one term.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SpareReport {
-    pub(super) term: u64,
-    pub(super) status: SpareStatus,
+pub(crate) struct SpareReport {
+    pub(crate) term: u64,
+    pub(crate) status: SpareStatus,
 }
 
 impl ChangeTracker {
     /// `clock` must be the clock that the read path uses to check coverage.
-    pub(super) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock) -> Self {
         Self(Arc::new(TrackerState {
             clock,
             // Random, so that a response to a previous process cannot match a request of this process.
@@ -98,23 +98,23 @@ impl ChangeTracker {
     }
 
     #[inline]
-    pub(super) fn coverage(&self) -> &Coverage {
+    pub(crate) fn coverage(&self) -> &Coverage {
         &self.0.coverage
     }
 
     /// Locks the records of the results that can be revalidated.
-    pub(super) fn records(&self) -> MutexGuard<'_, Records> {
+    pub(crate) fn records(&self) -> MutexGuard<'_, Records> {
         self.0.records.lock()
     }
 
     /// Locks the tags of the commits that this node has decoded as the reader.
-    pub(super) fn tags(&self) -> MutexGuard<'_, TagLog> {
+    pub(crate) fn tags(&self) -> MutexGuard<'_, TagLog> {
         self.0.tags.lock()
     }
 
     /// Schedules a barrier request as soon as possible, and returns its number. The request is sent after this call,
     /// and is shared by all calls made until then.
-    pub(super) fn request_barrier(&self) -> u64 {
+    pub(crate) fn request_barrier(&self) -> u64 {
         let request = self.0.coverage.next_request();
         if self.0.awaited_request.fetch_max(request, Ordering::SeqCst) < request {
             self.0.demand.notify_one();
@@ -123,26 +123,26 @@ impl ChangeTracker {
     }
 
     /// Records that a read with this token has had its barrier.
-    pub(super) fn token_waited(&self, token: Lsn) {
+    pub(crate) fn token_waited(&self, token: Lsn) {
         self.0.waited_token.store(token.0, Ordering::SeqCst);
     }
 
     /// Records that a read with this token needs a barrier. If the token has had one, that barrier ended before
     /// unflushed WAL. One flush then costs less than a probe for each of a page's reads.
-    pub(super) fn token_uncovered(&self, token: Lsn) {
+    pub(crate) fn token_uncovered(&self, token: Lsn) {
         if token.0 <= self.0.waited_token.load(Ordering::SeqCst) {
             self.0.waited_token.store(0, Ordering::SeqCst);
             self.0.needs_position.store(true, Ordering::SeqCst);
         }
     }
 
-    pub(super) fn take_needs_position(&self) -> bool {
+    pub(crate) fn take_needs_position(&self) -> bool {
         self.0.needs_position.swap(false, Ordering::SeqCst)
     }
 
     /// Waits until `condition` holds, rechecking after each barrier. Returns false at `deadline`, or immediately if
     /// there is no stream to the reader. Cancel-safe.
-    pub(super) async fn wait_until(
+    pub(crate) async fn wait_until(
         &self,
         deadline: Instant,
         mut condition: impl FnMut(&Coverage) -> bool,
@@ -161,7 +161,7 @@ impl ChangeTracker {
 
     /// Waits for the barrier of a periodic request that is sent after this call, which also covers DDL. `scope` returns
     /// the key's scope in the latest view. Fails like [`wait_until`](Self::wait_until).
-    pub(super) fn periodic_barrier(
+    pub(crate) fn periodic_barrier(
         &self,
         scope: impl Fn() -> Option<KeyScope>,
         deadline: Instant,
@@ -174,48 +174,48 @@ impl ChangeTracker {
     }
 
     /// Directs [`changed_rows`](Self::changed_rows) to a new reader on this node.
-    pub(super) fn accept_row_requests(&self) -> mpsc::Receiver<RowRequest> {
+    pub(crate) fn accept_row_requests(&self) -> mpsc::Receiver<RowRequest> {
         let (sender, receiver) = mpsc::channel(MAX_ROW_REQUESTS);
         *self.0.row_requests.lock() = sender;
         receiver
     }
 
     /// Asks this node's reader. The changes are unknown if there is none, or it is overloaded. Cancel-safe.
-    pub(super) async fn changed_rows(&self, request: ChangedRowsRequest) -> ChangedRowsResponse {
+    pub(crate) async fn changed_rows(&self, request: ChangedRowsRequest) -> ChangedRowsResponse {
         let (sender, response) = oneshot::channel();
         drop(self.0.row_requests.lock().try_send((request, sender)));
         response.await.unwrap_or_default()
     }
 
     /// Takes a sample of the keys that this node has invalidated since the last call, oldest first.
-    pub(super) fn recently_changed(&self) -> Vec<ChangedKey> {
+    pub(crate) fn recently_changed(&self) -> Vec<ChangedKey> {
         self.0.recent.lock().drain(..).collect()
     }
 
     /// Records wrong entries that `start` should have invalidated.
-    pub(super) fn record_mismatches(&self, start: GroupStart, count: usize) {
+    pub(crate) fn record_mismatches(&self, start: GroupStart, count: usize) {
         let now = self.0.clock.now();
         self.0.mismatches.lock().record(start, count, now);
     }
 
     /// The starts to report to the reader.
-    pub(super) fn distrusted(&self) -> Vec<Distrust> {
+    pub(crate) fn distrusted(&self) -> Vec<Distrust> {
         self.0.mismatches.lock().distrusted(self.0.clock.now())
     }
 
     /// The latest session that a reader has announced. Its term can be older than the view's.
-    pub(super) fn sessions(&self) -> watch::Receiver<Option<Session>> {
+    pub(crate) fn sessions(&self) -> watch::Receiver<Option<Session>> {
         self.0.session.subscribe()
     }
 
     /// Reports the spare's status to the reader of `term`, now and after each reconnection.
-    pub(super) fn report_spare(&self, term: u64, status: SpareStatus) {
+    pub(crate) fn report_spare(&self, term: u64, status: SpareStatus) {
         let report = Some(SpareReport { term, status });
         self.0.spare.send_replace(report);
     }
 
     /// Why this node has no stream to the reader; `None` if it has one.
-    pub(super) fn connection_error(&self) -> Option<String> {
+    pub(crate) fn connection_error(&self) -> Option<String> {
         (!self.is_connected()).then(|| {
             let error = self.0.last_error.lock().clone();
             error.unwrap_or_else(|| "not connected to a reader yet".into())
@@ -226,23 +226,23 @@ impl ChangeTracker {
         self.0.is_connected.load(Ordering::SeqCst)
     }
 
-    pub(super) fn connected(&self) {
+    pub(crate) fn connected(&self) {
         self.0.is_connected.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn disconnected(&self, error: Option<String>) {
+    pub(crate) fn disconnected(&self, error: Option<String>) {
         *self.0.last_error.lock() = error;
         self.0.is_connected.store(false, Ordering::SeqCst);
         self.wake_waiters();
     }
 
-    pub(super) fn wake_waiters(&self) {
+    pub(crate) fn wake_waiters(&self) {
         self.0.progress.notify_waiters();
     }
 
     /// Waits until a read needs a barrier request that has not been sent. A periodic request does not count, because
     /// the reader delays it until the next fingerprint check. Cancel-safe.
-    pub(super) async fn demand(&self) {
+    pub(crate) async fn demand(&self) {
         while self.0.awaited_request.load(Ordering::SeqCst)
             <= self.0.last_request.load(Ordering::SeqCst)
         {
@@ -251,12 +251,12 @@ impl ChangeTracker {
     }
 
     /// Waits until a task needs a periodic barrier. Cancel-safe.
-    pub(super) async fn periodic_demand(&self) {
+    pub(crate) async fn periodic_demand(&self) {
         self.0.periodic_demand.notified().await;
     }
 
     /// Records the time of a request that is about to be sent, and returns its number.
-    pub(super) fn begin_request(&self, is_periodic: bool) -> u64 {
+    pub(crate) fn begin_request(&self, is_periodic: bool) -> u64 {
         let request = self.0.coverage.request(self.0.clock.now(), is_periodic);
         if !is_periodic {
             self.0.last_request.store(request, Ordering::SeqCst);
@@ -264,16 +264,16 @@ impl ChangeTracker {
         request
     }
 
-    pub(super) fn set_session(&self, session: Session) {
+    pub(crate) fn set_session(&self, session: Session) {
         self.0.session.send_replace(Some(session));
     }
 
-    pub(super) fn spare_reports(&self) -> watch::Receiver<Option<SpareReport>> {
+    pub(crate) fn spare_reports(&self) -> watch::Receiver<Option<SpareReport>> {
         self.0.spare.subscribe()
     }
 
     /// Keeps a sample of a batch for the checker.
-    pub(super) fn sample(&self, keys: &[ChangedKey]) {
+    pub(crate) fn sample(&self, keys: &[ChangedKey]) {
         let step = keys.len().div_ceil(SAMPLES_PER_BATCH).max(1);
         let mut recent = self.0.recent.lock();
         for changed in keys.iter().step_by(step) {

@@ -1,19 +1,25 @@
-//! Lists the cluster's processes for Prometheus HTTP service discovery.
+//! What a node serves on its admin port: its readiness, and the cluster's processes for Prometheus HTTP service
+//! discovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
-use crate::admin::Targets;
+use super::control;
+use super::maintenance::groups;
+use crate::admin::{Probe, Readiness, Targets};
 use crate::config::RuntimeConfig;
 use crate::net::ClusterName;
-use crate::node::control::Service;
+use crate::origin::Administration;
 use crate::rpc::control_proto::Process;
+use crate::shutdown::Shutdown;
+use crate::topology::view::View;
 
 /// Builds the `/targets` handler; `None` without a control plane.
-pub(in crate::node) fn targets(
-    control: Option<&Service>,
+pub(super) fn targets(
+    control: Option<&control::Service>,
     config: &RuntimeConfig,
 ) -> Option<Targets> {
     let control = control?.clone();
@@ -54,6 +60,58 @@ fn target_list(cluster: &ClusterName, processes: Vec<Process>) -> Value {
         })
     };
     by_address.into_iter().map(target).collect()
+}
+
+/// Builds the readiness probe. A node is ready from the time it first becomes `up` until shutdown begins.
+pub(super) fn probe(
+    origin: Arc<dyn Administration>,
+    view: watch::Receiver<Arc<View>>,
+    unusable: groups::Unusable,
+    control: Option<control::Service>,
+    shutdown: Shutdown,
+) -> Probe {
+    Arc::new(move || {
+        let mut readiness = Readiness::default();
+        let stopping = shutdown.has_begun();
+        readiness.check(
+            "process",
+            if stopping {
+                Err("shutting down".into())
+            } else {
+                Ok(None)
+            },
+        );
+        match origin.warnings() {
+            messages if messages.is_empty() => {
+                readiness.check("origin", Ok(Some(origin.describe())))
+            }
+            messages => readiness.warn("origin", messages.join("; ")),
+        }
+        for (name, state) in origin.replicas() {
+            match state {
+                Ok(()) => readiness.check("replica", Ok(Some(name))),
+                Err(reason) => readiness.warn("replica", format!("{name} is not in use: {reason}")),
+            }
+        }
+        let mut problems = Vec::new();
+        for (group, reason) in unusable.lock().iter() {
+            problems.push(format!("{group} cannot be loaded: {reason}"));
+        }
+        let view = Arc::clone(&view.borrow());
+        for group in view.cache_groups() {
+            let warnings = origin.group_warnings(group.id).into_iter();
+            problems.extend(warnings.map(|warning| format!("{}: {warning}", group.name)));
+        }
+        if problems.is_empty() {
+            readiness.check("groups", Ok(None));
+        } else {
+            readiness.warn("groups", problems.join("; "));
+        }
+        if let Some(control) = &control {
+            control.report(&mut readiness);
+        }
+        readiness
+    })
 }
 
 #[cfg(test)]
