@@ -76,10 +76,11 @@ impl LogOpener<'_> {
                 }
                 OpenStep::AskFate(driver) => {
                     let log = driver.own_log().map_err(to_reason)?;
+                    let state = driver.state();
                     let cause = tokio::select! {
                         cause = async {
-                            boxed(self.wait_for_older_release(driver.state())).await;
-                            check_before_start(self.shared, &log, driver.state()).await
+                            boxed(self.wait_for_older_release(state)).await;
+                            check_before_start(self.shared, &log, state).await
                         } => cause,
                         () = shutdown.begun() => return Ok(None),
                     };

@@ -5,7 +5,7 @@
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::replica_read::DETAIL_HEADER;
-use crate::rpc::proto::Answer;
+use crate::rpc::proto::{Answer, Detail};
 use crate::topology::state::versions::MIN_RELEASE;
 
 /// The request header that declares support for the mark.
