@@ -178,7 +178,9 @@ mod proxy;
 pub mod loadgen;
 
 // Wiring.
-pub mod dev;
+mod startup;
+
+mod dev;
 
 pub mod cli;
 

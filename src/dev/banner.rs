@@ -5,26 +5,18 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use percent_encoding::percent_decode_str;
 
-use super::{Addresses, Endpoints, MAX_LISTED_SEEDS, internal_address};
+use super::{Endpoints, MAX_LISTED_SEEDS};
+use crate::startup::internal_address;
 
-/// Returns the startup banner. `sample` is an existing `GROUP/KEY`, and `data` describes the data directory.
-#[must_use]
-pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &str) -> String {
-    let endpoints = Endpoints {
-        addresses: addresses.clone(),
-        resp: None,
-    };
-    banner_with_examples(origin, &endpoints, sample.as_slice(), data)
-}
-
-/// Like [`banner`], with an example command for each `GROUP/KEY` path.
+/// Returns the startup banner. Each path is an existing `GROUP/KEY` and gets an example command. `data`
+/// describes the data directory.
 pub(crate) fn banner_with_examples(
     origin: &str,
     endpoints: &Endpoints,
     paths: &[&str],
     data: &str,
 ) -> String {
-    let http = endpoints.addresses.http;
+    let http = endpoints.http;
     let path = paths.first().copied().unwrap_or("{group}/{key}");
     let mut other_groups = String::new();
     if paths.len() > 1 {
@@ -51,14 +43,14 @@ pub(crate) fn banner_with_examples(
     render(origin, endpoints, data, [path, &examples, &other_groups])
 }
 
-/// Like [`banner`], for a statement group.
+/// Like [`banner_with_examples`], for a statement group.
 pub(crate) fn banner_for_statements(
     origin: &str,
     endpoints: &Endpoints,
     group: &str,
     data: &str,
 ) -> String {
-    let seeds = seeds(&endpoints.addresses.nodes);
+    let seeds = seeds(&endpoints.nodes);
     let mut examples = format!(
         "  gcache group show {group} --seeds {seeds}    # list the statements and their names\n"
     );
@@ -95,7 +87,7 @@ fn render(
     data: &str,
     [path, examples, other_groups]: [&str; 3],
 ) -> String {
-    let Addresses { http, admin, nodes } = &endpoints.addresses;
+    let Endpoints { http, admin, nodes, .. } = endpoints;
     let resp_address = endpoints
         .resp
         .map(|resp| format!("  RESP     redis://{resp}\n"))

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
-use super::{Endpoints, MAX_LISTED_SEEDS, internal_address};
+use super::{Endpoints, MAX_LISTED_SEEDS};
+use crate::startup::internal_address;
 use crate::admin::DEV_PATH;
 use crate::client::{RequestLimits, ask_within};
 
@@ -44,15 +45,14 @@ pub(crate) struct Manifest {
 impl Manifest {
     /// The JSON document that a cluster publishes.
     pub(super) fn encode(cluster: &str, endpoints: &Endpoints) -> Bytes {
-        let Endpoints { addresses, resp } = endpoints;
         let reachable =
             |bound: SocketAddr| SocketAddr::new(internal_address(bound.ip()), bound.port());
         let manifest = Self {
             cluster: cluster.to_owned(),
-            http: reachable(addresses.http),
-            resp: resp.map(reachable),
+            http: reachable(endpoints.http),
+            resp: endpoints.resp.map(reachable),
             is_debug: cfg!(debug_assertions),
-            seeds: addresses
+            seeds: endpoints
                 .nodes
                 .iter()
                 .take(MAX_LISTED_SEEDS)

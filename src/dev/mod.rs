@@ -10,7 +10,7 @@ mod resp;
 #[cfg(test)]
 mod tests;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,18 +22,13 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use self::banner::banner;
 pub(crate) use self::banner::{banner_for_statements, banner_with_examples};
 use self::formation::{Formation, POLL_INTERVAL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, AdminContext, Probe, Targets};
-use crate::clock::Clock;
 use crate::config::{NodeAddress, RuntimeConfig, Seed};
-use crate::ids::Incarnation;
-use crate::metrics::Registry;
 use crate::net::{BACKLOG, Caller, Cores, listen};
 use crate::origin::Backend;
-use crate::raft::driver::Settings;
 use crate::raft::latch::Root;
 use crate::rpc::control_proto::Process;
 use crate::rpc::pipeline::Target;
@@ -41,13 +36,13 @@ use crate::security::Security;
 use crate::shutdown::Shutdown;
 use crate::task::boxed;
 use crate::telemetry::LostLines;
-use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
 use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::member::{MAX_WEIGHT, Zone};
-use crate::{frontend, machine, node};
+use crate::topology::model::member::Zone;
+use crate::frontend;
+use crate::startup::{NodeSite, PreparedFrontend, PreparedNode, Resources, Upstream, internal_address};
 
 /// The maximum number of nodes in one process.
-pub const MAX_NODES: u16 = 32;
+pub(crate) const MAX_NODES: u16 = 32;
 
 /// The startup timeout. A new cluster takes about a second, and one that was killed also waits for pending disk writes.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,20 +81,15 @@ pub(crate) struct DevContext {
 
 /// The listening addresses of a running `gcache dev`.
 #[derive(Clone, Debug)]
-pub struct Addresses {
-    /// The frontend's HTTP address.
-    pub http: SocketAddr,
-    /// The shared admin address, for metrics and health checks.
-    pub admin: SocketAddr,
-    /// The nodes' gRPC addresses, ordered by node number.
-    pub nodes: Vec<SocketAddr>,
-}
-
-/// Extends [`Addresses`], where a new field would break callers' struct literals.
 pub(crate) struct Endpoints {
-    pub(crate) addresses: Addresses,
-    /// The frontend's Redis protocol port, unless it is off.
+    /// The frontend's HTTP address.
+    http: SocketAddr,
+    /// The frontend's Redis protocol address, unless that port is off.
     resp: Option<SocketAddr>,
+    /// The shared admin address, for metrics and health checks.
+    admin: SocketAddr,
+    /// The nodes' gRPC addresses, ordered by node number.
+    nodes: Vec<SocketAddr>,
 }
 
 /// Every port of the process, bound before anything starts.
@@ -130,11 +120,9 @@ impl Listeners {
         let nodes = self.nodes.iter().map(|ports| ports.grpc.local_addr());
         let resp = self.resp.as_ref().map(TcpListener::local_addr);
         Ok(Endpoints {
-            addresses: Addresses {
                 http: self.http.local_addr()?,
                 admin: self.admin.local_addr()?,
                 nodes: nodes.collect::<Result<_, _>>()?,
-            },
             resp: resp.transpose()?,
         })
     }
@@ -168,27 +156,20 @@ pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow:
     let internal_address = internal_address(config.process.address());
     let context = ProcessContext {
         config,
-        cores: &params.cores,
+        resources: Resources::new(params.cores, params.shutdown),
         internal_address,
         security: Security::default()
             .checking_clients(config.checks_clients(internal_address))
             .checking_servers(config.checks_servers()),
         data_dir: &params.data_dir,
         origin: Arc::clone(&params.origin),
-        registry: Registry::new(),
-        clock: Clock::start(),
-        shutdown: params.shutdown.clone(),
-        addresses: &endpoints.addresses,
+        endpoints: &endpoints,
         manifest: Manifest::encode(config.cluster.name.as_str(), &endpoints),
         node_probes: Mutex::default(),
     };
-    context.origin.register(&context.registry);
-    params.lost.register(&context.registry);
-    machine::watch(
-        &context.registry,
-        &context.cores.everywhere(&context.shutdown),
-    );
-    machine::scale_workers(context.cores, &context.registry, &context.shutdown);
+    let registry = &context.resources.registry;
+    context.origin.register(registry);
+    context.resources.monitor(registry, &params.lost);
     let formation = Formation {
         nodes: context.targets(),
         data_dir: &params.data_dir,
@@ -265,15 +246,6 @@ fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -
     })
 }
 
-/// Returns the address that nodes bind and advertise: `host`, or loopback if that is a wildcard.
-pub(crate) fn internal_address(host: IpAddr) -> IpAddr {
-    match host {
-        IpAddr::V4(host) if host.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(host) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        host => host,
-    }
-}
-
 /// Runs one startup step. If `deadline` passes, the error names the unmet condition.
 async fn with_deadline(
     deadline: Instant,
@@ -289,20 +261,17 @@ async fn with_deadline(
     }
 }
 
-/// The resources that all roles of the process share.
+/// What the nodes and the frontend are started with.
 struct ProcessContext<'a> {
     config: &'a RuntimeConfig,
-    cores: &'a Cores,
+    resources: Resources,
     /// The address that nodes listen on and connect from.
     internal_address: IpAddr,
     /// Traffic within one process needs no mTLS, but other users can reach the nodes' ports.
     security: Security,
     data_dir: &'a Path,
     origin: Arc<dyn Backend>,
-    registry: Registry,
-    clock: Clock,
-    shutdown: Shutdown,
-    addresses: &'a Addresses,
+    endpoints: &'a Endpoints,
     /// The document that the HTTP and admin ports publish.
     manifest: Bytes,
     /// The readiness of each node that has been started.
@@ -311,7 +280,7 @@ struct ProcessContext<'a> {
 
 impl ProcessContext<'_> {
     fn node_addresses(&self) -> impl Iterator<Item = NodeAddress> {
-        let nodes = self.addresses.nodes.iter();
+        let nodes = self.endpoints.nodes.iter();
         nodes.map(|address| NodeAddress {
             host: address.ip().to_string(),
             port: address.port(),
@@ -340,75 +309,33 @@ impl ProcessContext<'_> {
 
     /// Starts a node, and returns its provider of Prometheus scrape targets.
     fn node(&self, number: u16, ports: Ports, seeds: Vec<Seed>) -> anyhow::Result<Option<Targets>> {
-        let joiner = self.joiner(number, &ports)?;
-        let registry = self.registry.labelled("node", &joiner.name);
-        let capacity = self.config.process.capacity.word();
-        registry.describe_process("node", joiner.zone.as_str(), (capacity, "off"));
-        let context = node::NodeContext {
-            shares_cores: true,
-            initial_members: None,
-            place: node::TopologySource::Agreed(Box::new(self.control(joiner, ports.raft, seeds))),
+        let site = NodeSite {
+            name: name(number),
+            grpc: NodeAddress { host: self.internal_address.to_string(), port: ports.grpc.local_addr()?.port() },
+            admin_port: self.endpoints.admin.port(),
+            raft: ports.raft,
+            data_dir: self.data_dir.to_owned(),
+            from: self.caller(),
+        };
+        let mut control = site.into_control(self.config)?;
+        control.own.zone = Zone::new(ZONES[usize::from(number - 1) % ZONES.len()]);
+        control.seeds = seeds;
+        control.is_founder = number == 1;
+        control.has_own_origin = false;
+        // All nodes stop together, so none could take over partitions.
+        control.hands_over = false;
+        control.own.leaves_on_term = false;
+        let node = PreparedNode {
+            control,
             listener: ports.grpc,
-            cores: self.cores.clone(),
             origin: Arc::clone(&self.origin),
-            registry,
-            clock: self.clock,
-            shutdown: self.shutdown.clone(),
+            initial_members: None,
+            shares_cores: true,
         };
         // Startup waits for the whole cluster, not for the readiness of single nodes.
-        let started = node::spawn(self.config, context);
+        let (started, _) = self.resources.spawn_node(self.config, node);
         self.node_probes.lock().push(started.ready);
         Ok(started.targets)
-    }
-
-    /// Builds the record with which a node joins.
-    fn joiner(&self, number: u16, ports: &Ports) -> anyhow::Result<Joiner> {
-        let mebibytes =
-            u32::try_from(machine::cache_bytes(self.config.node.memory) >> 20).unwrap_or(u32::MAX);
-        Ok(Joiner {
-            name: name(number).into(),
-            host: self.internal_address.to_string().into(),
-            raft_port: ports.raft.local_addr()?.port(),
-            grpc_port: ports.grpc.local_addr()?.port(),
-            admin_port: self.addresses.admin.port(),
-            zone: Zone::new(ZONES[usize::from(number - 1) % ZONES.len()]),
-            weight: mebibytes.clamp(1, MAX_WEIGHT),
-            incarnation: Incarnation(0),
-            version: COMMAND_VERSION,
-            settings: SharedSettings::ours(),
-            nonce: 0,
-            leaves_on_term: false,
-            cluster_name: Some(self.config.cluster.name.as_str().into()),
-            votes_last: self.config.raft.votes_last(),
-        })
-    }
-
-    fn control(
-        &self,
-        joiner: Joiner,
-        listener: TcpListener,
-        seeds: Vec<Seed>,
-    ) -> node::control::Parts {
-        node::control::Parts {
-            is_founder: *joiner.name == *name(1),
-            own: joiner,
-            root: self.data_dir.to_owned(),
-            seeds,
-            from: self.caller(),
-            settings: Settings {
-                snapshot_every: self.config.raft.snapshot_entries,
-                keep: self.config.raft.kept_entries,
-                election_ticks: self.config.raft.election_ticks,
-                ..Settings::default()
-            },
-            voters: self.config.raft.voters,
-            is_warm: self.config.transfer.enabled,
-            listener,
-            // All nodes stop together, so none could take over partitions.
-            hands_over: false,
-            has_own_origin: false,
-            agent: None,
-        }
     }
 
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
@@ -417,16 +344,10 @@ impl ProcessContext<'_> {
             ready: admin::with_peer_authentication(ready, self.security.clone()),
             targets,
         };
-        let shutdown = self.shutdown.clone();
+        let Resources { registry, shutdown, .. } = &self.resources;
         let manifest = Some(self.manifest.clone());
-        let server = admin::run_with(
-            listener,
-            self.registry.clone(),
-            endpoints,
-            manifest,
-            shutdown,
-        );
-        self.shutdown.spawn_critical("admin port", server);
+        let server = admin::run_with(listener, registry.clone(), endpoints, manifest, shutdown.clone());
+        shutdown.spawn_critical("admin port", server);
     }
 
     fn frontend(
@@ -436,35 +357,25 @@ impl ProcessContext<'_> {
         access: frontend::Access,
         has_groups: Arc<AtomicBool>,
     ) -> Probe {
-        let registry = self.registry.labelled("node", FRONTEND);
-        let capacity = self.config.process.capacity.word();
-        registry.describe_process("frontend", self.config.process.zone(), (capacity, "off"));
-        let context = frontend::FrontendContext {
+        let frontend = PreparedFrontend {
+            description: Process {
+                name: FRONTEND.into(),
+                role: "frontend".into(),
+                zone: self.config.process.zone().into(),
+                host: self.internal_address.to_string(),
+                admin_port: self.endpoints.admin.port().into(),
+            },
+            entrance: frontend::ClientSecurity { access, front: None },
+            listener,
             resp,
             dev_manifest: Some(self.manifest.clone()),
+        };
+        let upstream = Upstream {
+            seeds: self.seeds(),
+            security: Security::default().checking_servers(self.config.checks_servers()),
             local_node: None,
             startup: Some(Box::new(move |_| has_groups.load(Ordering::Relaxed))),
-            listener,
-            cores: self.cores.clone(),
-            security: Security::default().checking_servers(self.config.checks_servers()),
-            entrance: frontend::ClientSecurity {
-                access,
-                front: None,
-            },
-            views: frontend::Views::Followed {
-                seeds: self.seeds(),
-                own: Process {
-                    name: FRONTEND.into(),
-                    role: "frontend".into(),
-                    zone: self.config.process.zone().into(),
-                    host: self.internal_address.to_string(),
-                    admin_port: self.addresses.admin.port().into(),
-                },
-            },
-            registry,
-            clock: self.clock,
-            shutdown: self.shutdown.clone(),
         };
-        frontend::spawn(self.config, context).ready
+        self.resources.spawn_frontend(self.config, frontend, upstream).ready
     }
 }

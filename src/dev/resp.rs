@@ -6,9 +6,7 @@ use tokio::net::TcpListener;
 
 use crate::config::{PortChoice, RuntimeConfig};
 use crate::net::{BindError, listen};
-
-/// The default port. It avoids 6379, which a local Redis may use.
-const DEFAULT_PORT: u16 = 9379;
+use crate::startup::DEFAULT_RESP_PORT;
 
 /// Binds the port, or returns `None` if it is off.
 ///
@@ -28,7 +26,7 @@ pub(super) fn bind(
         PortChoice::Number(port) => bind(port),
         // A cluster on an ephemeral HTTP port, as in tests, leaves the default port free for the developer's cluster.
         PortChoice::Auto if config.frontend.port == 0 => bind(0),
-        PortChoice::Auto => bind(DEFAULT_PORT).or_else(|error| {
+        PortChoice::Auto => bind(DEFAULT_RESP_PORT).or_else(|error| {
             tracing::warn!(address = %error.address, "the default RESP port is unavailable, using a free port");
             bind(0)
         }),

@@ -57,7 +57,8 @@ const LAYERS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("role", &["node", "frontend", "proxy", "loadgen"]),
-    // It wires roles together, so that no role needs another.
+    // They wire roles together, so that no role needs another.
+    ("startup", &["startup"]),
     ("dev", &["dev"]),
     ("cli", &["cli"]),
     ("main", &["main"]),

@@ -8,9 +8,9 @@ use clap::Args as ClapArgs;
 use tokio::sync::watch;
 
 use super::control::grpc_address;
-use super::frontend::{PreparedFrontend, describe_process, drain};
+use super::frontend::{self, describe_process, drain};
 use super::groups_file::{GroupsFile, Progress};
-use super::node::{PreparedNode, is_only_seed, keep_stored_name};
+use super::node::{self, is_only_seed, keep_stored_name};
 use super::process::Process;
 use super::repair::check_data_dir;
 use crate::admin::{AdminContext, Probe, with_checks};
@@ -21,14 +21,13 @@ use crate::cli::setup::{Configured, name};
 use crate::config::{
     Access, AdvertisedHost, BindHost, Flag, Host, PortChoice, RuntimeConfig, Seed,
 };
-use crate::dev::internal_address;
+use crate::startup::{DEFAULT_RESP_PORT, internal_address};
 use crate::frontend::Startup;
 use crate::net::Cores;
 use crate::rpc::pipeline::Target;
 use crate::task::boxed_local;
 
 const DEFAULT_DATA_DIR: &str = "gcache-data";
-const DEFAULT_RESP_PORT: u16 = 9379;
 
 /// Distinguishes the frontend's metrics from those of the node.
 const FRONTEND_SUFFIX: &str = "-frontend";
@@ -116,23 +115,24 @@ pub(in crate::cli) async fn serve(
     let open = |path: &PathBuf| GroupsFile::open(path.clone(), &config, is_standalone);
     let (groups_path, groups) = (groups.clone(), groups.as_ref().map(open).transpose()?);
     // The ports are bound first, so that a second process with the same settings leaves the directory alone.
-    let node = PreparedNode::new(&config, false)?;
+    let (node, address) = node::prepare(&config, false)?;
     if is_only_seed(&config) {
         check_data_dir(&node.control.root, &name(&config), groups_path.as_deref())?;
     }
     let description = describe_process(&config, name(&config) + FRONTEND_SUFFIX)?;
-    let frontend = PreparedFrontend::new(&config, description)?;
-    let process = Process::start(&config, &dropped_logs, sources, node.security(), cores)?;
-    let local_host = internal_address(node.address.ip()).to_string();
-    let own_target = Target::new(local_host, node.address.port(), node.control.from.clone());
-    let (node, local_node) = node.spawn(&config, &process);
+    let frontend = frontend::prepare(&config, description)?;
+    let security = node.control.from.security.clone();
+    let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
+    let local_host = internal_address(address.ip()).to_string();
+    let own_target = Target::new(local_host, address.port(), node.control.from.clone());
+    let (node, local_node) = node::spawn(&config, &process, node, address);
     let (progress, observed) = watch::channel(Progress::Starting);
     let awaited = groups.is_some().then(|| observed.clone());
     let startup = startup(
         is_only_seed(&config).then(|| Arc::clone(&node.ready)),
         awaited,
     );
-    let frontend = frontend.spawn(&config, &process, Some(local_node), Some(startup));
+    let frontend = frontend::spawn(&config, &process, frontend, Some(local_node), Some(startup));
     let mut ready = merge(node.ready, frontend.ready);
     if groups.is_some() {
         ready = with_checks(ready, move |readiness| observed.borrow().report(readiness));
@@ -146,7 +146,7 @@ pub(in crate::cli) async fn serve(
         let leaving = node.leaver.leave(config.node.leave_timeout);
         tokio::join!(leaving, drain(&config, frontend.drainer));
     };
-    let shutdown = process.shutdown.clone();
+    let shutdown = process.resources.shutdown.clone();
     let applying = async {
         match groups {
             Some(groups) => {

@@ -1,20 +1,15 @@
 //! Builds a node's member record and control-plane settings from its configuration.
 
-use std::net::SocketAddr;
-
 use crate::cli::addresses::{advertised_host, advertised_port};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{bind, name};
 use crate::config::{NodeAddress, RuntimeConfig};
 use crate::identity::protection::{self, Agent};
-use crate::ids::Incarnation;
-use crate::machine::cache_bytes;
 use crate::net::{BACKLOG, Caller};
 use crate::node::control::Parts;
-use crate::raft::driver::Settings;
 use crate::security::Security;
-use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
-use crate::topology::model::member::{MAX_WEIGHT, Zone};
+use crate::topology::commands::COMMAND_VERSION;
+use crate::startup::NodeSite;
 use crate::topology::model::rules::is_name;
 
 /// Validates the node's name and advertised address.
@@ -47,7 +42,7 @@ pub(super) fn grpc_address(config: &RuntimeConfig) -> Result<NodeAddress, Failur
     })
 }
 
-/// Builds the control-plane parts of a node that serves gRPC on `grpc_port`. Its weight is its cache memory in MiB.
+/// Builds the control-plane parts of a node that serves gRPC on `grpc_port`.
 ///
 /// # Errors
 /// The Raft port is in use.
@@ -62,57 +57,21 @@ pub(super) fn parts(
 ) -> Result<Parts, Failure> {
     let address = config.process.address();
     let root = config.cluster.data_dir.clone();
-    let listener = bind(
-        address,
-        config.node.raft_port,
-        "Raft (--raft-port)",
-        BACKLOG,
-    )?;
-    let raft: SocketAddr = listener.local_addr().map_err(anyhow::Error::from)?;
-    let mebibytes = u32::try_from(cache_bytes(config.node.memory) >> 20).unwrap_or(u32::MAX);
-    Ok(Parts {
-        own: Joiner {
-            name: name(config).into(),
-            host: node_host(config)?.into(),
-            raft_port: advertised_port(config.node.advertise_raft_port, raft.port()),
-            grpc_port: advertised_port(config.node.advertise_grpc_port, grpc_port),
-            admin_port: advertised_port(
-                config.process.advertise_admin_port,
-                config.process.admin_port,
-            ),
-            zone: Zone::new(config.process.zone()),
-            weight: mebibytes.clamp(1, MAX_WEIGHT),
-            incarnation: Incarnation(0),
-            version: command_version(),
-            settings: SharedSettings::ours(),
-            nonce: 0,
-            leaves_on_term: config.node.leave_on_term,
-            cluster_name: Some(config.cluster.name.as_str().into()),
-            votes_last: config.raft.votes_last(),
-        },
-        root: root.expect("`require` checked cluster.data_dir"),
-        seeds: config.cluster.seeds.clone(),
-        is_founder: should_bootstrap,
-        from: Caller {
-            address,
-            cluster: config.cluster.name.as_str().into(),
-            security,
-        },
-        settings: Settings {
-            snapshot_every: config.raft.snapshot_entries,
-            keep: config.raft.kept_entries,
-            election_ticks: config.raft.election_ticks,
-            ..Settings::default()
-        },
-        voters: config.raft.voters,
-        is_warm: config.transfer.enabled,
-        listener,
-        hands_over: true,
-        has_own_origin: true,
-        agent: std::env::var(protection::VARIABLE)
-            .ok()
-            .map(|uri| Agent::at(&uri)),
-    })
+    let site = NodeSite {
+        raft: bind(address, config.node.raft_port, "Raft (--raft-port)", BACKLOG)?,
+        name: name(config),
+        grpc: NodeAddress { host: node_host(config)?, port: advertised_port(config.node.advertise_grpc_port, grpc_port) },
+        admin_port: advertised_port(config.process.advertise_admin_port, config.process.admin_port),
+        data_dir: root.expect("`require` checked cluster.data_dir"),
+        from: Caller { address, cluster: config.cluster.name.as_str().into(), security },
+    };
+    let mut parts = site.into_control(config).map_err(anyhow::Error::from)?;
+    parts.own.raft_port = advertised_port(config.node.advertise_raft_port, parts.own.raft_port);
+    parts.own.version = command_version();
+    parts.is_founder = should_bootstrap;
+    let agent = std::env::var(protection::VARIABLE).ok();
+    parts.agent = agent.map(|uri| Agent::at(&uri));
+    Ok(parts)
 }
 
 /// The highest command version that this node advertises.

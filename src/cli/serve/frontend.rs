@@ -13,7 +13,7 @@ use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name};
-use crate::clock::Clock;
+use crate::startup::{PreparedFrontend, Upstream};
 use crate::config::{Flag, NodeAddress, PortChoice, RuntimeConfig, SEED_PORT, Seed};
 use crate::frontend;
 use crate::net::Cores;
@@ -84,9 +84,9 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     } = configured;
     let description = describe_process(&config, name(&config))?;
     let security = security::for_process(&config, Role::Frontend)?;
-    let prepared = PreparedFrontend::new(&config, description)?;
+    let prepared = prepare(&config, description)?;
     let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
-    let frontend = prepared.spawn(&config, &process, None, None);
+    let frontend = spawn(&config, &process, prepared, None, None);
     let endpoints = AdminContext {
         who: format!("frontend {}", name(&config)),
         ready: frontend.ready,
@@ -105,61 +105,24 @@ pub(super) async fn drain(config: &RuntimeConfig, drainer: frontend::Drainer) {
         .await;
 }
 
-/// A frontend whose secrets are loaded and whose ports are bound.
-pub(super) struct PreparedFrontend {
-    description: control_proto::Process,
-    entrance: frontend::ClientSecurity,
-    listener: TcpListener,
-    resp: Option<TcpListener>,
+/// Loads a frontend's secrets, and binds its ports.
+pub(super) fn prepare(config: &RuntimeConfig, description: control_proto::Process) -> Result<PreparedFrontend, Failure> {
+    let settings = &config.frontend;
+    let host = settings.host.unwrap_or_else(|| config.process.address());
+    Ok(PreparedFrontend {
+        description,
+        entrance: security::for_client_ports(config)?,
+        listener: bind(host, settings.port, "HTTP (--port)", settings.backlog)?,
+        resp: bind_resp(config, host)?,
+        dev_manifest: None,
+    })
 }
 
-impl PreparedFrontend {
-    pub(super) fn new(
-        config: &RuntimeConfig,
-        description: control_proto::Process,
-    ) -> Result<Self, Failure> {
-        let settings = &config.frontend;
-        let host = settings.host.unwrap_or_else(|| config.process.address());
-        Ok(Self {
-            description,
-            entrance: security::for_client_ports(config)?,
-            listener: bind(host, settings.port, "HTTP (--port)", settings.backlog)?,
-            resp: bind_resp(config, host)?,
-        })
-    }
-
-    pub(super) fn spawn(
-        self,
-        config: &RuntimeConfig,
-        process: &Process,
-        local_node: Option<LocalNode>,
-        startup: Option<frontend::Startup>,
-    ) -> frontend::Frontend {
-        let bound =
-            |listener: &TcpListener| listener.local_addr().ok().map(tracing::field::display);
-        tracing::info!(address = bound(&self.listener), resp = self.resp.as_ref().and_then(bound), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
-        let registry = process.unlabelled.labelled("node", &self.description.name);
-        let labels = (config.process.capacity.word(), process.security.mode());
-        registry.describe_process("frontend", config.process.zone(), labels);
-        let context = frontend::FrontendContext {
-            listener: self.listener,
-            cores: process.cores.clone(),
-            views: frontend::Views::Followed {
-                seeds: frontend_seeds(config),
-                own: self.description,
-            },
-            security: process.security.clone(),
-            entrance: self.entrance,
-            registry,
-            clock: Clock::start(),
-            shutdown: process.shutdown.clone(),
-            dev_manifest: None,
-            local_node,
-            startup,
-            resp: self.resp,
-        };
-        frontend::spawn(config, context)
-    }
+pub(super) fn spawn(config: &RuntimeConfig, process: &Process, frontend: PreparedFrontend, local_node: Option<LocalNode>, startup: Option<frontend::Startup>) -> frontend::Frontend {
+    let bound = |listener: &TcpListener| listener.local_addr().ok().map(tracing::field::display);
+    tracing::info!(address = bound(&frontend.listener), resp = frontend.resp.as_ref().and_then(bound), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
+    let upstream = Upstream { seeds: frontend_seeds(config), security: process.security.clone(), local_node, startup };
+    process.resources.spawn_frontend(config, frontend, upstream)
 }
 
 /// Builds the process description that this frontend sends to the nodes. If its host is empty, the nodes use the source

@@ -1,10 +1,8 @@
 //! `gcache node`: runs a cache node.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use clap::Args as ClapArgs;
-use tokio::net::TcpListener;
 
 use super::bootstrap::initial_members;
 use super::control;
@@ -15,14 +13,13 @@ use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name, origin, require};
-use crate::clock::Clock;
 use crate::config::{Flag, NodeAddress, ProcessId, RuntimeConfig, Seed, is_same_host};
 use crate::net::{BACKLOG, Cores};
 use crate::node;
-use crate::origin::Backend;
 use crate::raft::directory::node_names;
 use crate::rpc::pipeline::local::LocalNode;
-use crate::security::{Role, Security};
+use crate::security::Role;
+use crate::startup::PreparedNode;
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Node {
@@ -112,9 +109,10 @@ pub(in crate::cli) async fn node(
         sources,
     } = configured;
     keep_stored_name(&mut config);
-    let prepared = PreparedNode::new(&config, has_bootstrap_flag)?;
-    let process = Process::start(&config, &dropped_logs, sources, prepared.security(), cores)?;
-    let (node, _) = prepared.spawn(&config, &process);
+    let (prepared, address) = prepare(&config, has_bootstrap_flag)?;
+    let security = prepared.control.from.security.clone();
+    let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
+    let (node, _) = spawn(&config, &process, prepared, address);
     let endpoints = AdminContext {
         who: format!("node {}", name(&config)),
         ready: node.ready,
@@ -152,76 +150,30 @@ pub(super) fn is_only_seed(config: &RuntimeConfig) -> bool {
             .is_ok_and(|own| own.port == seed.port && is_same_host(&own.host, &seed.host))
 }
 
-/// A node whose settings are valid and whose ports are bound.
-pub(super) struct PreparedNode {
-    initial_members: Option<Vec<NodeAddress>>,
-    origin: Arc<dyn Backend>,
-    listener: TcpListener,
-    /// The bound gRPC address.
-    pub(super) address: SocketAddr,
-    pub(super) control: node::control::Parts,
+/// Validates a node's settings, and binds its ports. Also returns the bound gRPC address.
+pub(super) fn prepare(config: &RuntimeConfig, has_bootstrap_flag: bool) -> Result<(PreparedNode, SocketAddr), Failure> {
+    require(config)?;
+    let initial_members = initial_members(config.cluster.bootstrap_expect, &config.cluster.seeds, has_bootstrap_flag)?;
+    control::check(config)?;
+    let security = security::for_process(config, Role::Node)?;
+    let origin = origin(config)?.expect("`require` checked origin.url");
+    let listener = bind(config.process.address(), config.node.grpc_port, "gRPC (--grpc-port)", BACKLOG)?;
+    let address = listener.local_addr().map_err(anyhow::Error::from)?;
+    let node = PreparedNode {
+        control: control::parts(config, address.port(), has_bootstrap_flag, security)?,
+        listener,
+        origin,
+        initial_members,
+        shares_cores: false,
+    };
+    Ok((node, address))
 }
 
-impl PreparedNode {
-    pub(super) fn new(config: &RuntimeConfig, has_bootstrap_flag: bool) -> Result<Self, Failure> {
-        require(config)?;
-        let initial_members = initial_members(
-            config.cluster.bootstrap_expect,
-            &config.cluster.seeds,
-            has_bootstrap_flag,
-        )?;
-        control::check(config)?;
-        let security = security::for_process(config, Role::Node)?;
-        let origin = origin(config)?.expect("`require` checked origin.url");
-        let listener = bind(
-            config.process.address(),
-            config.node.grpc_port,
-            "gRPC (--grpc-port)",
-            BACKLOG,
-        )?;
-        let address = listener.local_addr().map_err(anyhow::Error::from)?;
-        Ok(Self {
-            control: control::parts(config, address.port(), has_bootstrap_flag, security)?,
-            initial_members,
-            origin,
-            listener,
-            address,
-        })
-    }
-
-    pub(super) fn security(&self) -> Security {
-        self.control.from.security.clone()
-    }
-
-    pub(super) fn spawn(
-        self,
-        config: &RuntimeConfig,
-        process: &Process,
-    ) -> (node::Node, LocalNode) {
-        let (own, address) = (&self.control.own, self.address);
-        let advertised = NodeAddress {
-            host: own.host.to_string(),
-            port: own.grpc_port,
-        };
-        tracing::info!(node = %own.name, %address, %advertised, origin = %self.origin.describe(), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "node started");
-        let labels = (config.process.capacity.word(), process.security.mode());
-        process
-            .registry
-            .describe_process("node", own.zone.as_str(), labels);
-        self.origin.register(&process.registry);
-        let address = (Arc::clone(&own.host), own.grpc_port);
-        let context = node::NodeContext {
-            shares_cores: false,
-            initial_members: self.initial_members,
-            place: node::TopologySource::Agreed(Box::new(self.control)),
-            listener: self.listener,
-            cores: process.cores.clone(),
-            origin: self.origin,
-            registry: process.registry.clone(),
-            clock: Clock::start(),
-            shutdown: process.shutdown.clone(),
-        };
-        let (node, service) = node::spawn_with_service(config, context);
-        (node, LocalNode { address, service })
-    }
+/// Starts a node that listens on `address`.
+pub(super) fn spawn(config: &RuntimeConfig, process: &Process, node: PreparedNode, address: SocketAddr) -> (node::Node, LocalNode) {
+    let own = &node.control.own;
+    let advertised = NodeAddress { host: own.host.to_string(), port: own.grpc_port };
+    tracing::info!(node = %own.name, %address, %advertised, origin = %node.origin.describe(), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "node started");
+    node.origin.register(&process.registry);
+    process.resources.spawn_node(config, node)
 }

@@ -7,7 +7,7 @@ use crate::admin::{self, AdminContext, with_checks};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{Sources, bind, name};
 use crate::config::RuntimeConfig;
-use crate::machine;
+use crate::startup::Resources;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Cores, raise_open_files};
 use crate::security::Security;
@@ -18,14 +18,11 @@ use crate::telemetry::LostLines;
 pub(super) struct Process {
     /// Labelled with the name of the process.
     pub(super) registry: Registry,
-    /// The same metrics without that label, for a second role.
-    pub(super) unlabelled: Registry,
-    pub(super) cores: Cores,
+    pub(super) resources: Resources,
     pub(super) security: Security,
     /// Why the configuration file is not in effect.
     config_problem: watch::Receiver<Option<String>>,
     admin: tokio::net::TcpListener,
-    pub(super) shutdown: Shutdown,
     signals: Signals,
 }
 
@@ -42,22 +39,16 @@ impl Process {
         let process = &config.process;
         let admin = process.admin_host.unwrap_or_else(|| process.address());
         let admin = bind(admin, process.admin_port, "metrics (--admin-port)", BACKLOG)?;
-        let unlabelled = Registry::new();
-        let registry = unlabelled.labelled("node", &name(config));
-        dropped_logs.register(&registry);
-        let shutdown = Shutdown::new();
-        // Timer lag is measured on the runtimes that serve requests.
-        machine::watch(&registry, &cores.everywhere(&shutdown));
-        machine::scale_workers(&cores, &registry, &shutdown);
-        security.keep(&registry, &shutdown);
+        let resources = Resources::new(cores, Shutdown::new());
+        let registry = resources.registry.labelled("node", &name(config));
+        resources.monitor(&registry, dropped_logs);
+        security.keep(&registry, &resources.shutdown);
         Ok(Self {
             registry,
-            unlabelled,
-            cores,
             security,
-            config_problem: reload::start(sources, &shutdown)?,
+            config_problem: reload::start(sources, &resources.shutdown)?,
+            resources,
             admin,
-            shutdown,
             signals,
         })
     }
@@ -74,9 +65,8 @@ impl Process {
             security,
             config_problem,
             admin,
-            shutdown,
+            resources: Resources { shutdown, .. },
             signals,
-            ..
         } = self;
         let ready = admin::with_peer_authentication(endpoints.ready, security.clone());
         endpoints.ready = with_checks(ready, move |readiness| {

@@ -8,7 +8,10 @@ mod views;
 use tokio::sync::watch;
 
 use super::*;
+use crate::clock::Clock;
 use crate::ids::NodeId;
+use crate::metrics::Registry;
+use crate::node;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::view::View;
 use crate::topology::view::fixed::static_view;
