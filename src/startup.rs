@@ -91,10 +91,17 @@ impl Resources {
     }
 
     /// Starts a node. Also returns the handle through which a frontend of this process can call it.
-    pub(crate) fn spawn_node(&self, config: &RuntimeConfig, node: PreparedNode) -> (Node, LocalNode) {
+    pub(crate) fn spawn_node(
+        &self,
+        config: &RuntimeConfig,
+        node: PreparedNode,
+    ) -> (Node, LocalNode) {
         let own = &node.control.own;
         let registry = self.registry.labelled("node", &own.name);
-        let labels = (config.process.capacity.word(), node.control.from.security.mode());
+        let labels = (
+            config.process.capacity.word(),
+            node.control.from.security.mode(),
+        );
         registry.describe_process("node", own.zone.as_str(), labels);
         let address = (Arc::clone(&own.host), own.grpc_port);
         let context = NodeContext {
@@ -112,7 +119,12 @@ impl Resources {
         (node, LocalNode { address, service })
     }
 
-    pub(crate) fn spawn_frontend(&self, config: &RuntimeConfig, frontend: PreparedFrontend, upstream: Upstream) -> Frontend {
+    pub(crate) fn spawn_frontend(
+        &self,
+        config: &RuntimeConfig,
+        frontend: PreparedFrontend,
+        upstream: Upstream,
+    ) -> Frontend {
         let registry = self.registry.labelled("node", &frontend.description.name);
         let labels = (config.process.capacity.word(), upstream.security.mode());
         registry.describe_process("frontend", config.process.zone(), labels);

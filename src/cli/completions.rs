@@ -1,9 +1,8 @@
 //! `gcache completions`: prints a shell completion script.
 
-use clap::{Args as ClapArgs, CommandFactory};
+use clap::{Args as ClapArgs, Command};
 use clap_complete::Shell;
 
-use super::command::Args;
 use super::failure::Failure;
 use super::print::write_raw;
 
@@ -14,9 +13,9 @@ pub(super) struct Completions {
 }
 
 /// Prints the script to stdout.
-pub(super) fn print(args: &Completions) -> Result<(), Failure> {
+pub(super) fn print(args: &Completions, mut root: Command) -> Result<(), Failure> {
     // Buffered, because the generator panics on a write error such as a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Args::command(), "gcache", &mut script);
+    clap_complete::generate(args.shell, &mut root, "gcache", &mut script);
     write_raw(&script)
 }

@@ -3,10 +3,9 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use clap::{Args as ClapArgs, Command, CommandFactory, ValueHint};
+use clap::{Args as ClapArgs, Command, ValueHint};
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::command::Args;
 use super::failure::Failure;
 use crate::version;
 
@@ -18,12 +17,12 @@ pub(super) struct Man {
 }
 
 /// Writes a page for each command, and replaces existing pages.
-pub(super) fn write(args: &Man) -> Result<(), Failure> {
+pub(super) fn write(args: &Man, root: Command) -> Result<(), Failure> {
     let directory = &args.directory;
     std::fs::create_dir_all(directory).map_err(|error| {
         Failure::Failed(format!("failed to create {}: {error}", directory.display()))
     })?;
-    let mut root = Args::command().disable_help_subcommand(true);
+    let mut root = root.disable_help_subcommand(true);
     root.build();
     write_pages(&root, None, directory)
 }

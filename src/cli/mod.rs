@@ -151,8 +151,8 @@ fn dispatch(command: Command) -> Result<(), Failure> {
         Command::DatabaseRole(args) => run(1, database_role::provision(&args)),
         Command::Setup(args) => run(1, provision::setup(&args)),
         Command::Monitoring(args) => monitoring::unpack(&args),
-        Command::Completions(args) => completions::print(&args),
-        Command::Man(args) => man::write(&args),
+        Command::Completions(args) => completions::print(&args, Args::command()),
+        Command::Man(args) => man::write(&args, Args::command()),
         Command::Certs(command) => certs::certs(&command),
         Command::Healthcheck(args) => run(1, healthcheck::healthcheck(args)),
     }

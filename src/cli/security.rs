@@ -1,14 +1,12 @@
 //! Loads the TLS credentials and tokens of processes and commands.
 
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
 use nix::unistd::{User, geteuid};
 
-use super::args;
-use super::args::help::CLUSTER;
+use super::args::{self, Credentials};
 use super::failure::Failure;
 use super::setup::{name, variable};
 use crate::config::{RuntimeConfig, TextSource, TlsConfig, TlsMode, TokenList, redact_path};
@@ -41,29 +39,6 @@ impl From<SecurityError> for Failure {
     fn from(error: SecurityError) -> Self {
         Self::Usage(error.to_string())
     }
-}
-
-/// The mTLS flags of operator commands.
-#[derive(Debug, Default, Args)]
-pub(super) struct Credentials {
-    /// Operator TLS bundle: a file or env:NAME [env: GCACHE_TLS_BUNDLE]
-    #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
-    tls_bundle: Option<String>,
-    /// Client certificate from your own CA, instead of a bundle
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "tls_key",
-        conflicts_with = "tls_bundle",
-        help_heading = CLUSTER
-    )]
-    tls_certificate: Option<PathBuf>,
-    /// Private key for --tls-certificate
-    #[arg(long, value_name = "FILE", requires = "tls_ca", help_heading = CLUSTER)]
-    tls_key: Option<PathBuf>,
-    /// CA certificates for verifying the nodes
-    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = CLUSTER)]
-    tls_ca: Option<PathBuf>,
 }
 
 /// Loads the mTLS credentials of a node or frontend.

@@ -87,7 +87,9 @@ fn render(
     data: &str,
     [path, examples, other_groups]: [&str; 3],
 ) -> String {
-    let Endpoints { http, admin, nodes, .. } = endpoints;
+    let Endpoints {
+        http, admin, nodes, ..
+    } = endpoints;
     let resp_address = endpoints
         .resp
         .map(|resp| format!("  RESP     redis://{resp}\n"))

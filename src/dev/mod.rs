@@ -27,6 +27,7 @@ use self::formation::{Formation, POLL_INTERVAL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, AdminContext, Probe, Targets};
 use crate::config::{NodeAddress, RuntimeConfig, Seed};
+use crate::frontend;
 use crate::net::{BACKLOG, Caller, Cores, listen};
 use crate::origin::Backend;
 use crate::raft::latch::Root;
@@ -34,12 +35,13 @@ use crate::rpc::control_proto::Process;
 use crate::rpc::pipeline::Target;
 use crate::security::Security;
 use crate::shutdown::Shutdown;
+use crate::startup::{
+    NodeSite, PreparedFrontend, PreparedNode, Resources, Upstream, internal_address,
+};
 use crate::task::boxed;
 use crate::telemetry::LostLines;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::Zone;
-use crate::frontend;
-use crate::startup::{NodeSite, PreparedFrontend, PreparedNode, Resources, Upstream, internal_address};
 
 /// The maximum number of nodes in one process.
 pub(crate) const MAX_NODES: u16 = 32;
@@ -120,9 +122,9 @@ impl Listeners {
         let nodes = self.nodes.iter().map(|ports| ports.grpc.local_addr());
         let resp = self.resp.as_ref().map(TcpListener::local_addr);
         Ok(Endpoints {
-                http: self.http.local_addr()?,
-                admin: self.admin.local_addr()?,
-                nodes: nodes.collect::<Result<_, _>>()?,
+            http: self.http.local_addr()?,
+            admin: self.admin.local_addr()?,
+            nodes: nodes.collect::<Result<_, _>>()?,
             resp: resp.transpose()?,
         })
     }
@@ -311,7 +313,10 @@ impl ProcessContext<'_> {
     fn node(&self, number: u16, ports: Ports, seeds: Vec<Seed>) -> anyhow::Result<Option<Targets>> {
         let site = NodeSite {
             name: name(number),
-            grpc: NodeAddress { host: self.internal_address.to_string(), port: ports.grpc.local_addr()?.port() },
+            grpc: NodeAddress {
+                host: self.internal_address.to_string(),
+                port: ports.grpc.local_addr()?.port(),
+            },
             admin_port: self.endpoints.admin.port(),
             raft: ports.raft,
             data_dir: self.data_dir.to_owned(),
@@ -344,9 +349,17 @@ impl ProcessContext<'_> {
             ready: admin::with_peer_authentication(ready, self.security.clone()),
             targets,
         };
-        let Resources { registry, shutdown, .. } = &self.resources;
+        let Resources {
+            registry, shutdown, ..
+        } = &self.resources;
         let manifest = Some(self.manifest.clone());
-        let server = admin::run_with(listener, registry.clone(), endpoints, manifest, shutdown.clone());
+        let server = admin::run_with(
+            listener,
+            registry.clone(),
+            endpoints,
+            manifest,
+            shutdown.clone(),
+        );
         shutdown.spawn_critical("admin port", server);
     }
 
@@ -365,7 +378,10 @@ impl ProcessContext<'_> {
                 host: self.internal_address.to_string(),
                 admin_port: self.endpoints.admin.port().into(),
             },
-            entrance: frontend::ClientSecurity { access, front: None },
+            entrance: frontend::ClientSecurity {
+                access,
+                front: None,
+            },
             listener,
             resp,
             dev_manifest: Some(self.manifest.clone()),
@@ -376,6 +392,8 @@ impl ProcessContext<'_> {
             local_node: None,
             startup: Some(Box::new(move |_| has_groups.load(Ordering::Relaxed))),
         };
-        self.resources.spawn_frontend(self.config, frontend, upstream).ready
+        self.resources
+            .spawn_frontend(self.config, frontend, upstream)
+            .ready
     }
 }

@@ -4,8 +4,6 @@ pub(super) mod common;
 pub(super) mod guard;
 pub(super) mod help;
 mod operator;
-#[cfg(test)]
-mod page;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +11,7 @@ use std::time::Duration;
 use clap::Args as ClapArgs;
 
 use self::help::FRONTEND;
-pub(super) use self::operator::OperatorArgs;
+pub(super) use self::operator::{Credentials, OperatorArgs};
 use crate::config::read_duration;
 
 /// TLS and token flags for connections to a frontend.

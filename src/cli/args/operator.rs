@@ -1,9 +1,10 @@
 //! The cluster connection flags that all operator commands share.
 
+use std::path::PathBuf;
+
 use clap::Args as ClapArgs;
 
 use super::help::{CLUSTER, OUTPUT};
-use crate::cli::security::Credentials;
 use crate::config::SEEDS_VARIABLE;
 
 /// The connection and output flags of operator commands.
@@ -20,6 +21,29 @@ pub(in crate::cli) struct OperatorArgs {
     /// Print JSON instead of text
     #[arg(long, help_heading = OUTPUT)]
     pub(in crate::cli) json: bool,
+}
+
+/// The mTLS flags of operator commands.
+#[derive(Debug, Default, ClapArgs)]
+pub(in crate::cli) struct Credentials {
+    /// Operator TLS bundle: a file or env:NAME [env: GCACHE_TLS_BUNDLE]
+    #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
+    pub(in crate::cli) tls_bundle: Option<String>,
+    /// Client certificate from your own CA, instead of a bundle
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "tls_key",
+        conflicts_with = "tls_bundle",
+        help_heading = CLUSTER
+    )]
+    pub(in crate::cli) tls_certificate: Option<PathBuf>,
+    /// Private key for --tls-certificate
+    #[arg(long, value_name = "FILE", requires = "tls_ca", help_heading = CLUSTER)]
+    pub(in crate::cli) tls_key: Option<PathBuf>,
+    /// CA certificates for verifying the nodes
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = CLUSTER)]
+    pub(in crate::cli) tls_ca: Option<PathBuf>,
 }
 
 impl OperatorArgs {

@@ -151,7 +151,6 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::command::{Args, Command};
 
     fn collect_files(directory: &Path, paths: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(directory).unwrap() {
@@ -179,11 +178,13 @@ mod tests {
     }
 
     fn parse(directory: &Path, flags: &[&str]) -> Result<Monitoring, clap::Error> {
-        let command = ["gcache", "monitoring", directory.to_str().unwrap()];
-        match Args::try_parse_from(command.iter().chain(flags))?.command {
-            Command::Monitoring(args) => Ok(args),
-            other => panic!("{other:?}"),
+        #[derive(Parser)]
+        struct Command {
+            #[command(flatten)]
+            args: Monitoring,
         }
+        let command = ["monitoring", directory.to_str().unwrap()];
+        Ok(Command::try_parse_from(command.iter().chain(flags))?.args)
     }
 
     #[test]

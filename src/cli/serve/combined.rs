@@ -21,10 +21,10 @@ use crate::cli::setup::{Configured, name};
 use crate::config::{
     Access, AdvertisedHost, BindHost, Flag, Host, PortChoice, RuntimeConfig, Seed,
 };
-use crate::startup::{DEFAULT_RESP_PORT, internal_address};
 use crate::frontend::Startup;
 use crate::net::Cores;
 use crate::rpc::pipeline::Target;
+use crate::startup::{DEFAULT_RESP_PORT, internal_address};
 use crate::task::boxed_local;
 
 const DEFAULT_DATA_DIR: &str = "gcache-data";

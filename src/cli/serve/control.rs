@@ -8,8 +8,8 @@ use crate::identity::protection::{self, Agent};
 use crate::net::{BACKLOG, Caller};
 use crate::node::control::Parts;
 use crate::security::Security;
-use crate::topology::commands::COMMAND_VERSION;
 use crate::startup::NodeSite;
+use crate::topology::commands::COMMAND_VERSION;
 use crate::topology::model::rules::is_name;
 
 /// Validates the node's name and advertised address.
@@ -58,12 +58,27 @@ pub(super) fn parts(
     let address = config.process.address();
     let root = config.cluster.data_dir.clone();
     let site = NodeSite {
-        raft: bind(address, config.node.raft_port, "Raft (--raft-port)", BACKLOG)?,
+        raft: bind(
+            address,
+            config.node.raft_port,
+            "Raft (--raft-port)",
+            BACKLOG,
+        )?,
         name: name(config),
-        grpc: NodeAddress { host: node_host(config)?, port: advertised_port(config.node.advertise_grpc_port, grpc_port) },
-        admin_port: advertised_port(config.process.advertise_admin_port, config.process.admin_port),
+        grpc: NodeAddress {
+            host: node_host(config)?,
+            port: advertised_port(config.node.advertise_grpc_port, grpc_port),
+        },
+        admin_port: advertised_port(
+            config.process.advertise_admin_port,
+            config.process.admin_port,
+        ),
         data_dir: root.expect("`require` checked cluster.data_dir"),
-        from: Caller { address, cluster: config.cluster.name.as_str().into(), security },
+        from: Caller {
+            address,
+            cluster: config.cluster.name.as_str().into(),
+            security,
+        },
     };
     let mut parts = site.into_control(config).map_err(anyhow::Error::from)?;
     parts.own.raft_port = advertised_port(config.node.advertise_raft_port, parts.own.raft_port);

@@ -13,13 +13,13 @@ use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name};
-use crate::startup::{PreparedFrontend, Upstream};
 use crate::config::{Flag, NodeAddress, PortChoice, RuntimeConfig, SEED_PORT, Seed};
 use crate::frontend;
 use crate::net::Cores;
 use crate::rpc::control_proto;
 use crate::rpc::pipeline::local::LocalNode;
 use crate::security::Role;
+use crate::startup::{PreparedFrontend, Upstream};
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Frontend {
@@ -106,7 +106,10 @@ pub(super) async fn drain(config: &RuntimeConfig, drainer: frontend::Drainer) {
 }
 
 /// Loads a frontend's secrets, and binds its ports.
-pub(super) fn prepare(config: &RuntimeConfig, description: control_proto::Process) -> Result<PreparedFrontend, Failure> {
+pub(super) fn prepare(
+    config: &RuntimeConfig,
+    description: control_proto::Process,
+) -> Result<PreparedFrontend, Failure> {
     let settings = &config.frontend;
     let host = settings.host.unwrap_or_else(|| config.process.address());
     Ok(PreparedFrontend {
@@ -118,10 +121,21 @@ pub(super) fn prepare(config: &RuntimeConfig, description: control_proto::Proces
     })
 }
 
-pub(super) fn spawn(config: &RuntimeConfig, process: &Process, frontend: PreparedFrontend, local_node: Option<LocalNode>, startup: Option<frontend::Startup>) -> frontend::Frontend {
+pub(super) fn spawn(
+    config: &RuntimeConfig,
+    process: &Process,
+    frontend: PreparedFrontend,
+    local_node: Option<LocalNode>,
+    startup: Option<frontend::Startup>,
+) -> frontend::Frontend {
     let bound = |listener: &TcpListener| listener.local_addr().ok().map(tracing::field::display);
     tracing::info!(address = bound(&frontend.listener), resp = frontend.resp.as_ref().and_then(bound), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
-    let upstream = Upstream { seeds: frontend_seeds(config), security: process.security.clone(), local_node, startup };
+    let upstream = Upstream {
+        seeds: frontend_seeds(config),
+        security: process.security.clone(),
+        local_node,
+        startup,
+    };
     process.resources.spawn_frontend(config, frontend, upstream)
 }
 

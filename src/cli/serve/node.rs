@@ -151,13 +151,25 @@ pub(super) fn is_only_seed(config: &RuntimeConfig) -> bool {
 }
 
 /// Validates a node's settings, and binds its ports. Also returns the bound gRPC address.
-pub(super) fn prepare(config: &RuntimeConfig, has_bootstrap_flag: bool) -> Result<(PreparedNode, SocketAddr), Failure> {
+pub(super) fn prepare(
+    config: &RuntimeConfig,
+    has_bootstrap_flag: bool,
+) -> Result<(PreparedNode, SocketAddr), Failure> {
     require(config)?;
-    let initial_members = initial_members(config.cluster.bootstrap_expect, &config.cluster.seeds, has_bootstrap_flag)?;
+    let initial_members = initial_members(
+        config.cluster.bootstrap_expect,
+        &config.cluster.seeds,
+        has_bootstrap_flag,
+    )?;
     control::check(config)?;
     let security = security::for_process(config, Role::Node)?;
     let origin = origin(config)?.expect("`require` checked origin.url");
-    let listener = bind(config.process.address(), config.node.grpc_port, "gRPC (--grpc-port)", BACKLOG)?;
+    let listener = bind(
+        config.process.address(),
+        config.node.grpc_port,
+        "gRPC (--grpc-port)",
+        BACKLOG,
+    )?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
     let node = PreparedNode {
         control: control::parts(config, address.port(), has_bootstrap_flag, security)?,
@@ -170,9 +182,17 @@ pub(super) fn prepare(config: &RuntimeConfig, has_bootstrap_flag: bool) -> Resul
 }
 
 /// Starts a node that listens on `address`.
-pub(super) fn spawn(config: &RuntimeConfig, process: &Process, node: PreparedNode, address: SocketAddr) -> (node::Node, LocalNode) {
+pub(super) fn spawn(
+    config: &RuntimeConfig,
+    process: &Process,
+    node: PreparedNode,
+    address: SocketAddr,
+) -> (node::Node, LocalNode) {
     let own = &node.control.own;
-    let advertised = NodeAddress { host: own.host.to_string(), port: own.grpc_port };
+    let advertised = NodeAddress {
+        host: own.host.to_string(),
+        port: own.grpc_port,
+    };
     tracing::info!(node = %own.name, %address, %advertised, origin = %node.origin.describe(), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "node started");
     node.origin.register(&process.registry);
     process.resources.spawn_node(config, node)

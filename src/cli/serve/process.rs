@@ -7,11 +7,11 @@ use crate::admin::{self, AdminContext, with_checks};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{Sources, bind, name};
 use crate::config::RuntimeConfig;
-use crate::startup::Resources;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Cores, raise_open_files};
 use crate::security::Security;
 use crate::shutdown::{Shutdown, Signals};
+use crate::startup::Resources;
 use crate::telemetry::LostLines;
 
 /// The metrics, admin port and shutdown handling that every long-running process has.

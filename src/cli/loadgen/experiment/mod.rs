@@ -1,6 +1,5 @@
 //! `gcache loadgen --experiment`: sets up and runs an experiment, cleans up, and reports the results.
 
-pub(in crate::cli) mod args;
 mod locate;
 mod metrics;
 mod observer;
@@ -14,12 +13,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use http::Method;
 
-use self::args::{Driver as DriverArg, Experiment};
 pub(in crate::cli) use self::metrics::LOADGEN;
 use self::observer::Observer;
 pub(in crate::cli) use self::reports::reports;
 use self::reports::{check, create, publish};
 use super::args::Loadgen;
+use super::args::experiment::{Driver as DriverArg, Experiment};
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::group::findings::validate;

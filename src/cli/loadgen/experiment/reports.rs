@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::args::Reports;
 use crate::cli::failure::Failure;
+use crate::cli::loadgen::args::experiment::Reports;
 use crate::cli::print::write;
 use crate::file::read_text;
 use crate::loadgen::experiments::report::{

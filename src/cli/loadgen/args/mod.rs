@@ -1,11 +1,13 @@
 //! The flags of `gcache loadgen`.
 
+pub(super) mod experiment;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
 
-use super::experiment::args::{Experiment, Reports};
+use self::experiment::{Experiment, Reports};
 use crate::cli::args::help::{FRONTEND, LOAD, OUTPUT, VERIFICATION};
 use crate::cli::args::{ClientArgs, duration};
 use crate::config::OriginUrl;

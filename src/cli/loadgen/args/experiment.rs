@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
-use crate::cli::args::OperatorArgs;
 use crate::cli::args::help::{CLUSTER, examples};
-use crate::cli::security::Credentials;
+use crate::cli::args::{Credentials, OperatorArgs};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::spec::Scenario;
 

@@ -3,8 +3,8 @@
 
 use clap::{Arg, Command, CommandFactory};
 
-use super::help::{EXAMPLES, NETWORK};
-use crate::cli::command::Args;
+use super::Args;
+use crate::cli::args::help::{EXAMPLES, NETWORK};
 
 /// Ends the hand-written part of the page.
 const MARKER: &str =

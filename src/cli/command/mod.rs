@@ -1,5 +1,10 @@
 //! The top-level commands and their help text.
 
+#[cfg(test)]
+mod page;
+#[cfg(test)]
+mod tests;
+
 use clap::{Parser, Subcommand};
 
 use super::args::help::examples;
