@@ -12,10 +12,10 @@ use tonic::Status;
 
 use super::PREFIX_BYTES;
 use crate::rpc::codec::{RECORDS, put_bytes, put_payload_header, records};
-use crate::rpc::pipeline::outbox::{self, OutboxStream};
+use crate::rpc::pipeline::outbox::OutboxStream;
 use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::{
-    CallItem, ControlFields, RECORD_BYTES, ResponseItem, len_u32, trace_record,
+    self, CallItem, ControlFields, RECORD_BYTES, ResponseItem, len_u32, trace_record,
 };
 
 /// The target size of a DATA frame, since each frame costs a system call. Ready messages share a frame until it reaches
@@ -56,16 +56,16 @@ impl Output {
     }
 }
 
-type Items<E> = VecDeque<<<E as Encode>::Message as outbox::Frame>::Item>;
+type Items<E> = VecDeque<<<E as Encode>::Message as wire::Frame>::Item>;
 
 /// The encoding of one direction of a pipeline.
 pub(super) trait Encode {
-    type Message: outbox::Frame;
+    type Message: wire::Frame;
 
     /// Whether the stream ends with a status.
     const IS_RESPONSE: bool;
 
-    /// Appends a message equivalent to the result of [`assemble`](outbox::Frame::assemble), and empties `items`.
+    /// Appends a message equivalent to the result of [`assemble`](wire::Frame::assemble), and empties `items`.
     fn encode(&self, control: ControlFields, items: &mut Items<Self>, output: &mut Output);
 }
 
