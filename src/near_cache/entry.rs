@@ -8,7 +8,7 @@ use branches::prefetch_read_data;
 use parking_lot::RwLock;
 use triomphe::ThinArc;
 
-use super::{Covered, Loan};
+use super::Covered;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 
@@ -61,6 +61,19 @@ struct Header<V> {
     fresh_until: Millis,
     lease: Arc<Lease>,
     value: V,
+}
+
+/// A response that the node allows the near cache to store.
+#[derive(Debug)]
+pub struct Loan<'a, V> {
+    /// The response.
+    pub value: V,
+    /// Bytes that are copied into the entry's own allocation.
+    pub inline: &'a [u8],
+    /// Heap bytes owned by `value`.
+    pub bytes: usize,
+    /// The remaining TTL.
+    pub ttl_ms: u64,
 }
 
 /// A stored [`Loan`].

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
-use super::entry::{Entry, Key, Lease};
+use super::entry::{Entry, Key, Lease, Loan};
 use super::store::Store;
 use super::{Covered, Grant, Update};
 use crate::hash::KeyHash;
@@ -24,19 +24,6 @@ type Hasher = BuildHasherDefault<NumberHasher>;
 pub struct Fill {
     number: u64,
     sent_at: Millis,
-}
-
-/// A response that the node allows the near cache to store.
-#[derive(Debug)]
-pub struct Loan<'a, V> {
-    /// The response.
-    pub value: V,
-    /// Bytes that are copied into the entry's own allocation.
-    pub inline: &'a [u8],
-    /// Heap bytes owned by `value`.
-    pub bytes: usize,
-    /// The remaining TTL.
-    pub ttl_ms: u64,
 }
 
 /// The state of one stream. Dropping it ends its lease.

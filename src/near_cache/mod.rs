@@ -26,8 +26,8 @@ mod tests;
 mod tracker;
 
 pub use self::covered::{Announcements, Covered};
-pub use self::entry::{Entry, Key};
-pub use self::holder::{Fill, Holder, Loan};
+pub use self::entry::{Entry, Key, Loan};
+pub use self::holder::{Fill, Holder};
 pub(crate) use self::recall::Recall;
 pub use self::store::{LookupResult, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
