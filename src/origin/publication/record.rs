@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::identity::{Identity, IdentityChange, IdentityPreference, has_lost_index};
+// A cycle: these modules read the record, which is parsed from a server and updated from their results.
 use super::locate::Locator;
 use super::publish::Missing;
 use super::server::Server;

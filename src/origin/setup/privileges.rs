@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postgres_types::Type;
 use serde::Deserialize;
 
+// A cycle: the script includes the grants, which are transactions of it.
 use super::script::Transaction;
 use crate::origin::error::PgError;
 use crate::origin::pool::one_shot::Parameter;

@@ -10,6 +10,7 @@ use super::scans::{self, quote};
 use super::tables::{Table, format_names, tables};
 use super::{indexes, spellings};
 use crate::origin::analysis::keys::array_types;
+// A cycle: building a plan runs the checks that can refuse it, and these warnings are about the finished plan.
 use crate::origin::analysis::plan::Plan;
 use crate::origin::error::{PgError, bad_statement, catalog_error};
 use crate::origin::pool::connections::Connection;
