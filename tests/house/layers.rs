@@ -5,7 +5,7 @@ mod tests;
 use crate::source::{File, find_words, is_word};
 
 /// The layers from the bottom up, with the modules of each.
-const LAYERS: [(&str, &[&str]); 8] = [
+const LAYERS: [(&str, &[&str]); 7] = [
     (
         "pure",
         &[

@@ -31,7 +31,7 @@ fn the_source_tree_follows_the_rules() {
         files.iter().any(|file| file.path == "src/lib.rs"),
         "the tree was not found"
     );
-    let rules: [Rule; 15] = [
+    let rules: [Rule; 13] = [
         layers::imports_go_downwards,
         layers::pure_code_is_pure,
         layers::crates_stay_where_they_belong,
