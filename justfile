@@ -6,8 +6,8 @@ set positional-arguments
 # makes Cargo take dev-dependencies into account. It builds none, because the only one needs the `fuzz` feature.
 shared := "--features simulation --examples"
 
-# One optimized library for process tests, simulations and instruction counts.
-optimized := "--locked --features counts --config .cargo/tested.toml"
+# One optimized build for process tests, simulations and instruction counts.
+optimized := "--locked --features simulation --config .cargo/tested.toml"
 
 target_directory := absolute_path(env("CARGO_TARGET_DIR", "target"))
 
@@ -41,10 +41,11 @@ test *ARGS:
 test-all:
     @exec tests/run --full
 
-# Build and run only the unit tests that nextest's ARGS select: the quickest check of an edit
+# Build and run only the unit tests of crates/CRATE, or those that nextest's ARGS select: the quickest check of an edit
 [group("everyday")]
-test-unit *ARGS:
-    @exec cargo nextest run --features simulation --lib "$@"
+test-unit CRATE *ARGS:
+    @# The package gcache has no library. Selecting it resolves features as the other recipes do.
+    @exec cargo nextest run --features simulation --lib --package gcache --package "gcache-$@"
 
 # Build and run only the integration tests that nextest's ARGS select
 [group("everyday")]
@@ -63,9 +64,9 @@ lint: lint-scripts lint-rust
 [private]
 lint-rust:
     @# A pattern, because --benches omits the targets with `bench = false`.
-    cargo clippy --locked --lib --bins --tests --examples --bench '*' --features counts,fuzz -- -D warnings
-    @# The only check of the library with exactly the features of a release.
-    cargo rustc --locked --profile check --lib -- -D warnings
+    cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
+    @# The only check with exactly the features of a release.
+    cargo clippy --locked --bin gcache -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
     cargo clippy --locked --package gcache-example --all-targets -- -D warnings
 
@@ -103,7 +104,7 @@ dist-binary:
 # Build the documentation; a broken link is an error
 [group("build")]
 doc:
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib {{ shared }} --no-deps --document-private-items
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib --bins {{ shared }} --no-deps --document-private-items
 
 # Run the tests that `test-all` skips: privileged tests, the rolling upgrade, the soak test and simulations
 [group("more tests")]

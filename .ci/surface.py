@@ -186,7 +186,7 @@ def declared() -> Iterator[str]:
     yield from (f"recipe {name}" for name in recipes.split())
     example = (ROOT / "config/groups.example.toml").read_text()
     yield from (f"group option {name}" for name in re.findall(r"^(\w+) = ", example, re.M))
-    for source in ROOT.glob("src/frontend/**/*.rs"):
+    for source in ROOT.glob("crates/frontend/src/**/*.rs"):
         yield from (f"problem {name}" for name in re.findall(r'StatusCode::\w+,\s*"([a-z-]+)",', source.read_text()))
     for proto in ROOT.glob("proto/*.proto"):
         text = re.sub(r"//.*|{}", "", proto.read_text())

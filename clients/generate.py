@@ -6,9 +6,9 @@ import textwrap
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-SOURCE = "src/statements/matching/functions.txt"
+SOURCE = "crates/sql/src/matching/functions.txt"
 NOTICE = f"Generated from {SOURCE} by clients/generate.py. Do not edit."
-BYPASSES = "src/statements/usage/bypasses.txt"
+BYPASSES = "crates/sql/src/usage/bypasses.txt"
 
 
 def functions() -> dict[Path, str]:

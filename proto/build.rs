@@ -1,4 +1,4 @@
-//! The build script: generates code from the `.proto` files, links the allocator options and records the commit.
+//! The executable's build script: links the allocator options and records the commit.
 //!
 //! Anything that affects the executable's behavior belongs here or in `Cargo.toml`, because `cargo install` ignores
 //! `.cargo/config.toml`.
@@ -9,7 +9,7 @@ use std::env;
 use std::error::Error;
 use std::path::PathBuf;
 
-const ALLOCATOR_OPTIONS: &str = "src/machine/malloc_conf.c";
+const ALLOCATOR_OPTIONS: &str = "src/malloc_conf.c";
 
 fn main() {
     if let Err(error) = build() {
@@ -29,8 +29,7 @@ fn build() -> Result<(), Box<dyn Error>> {
         .into());
     }
     record_commit()?;
-    link_allocator_options()?;
-    generate_protos()
+    link_allocator_options()
 }
 
 /// Sets `BUILD_COMMIT` for the compiler.
@@ -48,7 +47,7 @@ fn record_commit() -> Result<(), Box<dyn Error>> {
 }
 
 /// Links an object file, not a library: the linker would skip an archive member whose only symbol already has a weak
-/// definition. Programs that depend on the gcache library are unaffected.
+/// definition.
 fn link_allocator_options() -> Result<(), Box<dyn Error>> {
     let objects = cc::Build::new()
         .file(ALLOCATOR_OPTIONS)
@@ -57,31 +56,5 @@ fn link_allocator_options() -> Result<(), Box<dyn Error>> {
         println!("cargo::rustc-link-arg={}", object.display());
     }
     println!("cargo::rerun-if-changed={ALLOCATOR_OPTIONS}");
-    Ok(())
-}
-
-/// Generates the services, the descriptors that reflection serves, and the messages of the replicated state.
-fn generate_protos() -> Result<(), Box<dyn Error>> {
-    let out = PathBuf::from(env::var("OUT_DIR")?);
-    tonic_prost_build::configure()
-        .bytes(".")
-        .file_descriptor_set_path(out.join("descriptors.bin"))
-        .compile_protos(&["proto/cache.proto", "proto/control.proto"], &["proto"])?;
-    // The first of the two again, with an encoding of its own.
-    tonic_prost_build::configure()
-        .bytes(".")
-        .codec_path("crate::rpc::codec::Codec")
-        .compile_protos(&["proto/cache.proto"], &["proto"])?;
-    tonic_prost_build::configure().compile_protos(&["proto/state.proto"], &["proto"])?;
-    // For gcache's own processes only: reflection does not show them.
-    let internal = [
-        "proto/raft.proto",
-        "proto/changes.proto",
-        "proto/near_cache.proto",
-    ];
-    tonic_prost_build::configure()
-        .bytes(".")
-        .compile_protos(&internal, &["proto"])?;
-    println!("cargo::rerun-if-changed=proto");
     Ok(())
 }

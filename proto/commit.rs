@@ -3,9 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Written by `cargo package` into a packaged crate.
-const VCS_INFO: &str = ".cargo_vcs_info.json";
-
 /// The number of digits that a full commit hash is abbreviated to.
 const ABBREVIATED_LEN: usize = 12;
 
@@ -22,8 +19,8 @@ pub(crate) struct Commit {
     pub(crate) watched: Vec<PathBuf>,
 }
 
-/// Finds the commit of the package in `root`: from `variable`, the value of `GCACHE_COMMIT`, unless it is empty, then
-/// from a packaged crate's metadata, then from Git.
+/// Finds the commit of the package in `root`: from `variable`, the value of `GCACHE_COMMIT`, unless it is empty, and
+/// otherwise from Git.
 ///
 /// Fails if `variable` is not safe to print in a header, a metric label or HTML.
 pub(crate) fn find(root: &Path, variable: &str) -> Result<Commit, String> {
@@ -35,8 +32,6 @@ pub(crate) fn find(root: &Path, variable: &str) -> Result<Commit, String> {
     }
     let (id, mut watched) = if !variable.is_empty() {
         (Some(variable.to_owned()), Vec::new())
-    } else if root.join(VCS_INFO).exists() {
-        (packaged_commit(root), vec![VCS_INFO.into()])
     } else if root.join(".git").exists() {
         let head = git(root, &["rev-parse", "--verify", "--quiet", "HEAD"]);
         (head, head_paths(root))
@@ -54,13 +49,6 @@ pub(crate) fn find(root: &Path, variable: &str) -> Result<Commit, String> {
 
 fn is_full_hash(text: &str) -> bool {
     matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Reads the hash from `{"git": {"sha1": "HASH"}}`.
-fn packaged_commit(root: &Path) -> Option<String> {
-    let json = std::fs::read_to_string(root.join(VCS_INFO)).ok()?;
-    let hash = json.split_once("\"sha1\"")?.1.split('"').nth(1)?;
-    is_full_hash(hash).then(|| hash.to_owned())
 }
 
 /// The paths that Git writes when `HEAD` moves. Some may not exist.

@@ -8,23 +8,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::net::TcpListener;
 
-use crate::clock::Clock;
-use crate::config::{NodeAddress, RuntimeConfig, Seed};
-use crate::frontend::{self, ClientSecurity, Frontend, FrontendContext, Startup, Views};
-use crate::ids::Incarnation;
-use crate::machine;
-use crate::metrics::Registry;
-use crate::net::{Caller, Cores};
-use crate::node::{self, Node, NodeContext, TopologySource, control};
-use crate::origin::Backend;
-use crate::raft::driver::Settings;
-use crate::rpc::control_proto;
-use crate::rpc::pipeline::local::LocalNode;
-use crate::security::Security;
-use crate::shutdown::Shutdown;
-use crate::telemetry::LostLines;
-use crate::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
-use crate::topology::model::member::{MAX_WEIGHT, Zone};
+use gcache_core::topology::commands::{COMMAND_VERSION, Joiner, SharedSettings};
+use gcache_core::topology::model::member::{MAX_WEIGHT, Zone};
+use gcache_frontend::{ClientSecurity, Frontend, FrontendContext, Startup, Views};
+use gcache_node::{Node, NodeContext, TopologySource, control};
+use gcache_postgres::Backend;
+use gcache_raft::driver::Settings;
+use gcache_rpc::control_proto;
+use gcache_rpc::pipeline::local::LocalNode;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::config::{NodeAddress, RuntimeConfig, Seed};
+use gcache_runtime::machine;
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::{Caller, Cores};
+use gcache_runtime::security::Security;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_runtime::telemetry::LostLines;
+use gcache_types::ids::Incarnation;
 
 /// The default RESP port of `serve` and `dev`. It avoids 6379, which a local Redis may use.
 pub(crate) const DEFAULT_RESP_PORT: u16 = 9379;
@@ -102,7 +102,7 @@ impl Resources {
             config.process.capacity.word(),
             node.control.from.security.mode(),
         );
-        registry.describe_process("node", own.zone.as_str(), labels);
+        registry.describe_process("node", own.zone.as_str(), crate::version::COMMIT, labels);
         let address = (Arc::clone(&own.host), own.grpc_port);
         let context = NodeContext {
             place: TopologySource::Agreed(Box::new(node.control)),
@@ -115,7 +115,7 @@ impl Resources {
             initial_members: node.initial_members,
             shares_cores: node.shares_cores,
         };
-        let (node, service) = node::spawn_with_service(config, context);
+        let (node, service) = gcache_node::spawn_with_service(config, context);
         (node, LocalNode { address, service })
     }
 
@@ -127,7 +127,12 @@ impl Resources {
     ) -> Frontend {
         let registry = self.registry.labelled("node", &frontend.description.name);
         let labels = (config.process.capacity.word(), upstream.security.mode());
-        registry.describe_process("frontend", config.process.zone(), labels);
+        registry.describe_process(
+            "frontend",
+            config.process.zone(),
+            crate::version::COMMIT,
+            labels,
+        );
         let context = FrontendContext {
             listener: frontend.listener,
             cores: self.cores.clone(),
@@ -145,7 +150,7 @@ impl Resources {
             local_node: upstream.local_node,
             startup: upstream.startup,
         };
-        frontend::spawn(config, context)
+        gcache_frontend::spawn(config, context)
     }
 }
 

@@ -5,15 +5,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use gcache::config::{Layers, load_layers};
-use gcache::ids::NodeId;
-use gcache::net::Caller;
-use gcache::rpc::control;
-use gcache::rpc::control_proto::{StatusReply, WatchRequest};
-use gcache::rpc::pipeline::Target;
-use gcache::security::{Identity, Role, Security};
-use gcache::topology::model::member::MemberStatus;
-use gcache::topology::state::State;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_rpc::control;
+use gcache_rpc::control_proto::{StatusReply, WatchRequest};
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::config::{Layers, load_layers};
+use gcache_runtime::net::Caller;
+use gcache_runtime::security::{Identity, Role, Security};
+use gcache_types::ids::NodeId;
 
 use super::address::GRPC;
 use super::cluster::RPC_TIMEOUT;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gcache::topology::state::State;
+use gcache_core::topology::state::State;
 
 use super::cluster::VOTERS;
 use super::http::try_ask;

@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use gcache::hash::PARTITIONS;
-use gcache::topology::model::member::MemberStatus;
-use gcache::topology::state::State;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_types::hash::PARTITIONS;
 use serde_json::Value;
 
 use super::asked::is_shared_out;

@@ -1,9 +1,6 @@
 //! Parses the text of `/metrics`. Performs no I/O.
 
-#[path = "../src/metrics/sample.rs"]
-mod sample;
-
-pub(crate) use self::sample::parse;
+pub(crate) use gcache_runtime::metrics::sample::parse;
 
 /// The sum of all samples of `name` whose labels include each of `labels`, written as `name="value"`; 0 if there is
 /// none.

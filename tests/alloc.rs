@@ -12,9 +12,11 @@
 mod resp;
 
 use cap::Cap;
-use gcache::cache::{Cache, Fill, Freshness, Limits, Loaded, LookupResult, Request, Role, Stamps};
-use gcache::hash::{KeyHash, SHARDS};
-use gcache::ids::{Generation, GroupId, Millis, Tenure};
+use gcache_core::cache::{
+    Cache, Fill, Freshness, Limits, Loaded, LookupResult, Request, Role, Stamps,
+};
+use gcache_types::hash::{KeyHash, SHARDS};
+use gcache_types::ids::{Generation, GroupId, Millis, Tenure};
 
 #[global_allocator]
 static ALLOCATOR: Cap<std::alloc::System> = Cap::new(std::alloc::System, usize::MAX);

@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use gcache::cache::{Cache, Loaded, LookupResult, SweepCursor};
-use gcache::machine::heap::{self, Heap};
+use gcache_core::cache::{Cache, Loaded, LookupResult, SweepCursor};
+use gcache_runtime::machine::heap::{self, Heap};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -4,18 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gcache::clock::Clock;
-use gcache::config::{Layers, RuntimeConfig, SourceFile, load_layers, parse_groups};
-use gcache::ids::NodeId;
-use gcache::metrics::Registry;
-use gcache::net::Cores;
-use gcache::node;
-use gcache::origin::{self, memory::Faults};
-use gcache::rpc::pipeline::{Metrics, Pipeline, Target};
-use gcache::rpc::proto::Call;
-use gcache::shutdown::Shutdown;
-use gcache::topology::view::fixed::{CLUSTER, static_view};
-use gcache::topology::{Member, MemberStatus, View, Zone};
+use gcache_core::topology::view::fixed::{CLUSTER, static_view};
+use gcache_core::topology::{Member, MemberStatus, View, Zone};
+use gcache_postgres::memory::Faults;
+use gcache_rpc::pipeline::{Metrics, Pipeline, Target};
+use gcache_rpc::proto::Call;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::config::{Layers, RuntimeConfig, SourceFile, load_layers, parse_groups};
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::Cores;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_types::ids::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -76,14 +75,14 @@ pub(crate) fn node_with(
 ) {
     let value = "v".repeat(VALUE_BYTES);
     let rows: String = (0..KEYS).map(|i| format!("{},{value}\n", key(i))).collect();
-    let context = node::NodeContext {
-        place: node::TopologySource::Fixed {
+    let context = gcache_node::NodeContext {
+        place: gcache_node::TopologySource::Fixed {
             me: NodeId(1),
             view: watch::channel(Arc::new(view)).1,
         },
         listener,
         cores: Cores::default(),
-        origin: origin::from_csv("rows", &format!("k,v\n{rows}"), Faults::default())
+        origin: gcache_postgres::from_csv("rows", &format!("k,v\n{rows}"), Faults::default())
             .expect("valid"),
         registry: Registry::new(),
         clock,
@@ -91,7 +90,7 @@ pub(crate) fn node_with(
         initial_members: None,
         shares_cores: false,
     };
-    let _ready = node::spawn(config, context);
+    let _ready = gcache_node::spawn(config, context);
 }
 
 /// Returns a pipeline to the node once the node responds.

@@ -1,8 +1,8 @@
 //! Keys, requests and fills for the cache engine, as the read path of a node makes them.
 
-use gcache::cache::{Cache, Fill, Freshness, Limits, Request, Role, Stamps};
-use gcache::hash::KeyHash;
-use gcache::ids::{Generation, GroupId, Millis, Tenure};
+use gcache_core::cache::{Cache, Fill, Freshness, Limits, Request, Role, Stamps};
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Generation, GroupId, Millis, Tenure};
 
 /// Value size.
 pub(crate) const VALUE_BYTES: usize = 100;

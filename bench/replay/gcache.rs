@@ -1,7 +1,7 @@
 //! Replays a trace against the cache engine, through the calls that the read path makes.
 
-use gcache::cache::{Cache, Loaded, LookupResult};
-use gcache::ids::Millis;
+use gcache_core::cache::{Cache, Loaded, LookupResult};
+use gcache_types::ids::Millis;
 
 use crate::replay::{Outcome, Request, Trace, Verb};
 use crate::requests::{KEY_BYTES, VALUE_BYTES, cache, fill, key, request};

@@ -164,7 +164,7 @@ impl Args {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    gcache::net::raise_open_files();
+    gcache_runtime::net::raise_open_files();
     if let Some(listen) = args.serve_node {
         return node::serve(listen).await;
     }

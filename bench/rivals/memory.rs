@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use futures_util::future::try_join_all;
-use gcache::shutdown::Shutdown;
-use gcache::topology::view::fixed::CLUSTER;
+use gcache_core::topology::view::fixed::CLUSTER;
+use gcache_runtime::shutdown::Shutdown;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

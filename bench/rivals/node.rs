@@ -8,20 +8,19 @@ use anyhow::{Context, ensure};
 use axum::Router;
 use axum::routing::get;
 use bytes::Bytes;
-use gcache::cache::LoadError;
-use gcache::clock::Clock;
-use gcache::config::{Layers, RuntimeConfig, SourceFile, load_layers, parse_groups};
-use gcache::ids::NodeId;
-use gcache::metrics::Registry;
-use gcache::net::{BACKLOG, Cores, listen};
-use gcache::node;
-use gcache::origin::{Administration, BoxFuture, Loading, RowCallback};
-use gcache::rpc::pipeline::{Metrics, Pipeline, Target};
-use gcache::rpc::proto::Call;
-use gcache::shutdown::Shutdown;
-use gcache::topology::model::group::CacheGroup;
-use gcache::topology::view::fixed::static_view;
-use gcache::topology::{Member, MemberStatus, Zone};
+use gcache_core::cache::LoadError;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::view::fixed::static_view;
+use gcache_core::topology::{Member, MemberStatus, Zone};
+use gcache_postgres::{Administration, BoxFuture, Loading, RowCallback};
+use gcache_rpc::pipeline::{Metrics, Pipeline, Target};
+use gcache_rpc::proto::Call;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::config::{Layers, RuntimeConfig, SourceFile, load_layers, parse_groups};
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::{BACKLOG, Cores, listen};
+use gcache_runtime::shutdown::Shutdown;
+use gcache_types::ids::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -85,10 +84,10 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
     })?;
     let registry = Registry::new();
     let shutdown = Shutdown::new();
-    let _ready = node::spawn(
+    let _ready = gcache_node::spawn(
         &config,
-        node::NodeContext {
-            place: node::TopologySource::Fixed {
+        gcache_node::NodeContext {
+            place: gcache_node::TopologySource::Fixed {
                 me: NodeId(1),
                 view: watch::channel(Arc::new(static_view(vec![member], groups)?)).1,
             },

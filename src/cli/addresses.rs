@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::failure::Failure;
-use crate::config::{
+use gcache_runtime::config::{
     AdvertisedHost, BindHost, Host, RuntimeConfig, Seed, is_loopback_host, is_same_host,
     is_unicast, parse_host_name,
 };
-use crate::net::resolve;
+use gcache_runtime::net::resolve;
 
 /// The pause between attempts to resolve `--host`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

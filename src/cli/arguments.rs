@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use super::print::warn;
-use crate::config::redact;
+use gcache_runtime::config::redact;
 
 /// The variable with the original of the argument at `index`.
 fn variable(index: usize) -> String {

@@ -10,11 +10,11 @@ use super::args::help::examples;
 use super::failure::Failure;
 use super::print::write;
 use super::private_file::create_private;
-use crate::clock::calendar;
-use crate::config::{is_name, read_cluster_name, read_duration, redact_path};
-use crate::file::{SECRET_MAX_BYTES, read_text};
-use crate::net::DEFAULT_CLUSTER;
-use crate::security::{Bundles, Role, Step, issue, new_bundles, rotate};
+use gcache_runtime::clock::calendar;
+use gcache_runtime::config::{is_name, read_cluster_name, read_duration, redact_path};
+use gcache_runtime::file::{SECRET_MAX_BYTES, read_text};
+use gcache_runtime::net::DEFAULT_CLUSTER;
+use gcache_runtime::security::{Bundles, Role, Step, issue, new_bundles, rotate};
 
 /// The default CA lifetime. CAs are expected to be rotated long before they expire.
 const DEFAULT_CA_LIFETIME: &str = "3650d";

@@ -6,8 +6,8 @@ use super::args::common::{Common, flag};
 use super::failure::Failure;
 use super::print::write;
 use super::setup::{Configured, configure, variable};
-use crate::config::{Flag, OriginUrl};
-use crate::origin::{Reader, ReaderAccess, provision_reader};
+use gcache_postgres::{Reader, ReaderAccess, provision_reader};
+use gcache_runtime::config::{Flag, OriginUrl};
 
 /// The environment variables for the role's name and password. An argument would be visible in the process list.
 const NAME: &str = "GCACHE_READER";

@@ -12,13 +12,13 @@ use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
 use super::ring::explain::find_group;
-use crate::hash::KeyHash;
-use crate::ids::GroupId;
-use crate::rpc::explain;
-use crate::rpc::proto::{DemandReply, DemandRequest};
-use crate::task::join_all;
-use crate::topology::model::member::MemberRecord;
-use crate::topology::state::State;
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_core::topology::state::State;
+use gcache_rpc::explain;
+use gcache_rpc::proto::{DemandReply, DemandRequest};
+use gcache_runtime::task::join_all;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::GroupId;
 
 /// How long a one-off command waits for a node. It is most needed when the nodes are busy.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,6 +1,6 @@
 //! Command errors and their exit codes.
 
-use crate::client::ClientError;
+use gcache_runtime::client::ClientError;
 
 /// Why a command did not succeed.
 #[derive(Debug)]

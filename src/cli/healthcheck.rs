@@ -12,8 +12,8 @@ use super::args::help::TARGET;
 use super::failure::Failure;
 use super::identity::listening_host;
 use super::key::describe;
-use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
-use crate::config::{BindHost, Host, NodeAddress};
+use gcache_runtime::client::{OF_COMMANDS, RequestLimits, ask_within};
+use gcache_runtime::config::{BindHost, Host, NodeAddress};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Healthcheck {

@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 use super::addresses::resolve_bind_host;
 use super::failure::Failure;
 use super::setup::Configured;
-use crate::config::{
+use gcache_runtime::config::{
     BindHost, ByteSize, CacheMemory, Capacity, DEFAULT_ZONE, Host, ProcessId, ProcessZone,
     RuntimeConfig, VoterEligibility,
 };
-use crate::identity::{self, IdentityError, Limits, Task, VARIABLE};
+use gcache_runtime::identity::{self, IdentityError, Limits, Task, VARIABLE};
 
 impl From<IdentityError> for Failure {
     fn from(error: IdentityError) -> Self {
@@ -226,7 +226,7 @@ pub(super) fn endpoint(setting: &str) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Layers, load_layers};
+    use gcache_runtime::config::{Layers, load_layers};
 
     #[test]
     fn a_process_defaults_to_its_task_metadata() {

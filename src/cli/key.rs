@@ -12,9 +12,11 @@ use super::args::{ClientArgs, duration};
 use super::failure::Failure;
 use super::print::{write, write_raw};
 use super::security;
-use crate::changes::After;
-use crate::client::{HttpResponse, OF_COMMANDS, RequestLimits, ask_as, get_with_headers, key_url};
-use crate::rpc::pipeline::after;
+use gcache_core::changes::After;
+use gcache_rpc::pipeline::after;
+use gcache_runtime::client::{
+    HttpResponse, OF_COMMANDS, RequestLimits, ask_as, get_with_headers, key_url,
+};
 
 /// Frontend connection flags.
 #[derive(Debug, ClapArgs)]

@@ -1,7 +1,7 @@
 //! Fits the cache's memory budget to the memory limit of the container or ECS task.
 
-use crate::config::{ByteSize, CacheMemory};
-use crate::machine::container_memory_limit;
+use gcache_runtime::config::{ByteSize, CacheMemory};
+use gcache_runtime::machine::container_memory_limit;
 
 /// Lowers the default budget of each of `nodes` to its share of the automatic one, and warns about a configured budget
 /// that cannot fit. `task` is the memory of the ECS task.

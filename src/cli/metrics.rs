@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::args::help::OUTPUT;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
-use crate::metrics::catalogue::{Metric, all};
+use gcache_runtime::metrics::catalogue::{Metric, all};
 
 /// `gcache metrics`.
 #[derive(Debug, ClapArgs)]

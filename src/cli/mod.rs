@@ -50,13 +50,14 @@ use self::failure::Failure;
 use self::identity::{bind_to_loopback, resolve_auto_settings};
 use self::serve::dev::DEV_CONFIG;
 use self::setup::{Configured, configure};
-use crate::net::Cores;
-use crate::task::boxed_local;
-use crate::{escape, machine};
+use gcache_runtime::machine;
+use gcache_runtime::net::Cores;
+use gcache_runtime::task::boxed_local;
+use gcache_types::escape;
 
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
-pub fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     arguments::hide();
     let parsed = Args::command()
         .try_get_matches_from(arguments::original())
@@ -238,7 +239,7 @@ fn report_failure(failure: Failure, as_json: bool) -> ExitCode {
         Failure::Failed(text) => (text, 1),
     };
     let text = redact::message(text);
-    crate::telemetry::complain(&if as_json {
+    gcache_runtime::telemetry::complain(&if as_json {
         escape::serialized(&serde_json::json!({ "error": text, "exit_code": code }).to_string())
     } else {
         format!("gcache: {text}")

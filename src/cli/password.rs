@@ -9,11 +9,11 @@ use procfs::process::Process;
 use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
 
 use super::failure::Failure;
-use crate::config::{OriginConfig, OriginUrl};
-use crate::escape;
-use crate::origin::password::{login_without_password, with_stored_password};
-use crate::origin::with_password;
-use crate::task::boxed_local;
+use gcache_postgres::password::{login_without_password, with_stored_password};
+use gcache_postgres::with_password;
+use gcache_runtime::config::{OriginConfig, OriginUrl};
+use gcache_runtime::task::boxed_local;
+use gcache_types::escape;
 
 /// The most that is read in reply to the prompt. An IAM token has about 1,500 bytes.
 const MAX_TYPED_BYTES: u64 = 16 << 10;

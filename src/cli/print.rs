@@ -7,8 +7,8 @@ use std::io::Write;
 use serde_json::Value;
 
 use super::failure::Failure;
-use crate::escape;
-use crate::telemetry::complain;
+use gcache_runtime::telemetry::complain;
+use gcache_types::escape;
 
 /// Writes text to stdout, followed by a line feed if `newline` is set. Of the control characters, only line feeds
 /// and tabs are not escaped; pass values through [`plain`] to keep them on one line.

@@ -2,8 +2,8 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use crate::config::{HIDDEN, redact, redact_rejected};
-use crate::escape;
+use gcache_runtime::config::{HIDDEN, redact, redact_rejected};
+use gcache_types::escape;
 
 /// An argument that contains one of these strings may be followed by a secret that the shell split into its own
 /// argument.

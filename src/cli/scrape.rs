@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 
-use crate::client::{RequestLimits, ask_within};
-use crate::config::host_port;
-pub(super) use crate::metrics::sample::Sample;
-use crate::metrics::sample::parse;
-use crate::rpc::control_proto::Process;
+use gcache_rpc::control_proto::Process;
+use gcache_runtime::client::{RequestLimits, ask_within};
+use gcache_runtime::config::host_port;
+pub(super) use gcache_runtime::metrics::sample::Sample;
+use gcache_runtime::metrics::sample::parse;
 
 /// The timeout for callers that scrape every second.
 const PERIODIC_TIMEOUT: Duration = Duration::from_millis(900);

@@ -9,13 +9,15 @@ use nix::unistd::{User, geteuid};
 use super::args::{self, Credentials};
 use super::failure::Failure;
 use super::setup::{name, variable};
-use crate::config::{RuntimeConfig, TextSource, TlsConfig, TlsMode, TokenList, redact_path};
-use crate::frontend::{Access, ClientSecurity};
-use crate::identity::VARIABLE;
-use crate::security::{
+use gcache_frontend::{Access, ClientSecurity};
+use gcache_runtime::config::{
+    RuntimeConfig, TextSource, TlsConfig, TlsMode, TokenList, redact_path,
+};
+use gcache_runtime::identity::VARIABLE;
+use gcache_runtime::security::{
     ClientCredentials, FrontendTls, Identity, Role, Security, SecurityError, read_token_file,
 };
-use crate::telemetry::complain;
+use gcache_runtime::telemetry::complain;
 
 /// The environment variable with the location of the operator bundle.
 const BUNDLE_VARIABLE: &str = "GCACHE_TLS_BUNDLE";

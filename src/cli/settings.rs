@@ -1,6 +1,6 @@
 //! `gcache settings`: shows and changes the cluster-wide settings, which Raft replicates.
 //!
-//! [`crate::topology::model::timing`] and [`crate::topology::model::connections`] define the settings and their ranges.
+//! [`gcache_core::topology::model::timing`] and [`gcache_core::topology::model::connections`] define the settings and their ranges.
 //! All changes of one invocation are committed atomically.
 
 use clap::Subcommand;
@@ -11,12 +11,14 @@ use super::args::help::examples;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
-use crate::config::read_duration;
-use crate::ids::{Epoch, as_millis};
-use crate::topology::commands::{Command, SetTiming};
-use crate::topology::model::connections;
-use crate::topology::model::timing::{DOWN_AFTER, LEASE, Setting, Timing, mistakes, rule, shown};
-use crate::topology::state::State;
+use gcache_core::topology::commands::{Command, SetTiming};
+use gcache_core::topology::model::connections;
+use gcache_core::topology::model::timing::{
+    DOWN_AFTER, LEASE, Setting, Timing, mistakes, rule, shown,
+};
+use gcache_core::topology::state::State;
+use gcache_runtime::config::read_duration;
+use gcache_types::ids::{Epoch, as_millis};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SettingsCommand {
@@ -275,11 +277,11 @@ fn list(rows: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ClusterId;
-    use crate::property::{Property, seeded, texts};
-    use crate::topology::commands::SharedSettings;
-    use crate::topology::fixtures::named;
-    use crate::topology::state::BootstrapParams;
+    use gcache_core::topology::commands::SharedSettings;
+    use gcache_core::topology::fixtures::named;
+    use gcache_core::topology::state::BootstrapParams;
+    use gcache_types::ids::ClusterId;
+    use gcache_types::property::{Property, texts};
 
     fn read(changes: &[&str]) -> Result<RequestedSettings, Vec<String>> {
         let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();

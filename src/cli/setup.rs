@@ -8,18 +8,19 @@ use super::args::common::Common;
 use super::failure::Failure;
 use super::print::write;
 use super::warnings;
-use crate::config::{
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_postgres::Backend;
+use gcache_postgres::memory::Faults;
+use gcache_rpc::pipeline::transport_limit;
+use gcache_runtime::config::{
     self, ConfigError, Flag, Layers, LoadedConfig, LogFormat, OriginUrl, ProcessId, RuntimeConfig,
     SourceFile, load_layers, parse_groups,
 };
-use crate::machine::cache_bytes;
-use crate::net::listen;
-use crate::origin::memory::Faults;
-use crate::origin::{self, Backend};
-use crate::rpc::pipeline::transport_limit;
-use crate::telemetry::LostLines;
-use crate::topology::model::group::GroupDefinition;
-use crate::{escape, file, identity};
+use gcache_runtime::machine::cache_bytes;
+use gcache_runtime::net::listen;
+use gcache_runtime::telemetry::LostLines;
+use gcache_runtime::{file, identity};
+use gcache_types::escape;
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
@@ -106,7 +107,7 @@ pub(super) fn configure(
         LogFormat::Json => true,
         LogFormat::Text => false,
     };
-    let dropped_logs = crate::telemetry::start(&config.process.log, json)
+    let dropped_logs = gcache_runtime::telemetry::start(&config.process.log, json)
         .map_err(|error| Failure::Usage(error.to_string()))?;
     for warning in warnings {
         tracing::warn!(%warning, "probable configuration error");
@@ -282,9 +283,9 @@ pub(super) fn open_origin(
 ) -> Result<Arc<dyn Backend>, Failure> {
     let (section, limit) = (&config.origin, transport_limit(config) as u64);
     match url {
-        OriginUrl::Memory(path) => origin::open_file(path, faults(section))
+        OriginUrl::Memory(path) => gcache_postgres::open_file(path, faults(section))
             .map_err(|error| Failure::Usage(error.to_string())),
-        OriginUrl::Postgres(url) => origin::open_database(url, config, name, limit)
+        OriginUrl::Postgres(url) => gcache_postgres::open_database(url, config, name, limit)
             .map_err(|error| Failure::Usage(format!("{setting}: {error}"))),
     }
 }

@@ -1,8 +1,8 @@
 //! Warnings about input that is accepted but probably unintended, such as an environment variable without effect.
 
 use super::redact::arguments;
-use crate::config::{Environment, Layers};
-use crate::telemetry::complain;
+use gcache_runtime::config::{Environment, Layers};
+use gcache_runtime::telemetry::complain;
 
 /// Returns a warning for each `GCACHE_*` variable that neither `layers` nor the command line uses.
 pub(super) fn ignored_variables(layers: &Layers<'_>) -> Vec<String> {

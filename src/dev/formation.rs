@@ -10,17 +10,17 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::sleep;
 
-use crate::admin::Probe;
-use crate::ids::Epoch;
-use crate::rpc::control::{commit, reach, settle, status, watch};
-use crate::rpc::control_proto::WatchRequest;
-use crate::rpc::control_proto::commit_reply::Outcome;
-use crate::rpc::pipeline::Target;
-use crate::task::join_all;
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::member::MemberStatus;
-use crate::topology::state::State;
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_rpc::control::{commit, reach, settle, status, watch};
+use gcache_rpc::control_proto::WatchRequest;
+use gcache_rpc::control_proto::commit_reply::Outcome;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::admin::Probe;
+use gcache_runtime::task::join_all;
+use gcache_types::ids::Epoch;
 
 /// The timeout of a request to a node in this process.
 const TIMEOUT: Duration = Duration::from_secs(2);

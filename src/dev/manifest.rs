@@ -11,9 +11,9 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 
 use super::{Endpoints, MAX_LISTED_SEEDS};
-use crate::admin::DEV_PATH;
-use crate::client::{RequestLimits, ask_within};
 use crate::startup::internal_address;
+use gcache_runtime::admin::DEV_PATH;
+use gcache_runtime::client::{RequestLimits, ask_within};
 
 /// The base URL of a frontend with default settings.
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9999";

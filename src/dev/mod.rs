@@ -25,23 +25,22 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(crate) use self::banner::{banner_for_statements, banner_with_examples};
 use self::formation::{Formation, POLL_INTERVAL, name};
 use self::manifest::Manifest;
-use crate::admin::{self, AdminContext, Probe, Targets};
-use crate::config::{NodeAddress, RuntimeConfig, Seed};
-use crate::frontend;
-use crate::net::{BACKLOG, Caller, Cores, listen};
-use crate::origin::Backend;
-use crate::raft::latch::Root;
-use crate::rpc::control_proto::Process;
-use crate::rpc::pipeline::Target;
-use crate::security::Security;
-use crate::shutdown::Shutdown;
 use crate::startup::{
     NodeSite, PreparedFrontend, PreparedNode, Resources, Upstream, internal_address,
 };
-use crate::task::boxed;
-use crate::telemetry::LostLines;
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::member::Zone;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::member::Zone;
+use gcache_postgres::Backend;
+use gcache_raft::latch::Root;
+use gcache_rpc::control_proto::Process;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::admin::{self, AdminContext, Probe, Targets};
+use gcache_runtime::config::{NodeAddress, RuntimeConfig, Seed};
+use gcache_runtime::net::{BACKLOG, Caller, Cores, listen};
+use gcache_runtime::security::Security;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_runtime::task::boxed;
+use gcache_runtime::telemetry::LostLines;
 
 /// The maximum number of nodes in one process.
 pub(crate) const MAX_NODES: u16 = 32;
@@ -152,7 +151,7 @@ impl Ports {
 /// A port is in use; the data directory belongs to a larger cluster or is locked by another process; tokens cannot be
 /// loaded; or the cluster is not ready within 30 s, in which case the error names the unmet condition.
 pub(crate) async fn spawn(config: &RuntimeConfig, params: DevContext) -> anyhow::Result<Endpoints> {
-    let access = frontend::Access::from_config(&config.frontend)?;
+    let access = gcache_frontend::Access::from_config(&config.frontend)?;
     let listeners = Listeners::bind(config, params.nodes)?;
     let endpoints = listeners.endpoints()?;
     let internal_address = internal_address(config.process.address());
@@ -345,6 +344,7 @@ impl ProcessContext<'_> {
 
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
         let endpoints = AdminContext {
+            version: crate::version::WITH_COMMIT,
             who: "dev".into(),
             ready: admin::with_peer_authentication(ready, self.security.clone()),
             targets,
@@ -367,7 +367,7 @@ impl ProcessContext<'_> {
         &self,
         listener: TcpListener,
         resp: Option<TcpListener>,
-        access: frontend::Access,
+        access: gcache_frontend::Access,
         has_groups: Arc<AtomicBool>,
     ) -> Probe {
         let frontend = PreparedFrontend {
@@ -378,7 +378,7 @@ impl ProcessContext<'_> {
                 host: self.internal_address.to_string(),
                 admin_port: self.endpoints.admin.port().into(),
             },
-            entrance: frontend::ClientSecurity {
+            entrance: gcache_frontend::ClientSecurity {
                 access,
                 front: None,
             },

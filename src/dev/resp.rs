@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use tokio::net::TcpListener;
 
-use crate::config::{PortChoice, RuntimeConfig};
-use crate::net::{BindError, listen};
 use crate::startup::DEFAULT_RESP_PORT;
+use gcache_runtime::config::{PortChoice, RuntimeConfig};
+use gcache_runtime::net::{BindError, listen};
 
 /// Binds the port, or returns `None` if it is off.
 ///

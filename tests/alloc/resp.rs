@@ -6,12 +6,12 @@ mod loopback;
 
 use std::sync::Arc;
 
-use gcache::clock::Clock;
-use gcache::frontend::{self, Views};
-use gcache::metrics::Registry;
-use gcache::net::{BACKLOG, Cores, listen};
-use gcache::security::Security;
-use gcache::shutdown::Shutdown;
+use gcache_frontend::Views;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::{BACKLOG, Cores, listen};
+use gcache_runtime::security::Security;
+use gcache_runtime::shutdown::Shutdown;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -28,11 +28,11 @@ pub(super) async fn announced_sizes_reserve_no_memory() {
     let [resp_address, node_address] =
         [&resp, &unserved].map(|it| it.local_addr().expect("it is bound"));
     let view = Arc::new(loopback::view_of(node_address.port()));
-    let context = frontend::FrontendContext {
+    let context = gcache_frontend::FrontendContext {
         listener: bind(),
         cores: Cores::default(),
         security: Security::default(),
-        entrance: frontend::ClientSecurity::default(),
+        entrance: gcache_frontend::ClientSecurity::default(),
         views: Views::Given(watch::channel(view).1),
         registry: Registry::new(),
         clock: Clock::start(),
@@ -42,7 +42,7 @@ pub(super) async fn announced_sizes_reserve_no_memory() {
         local_node: None,
         startup: None,
     };
-    let _frontend = frontend::spawn(&loopback::config(&[]), context);
+    let _frontend = gcache_frontend::spawn(&loopback::config(&[]), context);
     let limit = ALLOCATOR.set_limit(ALLOCATOR.allocated() + MAX_GROWTH);
     limit.expect("less is allocated");
     let nested = "*1\r\n".repeat(10_000);

@@ -4,13 +4,17 @@
 
 #![no_main]
 
+mod targets;
+
 use std::alloc::System;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::{env, fs, io};
 
 use cap::Cap;
-use gcache::fuzz::{Target, allocation_limit};
+use gcache_types::property::allocation_limit;
+
+use self::targets::Target;
 
 /// libFuzzer's own allocation limit needs a sanitizer, and its RSS limit misses memory that is only reserved.
 #[global_allocator]
@@ -18,7 +22,8 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let name = env::var("GCACHE_FUZZ_TARGET").unwrap_or_default();
-    Target::named(&name).expect("GCACHE_FUZZ_TARGET must name a target of src/fuzz/mod.rs")
+    Target::named(&name)
+        .expect("GCACHE_FUZZ_TARGET must name a target of tests/fuzz/targets/mod.rs")
 });
 
 fn write_seeds(directory: &Path) -> io::Result<()> {

@@ -1,8 +1,8 @@
-//! Rules for what operators read: the names of metrics, and the messages of logs and errors.
+//! Rules for the names of metrics.
 
 use std::collections::BTreeMap;
 
-use crate::source::{File, Literal, find_words};
+use crate::source::{File, Literal};
 
 /// The prefix of every gcache metric.
 const PREFIX: &str = "gcache_";
@@ -27,9 +27,6 @@ const COMPONENTS: [&str; 16] = [
     "tls",
     "topology",
 ];
-
-/// The macros that write log lines.
-const LOG_MACROS: [&str; 5] = ["trace!(", "debug!(", "info!(", "warn!(", "error!("];
 
 /// `gcache_<component>_<thing>_<unit>[_total]`. The thing may be left out if the unit already names it.
 pub(crate) fn metrics_are_well_named(files: &[File]) -> Vec<String> {
@@ -76,7 +73,7 @@ pub(crate) fn metrics_use_every_component(files: &[File]) -> Vec<String> {
 }
 
 /// Where metrics are declared.
-const CATALOGUE: &str = "src/metrics/catalogue/";
+const CATALOGUE: &str = "crates/runtime/src/metrics/catalogue/";
 
 /// The code that reads other processes' metrics, by their names in the Prometheus text format.
 const READERS: [&str; 4] = [
@@ -146,40 +143,6 @@ pub(crate) fn metrics_are_counted_once(files: &[File]) -> Vec<String> {
     wrong.collect()
 }
 
-/// Log and error messages are lower-case phrases without a full stop. Log messages have fields instead of
-/// interpolation, so that they can be searched for.
-pub(crate) fn messages_are_phrases(files: &[File]) -> Vec<String> {
-    let mut violations = Vec::new();
-    for file in files {
-        let code = file.production();
-        let logs = LOG_MACROS
-            .iter()
-            .flat_map(|name| find_words(&code, name).map(|at| (at, *name)));
-        let errors = code.match_indices("#[error(");
-        for (offset, opening) in logs.chain(errors) {
-            let is_log = !opening.starts_with('#');
-            let Some(message) = message(file, &code, offset + opening.len()) else {
-                continue;
-            };
-            let wrong = if begins_upper_case(&message.text) {
-                "begins in upper case"
-            } else if message.text.ends_with('.') {
-                "ends with a full stop"
-            } else if is_log && message.text.contains('{') {
-                "has values in it instead of in fields"
-            } else {
-                continue;
-            };
-            violations.push(format!(
-                "{}: {:?} {wrong}",
-                file.place(message.start),
-                message.text
-            ));
-        }
-    }
-    violations
-}
-
 /// The strings of production code that are metric names.
 fn metrics(files: &[File]) -> impl Iterator<Item = (&File, &Literal)> {
     let counting = files.iter().filter(|file| !is_reader(file));
@@ -192,40 +155,6 @@ fn metrics(files: &[File]) -> impl Iterator<Item = (&File, &Literal)> {
             .filter(named)
             .map(move |literal| (file, literal))
     })
-}
-
-/// The message among the arguments of a macro, which begin at `start`: the string that is an argument by
-/// itself and not the value of a field.
-fn message<'f>(file: &'f File, code: &str, start: usize) -> Option<&'f Literal> {
-    let mut depth = 0;
-    let mut end = start;
-    for byte in code[start..].bytes() {
-        match byte {
-            b'(' | b'[' | b'{' => depth += 1,
-            b')' | b']' | b'}' if depth == 0 => break,
-            b')' | b']' | b'}' => depth -= 1,
-            _ => {}
-        }
-        end += 1;
-    }
-    file.literals
-        .iter()
-        .filter(|literal| literal.start >= start && literal.end <= end)
-        .find(|l| {
-            let before = code[start..l.start].trim_end();
-            let after = code[l.end..=end].trim_start();
-            (before.is_empty() || before.ends_with(',')) && after.starts_with([',', ')'])
-        })
-}
-
-/// Whether a message begins with a capital letter that is not part of an abbreviation.
-fn begins_upper_case(message: &str) -> bool {
-    let word: String = message
-        .chars()
-        .take_while(|c| c.is_alphanumeric())
-        .collect();
-    let is_abbreviation = word.len() > 1 && !word.chars().any(char::is_lowercase);
-    word.starts_with(char::is_uppercase) && !is_abbreviation
 }
 
 #[test]
@@ -269,7 +198,7 @@ fn a_component_without_metrics_is_caught() {
 fn a_metric_that_is_not_counted_once_is_caught() {
     let file = |path| File::new(path, "const A: &str = \"gcache_cache_fills_total\";");
     let (declared, a, b) = (
-        || file("src/metrics/catalogue/a.rs"),
+        || file("crates/runtime/src/metrics/catalogue/a.rs"),
         || file("src/a.rs"),
         || file("src/b.rs"),
     );
@@ -289,7 +218,7 @@ fn a_metric_that_is_not_counted_once_is_caught() {
 fn a_metric_that_is_read_and_not_declared_is_caught() {
     let declared = || {
         File::new(
-            "src/metrics/catalogue/a.rs",
+            "crates/runtime/src/metrics/catalogue/a.rs",
             "const A: &str = \"gcache_cache_load_seconds\";",
         )
     };
@@ -301,27 +230,5 @@ fn a_metric_that_is_read_and_not_declared_is_caught() {
         let read = File::new("src/cli/top/a.rs", &format!("const A: &str = \"{name}\";"));
         let found = read_metrics_are_declared(&[declared(), read]);
         assert_eq!(!found.is_empty(), caught, "{found:?}");
-    }
-}
-
-#[test]
-fn a_badly_formatted_message_is_caught() {
-    for (code, caught) in [
-        ("info!(port, \"listening\");", false),
-        ("tracing::info!(name = \"Node\", \"listening\");", false),
-        (
-            "warn!(target: \"Raft\", error = %f(\"X.\"), \"HTTP listener bound\");",
-            false,
-        ),
-        ("info!(\"Listening\");", true),
-        ("info!(\n    port,\n    \"listening.\"\n);", true),
-        ("tracing::error!(%error, \"failed on {port}\");", true),
-        ("debug!(\"A member joined\");", true),
-        ("#[error(\"no such key {0}\")]\nstruct E;", false),
-        ("#[error(\"No such key\")]\nstruct E;", true),
-        ("#[error(\"no such key.\")]\nstruct E;", true),
-    ] {
-        let violations = messages_are_phrases(&[File::new("src/x.rs", code)]);
-        assert_eq!(!violations.is_empty(), caught, "{code} {violations:?}");
     }
 }

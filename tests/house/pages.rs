@@ -19,8 +19,9 @@ impl Page {
 }
 
 /// The top-level prefixes of repository paths.
-const ROOTS: [&str; 9] = [
-    "src/", "tests/", "bench/", "config/", "proto/", "docs/", "testkit/", ".ci/", "clients/",
+const ROOTS: [&str; 10] = [
+    "crates/", "src/", "tests/", "bench/", "config/", "proto/", "docs/", "testkit/", ".ci/",
+    "clients/",
 ];
 
 /// A link within the repository leads to an existing file, and to a heading in it.

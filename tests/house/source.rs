@@ -23,8 +23,6 @@ pub(crate) struct File {
 pub(crate) struct Literal {
     /// The offset of its opening quote.
     pub(crate) start: usize,
-    /// The offset after its closing quote.
-    pub(crate) end: usize,
     /// The text between the quotes, with escapes as written.
     pub(crate) text: String,
 }
@@ -56,7 +54,8 @@ impl File {
     /// Whether the whole file is test code.
     pub(crate) fn is_test(&self) -> bool {
         self.is_test_module
-            || !self.path.starts_with("src/")
+            || !(self.path.starts_with("src/")
+                || self.path.starts_with("crates/") && self.path.contains("/src/"))
             || self.path.ends_with("/tests.rs")
             || self.path.contains("/tests/")
     }
@@ -68,8 +67,15 @@ impl File {
             .iter()
             .find_map(|name| stem.strip_suffix(name));
         let folder = folder.unwrap_or(stem);
-        let declared = self.code.split("#[cfg(test)]").skip(1).filter_map(|rest| {
-            let (name, _) = rest.trim_start().strip_prefix("mod ")?.split_once(';')?;
+        let conditions = ["#[cfg(test)]", "#[cfg(any(test,"].into_iter();
+        let declared = conditions.flat_map(|it| self.code.match_indices(it));
+        let declared = declared.filter_map(|(at, _)| {
+            let (_, rest) = self.code[at..].split_once(']')?;
+            let rest = rest.trim_start();
+            let rest = rest
+                .trim_start_matches("pub(crate) ")
+                .trim_start_matches("pub ");
+            let (name, _) = rest.strip_prefix("mod ")?.split_once(';')?;
             name.bytes()
                 .all(is_word)
                 .then(|| format!("{folder}/{name}.rs"))
@@ -172,7 +178,6 @@ fn mask(text: &str) -> (String, Vec<Literal>) {
             let literal = literal.strip_suffix('"').unwrap_or(literal).to_owned();
             literals.push(Literal {
                 start: at,
-                end: close,
                 text: literal,
             });
             close
@@ -268,7 +273,7 @@ fn character_len(rest: &[u8]) -> Option<usize> {
 /// Every Rust file of the repository that is written by hand.
 pub(crate) fn tree() -> Vec<File> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut folders: Vec<_> = ["src", "tests", "testkit", "bench", "proto"]
+    let mut folders: Vec<_> = ["crates", "src", "tests", "testkit", "bench", "proto"]
         .iter()
         .map(|name| root.join(name))
         .collect();

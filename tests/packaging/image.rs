@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use gcache::clock::unix_ms;
+use gcache_runtime::clock::unix_ms;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_cert::Certificate;

@@ -98,12 +98,6 @@ fn the_commit_comes_from_the_variable_then_the_crate_then_git() {
     fs::create_dir(vendored.join(".git")).unwrap();
     assert_eq!(id(&vendored, ""), "unknown");
 
-    let info = format!("{{\n  \"git\": {{\n    \"sha1\": \"{HASH}\"\n  }}\n}}");
-    fs::write(root.join(".cargo_vcs_info.json"), info).unwrap();
-    assert_eq!(id(root, ""), "0123456789ab");
-    fs::write(root.join(".cargo_vcs_info.json"), r#"{"path_in_vcs": ""}"#).unwrap();
-    assert_eq!(id(root, ""), "unknown");
-
     assert_eq!(id(root, HASH), "0123456789ab");
     assert_eq!(id(root, "a1f2860-dirty"), "a1f2860-dirty");
     assert!(commit::find(root, "dev").unwrap().watched.is_empty());

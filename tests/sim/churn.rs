@@ -3,10 +3,10 @@
 //! Changes run one at a time, as an operator would make them. Occasionally there is a concurrent one, which the driver
 //! must reject.
 
-use gcache::ids::NodeId;
-use gcache::raft::event::{Outcome, RequestId};
-use gcache::topology::commands::{Change, Command};
-use gcache::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
+use gcache_core::topology::commands::{Change, Command};
+use gcache_core::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
+use gcache_raft::event::{Outcome, RequestId};
+use gcache_types::ids::NodeId;
 
 use crate::faults::Fault;
 use crate::node::Node;

@@ -1,9 +1,9 @@
 //! Clients, which propose and read at a node that claims leadership, or at any node.
 
 use bytes::Bytes;
-use gcache::ids::NodeId;
-use gcache::raft::event::{Event, RequestId};
-use gcache::topology::model::quorum::QuorumChange;
+use gcache_core::topology::model::quorum::QuorumChange;
+use gcache_raft::event::{Event, RequestId};
+use gcache_types::ids::NodeId;
 
 use crate::check::requests::What;
 use crate::cluster;

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use gcache::ids::{Incarnation, NodeId, Partition};
-use gcache::topology::KeyType;
-use gcache::topology::commands::{
+use gcache_core::topology::KeyType;
+use gcache_core::topology::commands::{
     Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetGroups, SetStatus, SharedSettings,
 };
-use gcache::topology::model::group::{
+use gcache_core::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
 };
-use gcache::topology::model::member::{MemberStatus, Zone};
-use gcache::topology::model::quorum::Quorum;
-use gcache::topology::state::{BootstrapParams, State};
+use gcache_core::topology::model::member::{MemberStatus, Zone};
+use gcache_core::topology::model::quorum::Quorum;
+use gcache_core::topology::state::{BootstrapParams, State};
+use gcache_types::ids::{Incarnation, NodeId, Partition};
 
 use crate::dice::Dice;
 use crate::node::CLUSTER;

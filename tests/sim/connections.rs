@@ -1,11 +1,11 @@
 //! The origin connection budget, without a simulated origin. Each member opens its whole share and closes excess
 //! connections after a delay. No member may ever hold more than the state allows.
 
-use gcache::ids::{Millis, NodeId};
-use gcache::topology::commands::Command;
-use gcache::topology::connections::{Connections, allowed};
-use gcache::topology::model::connections::least;
-use gcache::topology::state::State;
+use gcache_core::topology::commands::Command;
+use gcache_core::topology::connections::{Connections, allowed};
+use gcache_core::topology::model::connections::least;
+use gcache_core::topology::state::State;
+use gcache_types::ids::{Millis, NodeId};
 
 use crate::dice::Dice;
 use crate::lapses::Lapse;

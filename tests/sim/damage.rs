@@ -1,10 +1,10 @@
 //! Log corruption is always reported: no driver starts on altered bytes, and no bytes make it panic.
 
-use gcache::raft::disk::{Batch, Column, Disk, DiskError, Row};
-use gcache::raft::driver::{Driver, Settings};
-use gcache::raft::log::OpenError;
-use gcache::topology::commands::Command;
-use gcache::topology::state::State;
+use gcache_core::topology::commands::Command;
+use gcache_core::topology::state::State;
+use gcache_raft::disk::{Batch, Column, Disk, DiskError, Row};
+use gcache_raft::driver::{Driver, Settings};
+use gcache_raft::log::OpenError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::check::disk::{payload, snapshot_state};

@@ -1,10 +1,10 @@
 //! Checks the sizing and hot key estimates against replays of the same workload.
 
-use gcache::cache::{
+use gcache_core::cache::{
     Cache, Fill, Freshness, Limits, Loaded, LookupResult, Request, Role, SIZES, Stamps,
 };
-use gcache::hash::KeyHash;
-use gcache::ids::{Generation, GroupId, Millis, Tenure};
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Generation, GroupId, Millis, Tenure};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use gcache::raft::disk::{Batch, Column, DiskError, Write};
+use gcache_raft::disk::{Batch, Column, DiskError, Write};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

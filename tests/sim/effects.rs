@@ -1,8 +1,8 @@
 //! Executes the effects of a turn: delivers messages and checks responses.
 
-use gcache::ids::NodeId;
-use gcache::raft::envelope::{Envelope, Lane};
-use gcache::raft::event::{Effect, Event};
+use gcache_raft::envelope::{Envelope, Lane};
+use gcache_raft::event::{Effect, Event};
+use gcache_types::ids::NodeId;
 
 use crate::network::Fate;
 use crate::queue::{MILLISECOND, Micros};

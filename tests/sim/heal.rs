@@ -1,9 +1,9 @@
 //! Liveness: within a time limit after all faults heal, the nodes converge, commit again and resolve every request.
 
-use gcache::ids::NodeId;
-use gcache::membership::termination::REOPEN_AFTER_MS;
-use gcache::raft::event::RequestId;
-use gcache::topology::model::member::MemberStatus;
+use gcache_core::membership::termination::REOPEN_AFTER_MS;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_raft::event::RequestId;
+use gcache_types::ids::NodeId;
 
 use crate::cluster;
 use crate::faults::Fault;

@@ -242,7 +242,7 @@ impl World {
     /// Whether the cluster can tolerate the permanent loss of one voter.
     pub(crate) fn can_lose_a_voter(&self) -> bool {
         let quorum = self.checks.log.state().quorum();
-        let is_well = |id: &gcache::ids::NodeId| {
+        let is_well = |id: &gcache_types::ids::NodeId| {
             let node = self.nodes.get(&id.0);
             node.is_some_and(|node| node.is_whole())
         };
@@ -276,7 +276,7 @@ impl World {
                 .log
                 .state()
                 .quorum()
-                .contains(gcache::ids::NodeId(id));
+                .contains(gcache_types::ids::NodeId(id));
             let is_leaving = !is_member && is_settled && self.dice.chance(500);
             let Some(node) = self.nodes.get_mut(&id) else {
                 continue;

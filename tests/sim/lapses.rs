@@ -1,6 +1,6 @@
 //! Lease bugs that can be injected into members and leaders, and tests that each is detected.
 
-use gcache::topology::leader::injected_bug::InjectedBug;
+use gcache_core::topology::leader::injected_bug::InjectedBug;
 
 use crate::run::{self, Flaw, Kind};
 use crate::violation::Promise;

@@ -1,11 +1,13 @@
 //! The I/O shell around the production leader: runs its turns and executes its effects over the simulated Raft.
 
-use gcache::ids::{Epoch, Generation, GroupId, NodeId};
-use gcache::raft::event::{Event as RaftEvent, Outcome, RequestId};
-use gcache::topology::commands::Change;
-use gcache::topology::leader::autopilot::Step;
-use gcache::topology::leader::interface::{Outcome as LeaderOutcome, Removal, RenewalResponse};
-use gcache::topology::leader::{Effect, Event, EventContext};
+use gcache_core::topology::commands::Change;
+use gcache_core::topology::leader::autopilot::Step;
+use gcache_core::topology::leader::interface::{
+    Outcome as LeaderOutcome, Removal, RenewalResponse,
+};
+use gcache_core::topology::leader::{Effect, Event, EventContext};
+use gcache_raft::event::{Event as RaftEvent, Outcome, RequestId};
+use gcache_types::ids::{Epoch, Generation, GroupId, NodeId};
 
 use crate::faults::Fault;
 use crate::lapses::Lapse;

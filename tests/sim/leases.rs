@@ -5,22 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::cache::Role as CacheRole;
-use gcache::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId};
-use gcache::membership::admitting::{Admission, admit};
-use gcache::membership::announce::{AnnounceStep, Announcer};
-use gcache::membership::obsolete_log::fate;
-use gcache::membership::seed_status::KnownLeader;
-use gcache::ownership::{Authority, LeaseState};
-use gcache::raft::envelope::Lane;
-use gcache::raft::event::{RequestId, Role};
-use gcache::topology::commands::{Command, Joiner};
-use gcache::topology::leader::interface::{LeadershipCheck, Settled};
-use gcache::topology::leader::{Caller, Event, Leader, Settings};
-use gcache::topology::lease::{Grant, Lease, Renewal};
-use gcache::topology::moves::MoveReport;
-use gcache::topology::state::State;
-use gcache::topology::view::Route;
+use gcache_core::cache::Role as CacheRole;
+use gcache_core::membership::admitting::{Admission, admit};
+use gcache_core::membership::announce::{AnnounceStep, Announcer};
+use gcache_core::membership::obsolete_log::fate;
+use gcache_core::membership::seed_status::KnownLeader;
+use gcache_core::ownership::{Authority, LeaseState};
+use gcache_core::topology::commands::{Command, Joiner};
+use gcache_core::topology::leader::interface::{LeadershipCheck, Settled};
+use gcache_core::topology::leader::{Caller, Event, Leader, Settings};
+use gcache_core::topology::lease::{Grant, Lease, Renewal};
+use gcache_core::topology::moves::MoveReport;
+use gcache_core::topology::state::State;
+use gcache_core::topology::view::Route;
+use gcache_raft::envelope::Lane;
+use gcache_raft::event::{RequestId, Role};
+use gcache_types::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId};
 
 use crate::cluster::joiner;
 use crate::connections::{CLOSES, Open};

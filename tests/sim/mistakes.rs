@@ -1,6 +1,6 @@
 //! Every bug that can be injected into a driver is detected by the check for the invariant that it violates.
 
-use gcache::raft::driver::injected_bug::InjectedBug;
+use gcache_raft::driver::injected_bug::InjectedBug;
 
 use crate::run::{self, Flaw, Kind};
 use crate::violation::Promise;

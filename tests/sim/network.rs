@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::raft::envelope::Lane;
+use gcache_raft::envelope::Lane;
 
 use crate::dice::Dice;
 use crate::faults::{Fault, Seen};

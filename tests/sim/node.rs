@@ -4,17 +4,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
-use gcache::ids::{ClusterId, NodeId};
-use gcache::membership::obstacle::{Kind, Obstacle};
-use gcache::membership::open_log::{OpenOutcome, OpenStep, open};
-use gcache::membership::termination::DegradedMode;
-use gcache::raft::driver::injected_bug::InjectedBug;
-use gcache::raft::driver::{Driver, ELECTION_TICKS, Settings};
-use gcache::raft::event::{Effect, Event, Role};
-use gcache::raft::log::OpenError;
-use gcache::topology::commands::COMMAND_VERSION;
-use gcache::topology::state::State;
-use gcache::topology::state::codec::as_version;
+use gcache_core::membership::obstacle::{Kind, Obstacle};
+use gcache_core::membership::open_log::{OpenOutcome, OpenStep, open};
+use gcache_core::membership::termination::DegradedMode;
+use gcache_core::topology::commands::COMMAND_VERSION;
+use gcache_core::topology::state::State;
+use gcache_core::topology::state::codec::as_version;
+use gcache_raft::driver::injected_bug::InjectedBug;
+use gcache_raft::driver::{Driver, ELECTION_TICKS, Settings};
+use gcache_raft::event::{Effect, Event, Role};
+use gcache_raft::log::OpenError;
+use gcache_types::ids::{ClusterId, NodeId};
 
 use crate::cluster::joiner;
 use crate::dice::Dice;

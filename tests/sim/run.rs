@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use gcache::raft::driver::injected_bug::InjectedBug;
+use gcache_raft::driver::injected_bug::InjectedBug;
 use parking_lot::Mutex;
 
 use crate::expected;

@@ -1,8 +1,8 @@
 //! Operators that raise and lower the lease timing, in either simulator.
 
-use gcache::topology::commands::{COMMAND_VERSION, Command, SetTiming};
-use gcache::topology::model::timing::{DOWN_MIN_MS, least_down_ms};
-use gcache::topology::state::State;
+use gcache_core::topology::commands::{COMMAND_VERSION, Command, SetTiming};
+use gcache_core::topology::model::timing::{DOWN_MIN_MS, least_down_ms};
+use gcache_core::topology::state::State;
 
 use crate::connections;
 use crate::dice::Dice;

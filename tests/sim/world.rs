@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use gcache::raft::driver::injected_bug::InjectedBug;
-use gcache::raft::envelope::{Envelope, Lane};
-use gcache::raft::event::{Event, RequestId};
-use gcache::topology::commands::COMMAND_VERSION;
-use gcache::topology::leader::{Effect as LeaderEffect, Event as LeaderEvent};
+use gcache_core::topology::commands::COMMAND_VERSION;
+use gcache_core::topology::leader::{Effect as LeaderEffect, Event as LeaderEvent};
+use gcache_raft::driver::injected_bug::InjectedBug;
+use gcache_raft::envelope::{Envelope, Lane};
+use gcache_raft::event::{Event, RequestId};
 
 use crate::check::Checks;
 use crate::churn::Churn;
@@ -351,7 +351,7 @@ impl World {
         let (sends, heard) = (&mut self.checks.sends, &mut self.checks.heard);
         let mut broken = None;
         let (turn, effects) = node.turn(|disk, effect| {
-            if let gcache::raft::event::Effect::Send(_, envelope) = effect
+            if let gcache_raft::event::Effect::Send(_, envelope) = effect
                 && broken.is_none()
             {
                 let message = crate::wire::message(&envelope.message);

@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use gcache::ids::{ClusterId, Incarnation, NodeId};
-use gcache::net::{Caller, DEFAULT_CLUSTER};
-use gcache::rpc::control_proto::EnterRequest;
-use gcache::rpc::control_proto::control_client::ControlClient;
-use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::topology::commands::{
+use gcache_core::topology::commands::{
     COMMAND_VERSION, Command, Joiner, Resume, SetStatus, SharedSettings,
 };
-use gcache::topology::model::member::{MemberStatus, Zone};
-use gcache::topology::state::{BootstrapParams, State};
+use gcache_core::topology::model::member::{MemberStatus, Zone};
+use gcache_core::topology::state::{BootstrapParams, State};
+use gcache_rpc::control_proto::EnterRequest;
+use gcache_rpc::control_proto::control_client::ControlClient;
+use gcache_rpc::control_proto::enter_reply::Outcome;
+use gcache_runtime::net::{Caller, DEFAULT_CLUSTER};
+use gcache_types::ids::{ClusterId, Incarnation, NodeId};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 

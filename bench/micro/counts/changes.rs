@@ -1,12 +1,12 @@
 //! The path of a changed row, from the bytes of the replication stream to acknowledged invalidations.
 
 #[expect(dead_code, reason = "only updates are written")]
-#[path = "../../../src/changes/pgoutput/writer.rs"]
+#[path = "../../../crates/core/src/changes/pgoutput/writer.rs"]
 mod writer;
 
-use gcache::changes::Lsn;
-use gcache::changes::reader::ProbeResult;
-use gcache::counts::{BOOKS, ChangeReader};
+use crate::fixtures::{BOOKS, ChangeReader};
+use gcache_core::changes::Lsn;
+use gcache_core::changes::reader::ProbeResult;
 
 use self::writer::Cell::Text;
 use self::writer::Writer;

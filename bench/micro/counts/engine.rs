@@ -3,10 +3,10 @@
 use std::hint::black_box;
 
 use futures_util::FutureExt;
-use gcache::cache::{Cache, Loaded, LookupResult, Request, Waiter};
-use gcache::hash::KeyHash;
-use gcache::ids::{Epoch, GroupId, NodeId};
-use gcache::topology::{Member, MemberStatus, View, Zone, place};
+use gcache_core::cache::{Cache, Loaded, LookupResult, Request, Waiter};
+use gcache_core::topology::{Member, MemberStatus, View, Zone, place};
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Epoch, GroupId, NodeId};
 
 use crate::measure::Meter;
 use crate::requests::{Key, VALUE_BYTES, cache, fill, key, request};

@@ -1,4 +1,4 @@
-//! The parts of the statement paths that need private items. The library compiles this file under the feature `counts`.
+//! The group, the cluster and the change reader of the statement paths.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,47 +7,47 @@ use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::cache::LoadError;
-use crate::changes::pgoutput::Extractor;
-use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
-use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, TableRule};
-use crate::changes::{Event, GroupStart};
-use crate::clock::Clock;
-use crate::config::{RuntimeConfig, SourceFile, parse_groups};
-use crate::frontend::{self, ClientSecurity, FrontendContext, Views};
-use crate::hash::PARTITIONS;
-use crate::ids::{Epoch, Generation, GroupId, Millis, NodeId};
-use crate::metrics::Registry;
-use crate::net::Cores;
-use crate::node::{self, NodeContext, TopologySource};
-use crate::origin::{Administration, BoxFuture, Loading, RowCallback};
-use crate::rpc::pipeline::local::LocalNode;
-use crate::security::Security;
-use crate::shutdown::Shutdown;
-use crate::statements::model::admission::Admission;
-use crate::statements::model::versions::result_header;
-use crate::statements::{Binding, Dependency, Derivation, Derived, ParameterType, ValueType};
-use crate::topology::model::changes::ChangesState;
-use crate::topology::model::group::CacheGroup;
-use crate::topology::placement::place;
-use crate::topology::view::fixed::CLUSTER;
-use crate::topology::{Member, View};
+use gcache_core::cache::LoadError;
+use gcache_core::changes::pgoutput::Extractor;
+use gcache_core::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use gcache_core::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, TableRule};
+use gcache_core::changes::{Event, GroupStart};
+use gcache_core::topology::model::changes::ChangesState;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::placement::place;
+use gcache_core::topology::view::fixed::CLUSTER;
+use gcache_core::topology::{Member, View};
+use gcache_frontend::{ClientSecurity, FrontendContext, Views};
+use gcache_node::{NodeContext, TopologySource};
+use gcache_postgres::{Administration, BoxFuture, Loading, RowCallback};
+use gcache_rpc::pipeline::local::LocalNode;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::config::{RuntimeConfig, SourceFile, parse_groups};
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::Cores;
+use gcache_runtime::security::Security;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_sql::model::admission::Admission;
+use gcache_sql::model::versions::result_header;
+use gcache_sql::{Binding, Dependency, Derivation, Derived, ParameterType, ValueType};
+use gcache_types::hash::PARTITIONS;
+use gcache_types::ids::{Epoch, Generation, GroupId, Millis, NodeId};
 
 /// The only statement of the group `app`. It has a narrowed dependency and a table-wide one.
-pub const SQL: &str =
+pub(crate) const SQL: &str =
     "SELECT b.title, a.name FROM books b JOIN authors a ON a.id = b.author_id WHERE b.id = $1";
 
 /// Its result for any argument.
-pub const RESULT: &str = r#"{"columns":[{"name":"title","oid":25},{"name":"name","oid":25}],"rows":[["A title","A name"]]}"#;
+pub(crate) const RESULT: &str = r#"{"columns":[{"name":"title","oid":25},{"name":"name","oid":25}],"rows":[["A title","A name"]]}"#;
 
 /// The OID of `books`.
-pub const BOOKS: u32 = 16_400;
+pub(crate) const BOOKS: u32 = 16_400;
 
 const GROUP: GroupId = GroupId(1);
 const NODE: NodeId = NodeId(1);
 
 /// The listeners of one process.
-pub struct Listeners {
+pub(crate) struct Listeners {
     /// The node's, at the port of its member.
     pub grpc: TcpListener,
     /// The frontend's HTTP port.
@@ -57,7 +57,7 @@ pub struct Listeners {
 }
 
 /// Starts a node and its frontend as `gcache serve` connects them, but with a fixed view and no database.
-pub fn serve(
+pub(crate) fn serve(
     config: &RuntimeConfig,
     member: Member,
     changes: ChangesState,
@@ -81,7 +81,7 @@ pub fn serve(
         initial_members: None,
         shares_cores: false,
     };
-    let (_node, service) = node::spawn_with_service(config, context);
+    let (_node, service) = gcache_node::spawn_with_service(config, context);
     let context = FrontendContext {
         listener: ports.http,
         cores: Cores::default(),
@@ -96,7 +96,7 @@ pub fn serve(
         local_node: Some(LocalNode { address, service }),
         startup: None,
     };
-    let _frontend = frontend::spawn(config, context);
+    let _frontend = gcache_frontend::spawn(config, context);
 }
 
 fn view(member: Member, changes: ChangesState) -> View {
@@ -188,7 +188,7 @@ impl Administration for ConstantResult {
 }
 
 /// The decoder and the state machine of a reader. `books` has dependencies on `id`, on `author_id` and on any change.
-pub struct ChangeReader {
+pub(crate) struct ChangeReader {
     extractor: Extractor,
     reader: Reader,
     events: Vec<Event>,
@@ -243,7 +243,7 @@ impl Default for ChangeReader {
 
 impl ChangeReader {
     /// Processes one read of the stream until its commits are confirmed. Returns the number of invalidated keys.
-    pub fn process(&mut self, bytes: &[u8], probe: &ProbeResult) -> usize {
+    pub(crate) fn process(&mut self, bytes: &[u8], probe: &ProbeResult) -> usize {
         let decoded = self.extractor.feed(bytes, &mut self.events);
         decoded.expect("the stream is valid");
         for event in self.events.drain(..) {

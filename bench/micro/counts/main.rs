@@ -9,6 +9,7 @@
 mod baseline;
 mod changes;
 mod engine;
+mod fixtures;
 #[path = "../loopback.rs"]
 mod loopback;
 mod measure;

@@ -4,14 +4,14 @@ use std::io::{BufRead, BufReader, Read, Write, stdin, stdout};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
+use crate::fixtures::{RESULT, SQL};
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
-use gcache::clock::Clock;
-use gcache::counts::{RESULT, SQL};
-use gcache::rpc::proto::GetRequest;
-use gcache::rpc::proto::cache_client::CacheClient;
-use gcache::shutdown::Shutdown;
-use gcache::topology::View;
+use gcache_core::topology::View;
+use gcache_rpc::proto::GetRequest;
+use gcache_rpc::proto::cache_client::CacheClient;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::shutdown::Shutdown;
 use tokio::runtime::Builder;
 
 use crate::loopback::{self, VALUE_BYTES, config};
@@ -167,7 +167,7 @@ fn with_node(
 ) -> anyhow::Result<()> {
     let runtime = Builder::new_multi_thread().enable_all().build()?;
     let _in_runtime = runtime.enter();
-    let listener = gcache::net::listen(([127, 0, 0, 1], 0).into(), "counts", 16)?;
+    let listener = gcache_runtime::net::listen(([127, 0, 0, 1], 0).into(), "counts", 16)?;
     let port = listener.local_addr()?.port();
     // Otherwise a reply's length would change with its entry's age. See `WARM_UP_OPERATIONS`.
     let clock = Clock::stopped();

@@ -2,8 +2,8 @@
 
 use std::hint::black_box;
 
-use gcache::metrics::Registry;
-use gcache::trace::Tracer;
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::trace::Tracer;
 
 use crate::loopback::config;
 use crate::measure::Meter;

@@ -7,16 +7,16 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
-use gcache::clock::Clock;
-use gcache::counts::{Listeners, serve};
-use gcache::frontend::{self, Views};
-use gcache::ids::{Epoch, Generation, GroupId};
-use gcache::metrics::Registry;
-use gcache::net::{BACKLOG, Cores, listen};
-use gcache::security::Security;
-use gcache::shutdown::Shutdown;
-use gcache::topology::View;
-use gcache::topology::model::changes::{ChangesState, GroupProgress, Started};
+use crate::fixtures::{Listeners, serve};
+use gcache_core::topology::View;
+use gcache_core::topology::model::changes::{ChangesState, GroupProgress, Started};
+use gcache_frontend::Views;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::{BACKLOG, Cores, listen};
+use gcache_runtime::security::Security;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_types::ids::{Epoch, Generation, GroupId};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -150,7 +150,7 @@ fn http_frontend(source: Source, operations: usize, meter: &Meter) {
         let mut peer = Peer::start(&["gets", source.word(), &operations.to_string()]);
         let (listener, port) = listener();
         let context = frontend_context(source, listener, &mut peer);
-        let _ready = frontend::spawn(&config(&[]), context);
+        let _ready = gcache_frontend::spawn(&config(&[]), context);
         peer.write_line(&port.to_string());
         peer.measure(meter).await;
     });
@@ -162,11 +162,11 @@ fn resp_frontend(source: Source, depth: &str, operations: usize, meter: &Meter) 
         let mut peer = Peer::start(&["resp", source.word(), depth, &operations.to_string()]);
         let context = frontend_context(source, listener().0, &mut peer);
         let (listener, port) = listener();
-        let context = frontend::FrontendContext {
+        let context = gcache_frontend::FrontendContext {
             resp: Some(listener),
             ..context
         };
-        let _ready = frontend::spawn(&config(&[]), context);
+        let _ready = gcache_frontend::spawn(&config(&[]), context);
         peer.write_line(&port.to_string());
         peer.measure(meter).await;
     });
@@ -177,13 +177,13 @@ fn frontend_context(
     source: Source,
     listener: TcpListener,
     peer: &mut Peer,
-) -> frontend::FrontendContext {
+) -> gcache_frontend::FrontendContext {
     let node = peer.read_line().parse().expect("the port of its node");
-    frontend::FrontendContext {
+    gcache_frontend::FrontendContext {
         listener,
         cores: Cores::default(),
         security: Security::default(),
-        entrance: frontend::ClientSecurity::default(),
+        entrance: gcache_frontend::ClientSecurity::default(),
         views: Views::Given(watch::channel(Arc::new(source.view(node))).1),
         registry: Registry::new(),
         // No timer fires to renew the near cache's lease.

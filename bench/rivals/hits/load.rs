@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
-use gcache::rpc::pipeline::Pipeline;
-use gcache::shutdown::Shutdown;
+use gcache_rpc::pipeline::Pipeline;
+use gcache_runtime::shutdown::Shutdown;
 use hdrhistogram::Histogram;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep, timeout};

@@ -1,4 +1,4 @@
-"""Generated from src/statements/usage/bypasses.txt by clients/generate.py. Do not edit."""
+"""Generated from crates/sql/src/usage/bypasses.txt by clients/generate.py. Do not edit."""
 
 EXPLANATIONS = {
   "role": [

@@ -1,4 +1,4 @@
-"""Generated from src/statements/matching/functions.txt by clients/generate.py. Do not edit."""
+"""Generated from crates/sql/src/matching/functions.txt by clients/generate.py. Do not edit."""
 
 NAMES = """
     abs acos all and any array array_agg array_append array_cat array_length array_position array_remove

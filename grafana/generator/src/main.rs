@@ -11,7 +11,7 @@
 
 mod audit;
 #[expect(dead_code, reason = "gcache makes more of its catalogue")]
-#[path = "../../../src/metrics/catalogue/mod.rs"]
+#[path = "../../../crates/runtime/src/metrics/catalogue/mod.rs"]
 mod catalogue;
 mod check;
 mod color;

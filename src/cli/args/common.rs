@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args as ClapArgs;
 
 use super::help::{CONFIGURATION, NETWORK};
-use crate::config::Flag;
+use gcache_runtime::config::Flag;
 
 /// Flags of every long-running command.
 #[derive(Debug, ClapArgs)]

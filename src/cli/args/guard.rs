@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::origin::setup::GuardChoice;
+use gcache_postgres::setup::GuardChoice;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct GuardFlags {

@@ -12,7 +12,7 @@ use clap::Args as ClapArgs;
 
 use self::help::FRONTEND;
 pub(super) use self::operator::{Credentials, OperatorArgs};
-use crate::config::read_duration;
+use gcache_runtime::config::read_duration;
 
 /// TLS and token flags for connections to a frontend.
 #[derive(Debug, ClapArgs)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args as ClapArgs;
 
 use super::help::{CLUSTER, OUTPUT};
-use crate::config::SEEDS_VARIABLE;
+use gcache_runtime::config::SEEDS_VARIABLE;
 
 /// The connection and output flags of operator commands.
 #[derive(Debug, ClapArgs)]

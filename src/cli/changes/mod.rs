@@ -9,7 +9,7 @@ use self::sql::{Sql, sql};
 use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
-use crate::task::boxed_local;
+use gcache_runtime::task::boxed_local;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ChangesCommand {

@@ -9,12 +9,12 @@ use crate::cli::args::guard::GuardFlags;
 use crate::cli::failure::Failure;
 use crate::cli::print::{warn, write};
 use crate::cli::setup::{Configured, configure, load_groups};
-use crate::config::{OriginUrl, RuntimeConfig};
-use crate::origin::PgError;
-use crate::origin::catalog::Catalog;
-use crate::origin::setup::{IdentityPreference, Readiness, Setup, SetupOptions};
-use crate::task::boxed_local;
-use crate::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_postgres::PgError;
+use gcache_postgres::catalog::Catalog;
+use gcache_postgres::setup::{IdentityPreference, Readiness, Setup, SetupOptions};
+use gcache_runtime::config::{OriginUrl, RuntimeConfig};
+use gcache_runtime::task::boxed_local;
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Sql {

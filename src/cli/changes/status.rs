@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::changes::Lsn;
 use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{format_timestamp, plain, print_json, table, write};
-use crate::escape;
-use crate::ids::{GroupId, as_millis};
-use crate::rpc::changes::{self, wire};
-use crate::rpc::control::RequestFailure;
-use crate::task::join_all;
-use crate::topology::model::changes::{Assignee, GroupProgress, ResetRecord};
-use crate::topology::model::member::{MemberRecord, MemberStatus};
-use crate::topology::state::State;
+use gcache_core::changes::Lsn;
+use gcache_core::topology::model::changes::{Assignee, GroupProgress, ResetRecord};
+use gcache_core::topology::model::member::{MemberRecord, MemberStatus};
+use gcache_core::topology::state::State;
+use gcache_rpc::changes::{self, wire};
+use gcache_rpc::control::RequestFailure;
+use gcache_runtime::task::join_all;
+use gcache_types::escape;
+use gcache_types::ids::{GroupId, as_millis};
 
 /// How long a node may take to accept the connection, and then to respond.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,8 +6,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::ids::Epoch;
-use crate::topology::commands::{Command, DatabaseCommand};
+use gcache_core::topology::commands::{Command, DatabaseCommand};
+use gcache_types::ids::Epoch;
 
 /// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
 pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failure> {

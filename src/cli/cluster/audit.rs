@@ -6,7 +6,7 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{format_timestamp, print_json, table, write};
-use crate::topology::model::audit_log::AuditRecord;
+use gcache_core::topology::model::audit_log::AuditRecord;
 
 /// Prints the retained entries, oldest first.
 pub(super) async fn audit(operator: &OperatorArgs) -> Result<(), Failure> {

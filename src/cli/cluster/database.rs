@@ -6,12 +6,12 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::{Cluster, node_status};
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::clock::unix_ms;
-use crate::ids::Epoch;
-use crate::topology::commands::{AdoptIdentity, Command, IdentityCommand};
-use crate::topology::model::identity::{DatabaseIdentity, Finding};
-use crate::topology::model::member::MemberRecord;
-use crate::topology::state::State;
+use gcache_core::topology::commands::{AdoptIdentity, Command, IdentityCommand};
+use gcache_core::topology::model::identity::{DatabaseIdentity, Finding};
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_core::topology::state::State;
+use gcache_runtime::clock::unix_ms;
+use gcache_types::ids::Epoch;
 
 /// Returns once every node that holds a lease has stopped using the previous database and reset its groups.
 pub(super) async fn accept_database(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {

@@ -6,8 +6,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::topology::commands::{COMMAND_VERSION, Command, Finalize};
-use crate::topology::state::State;
+use gcache_core::topology::commands::{COMMAND_VERSION, Command, Finalize};
+use gcache_core::topology::state::State;
 
 /// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
 pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
@@ -78,10 +78,10 @@ fn describe(plan: Option<u32>, active: u32, is_dry_run: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{ClusterId, Incarnation, NodeId};
-    use crate::topology::commands::{Joiner, Resume};
-    use crate::topology::fixtures::named;
-    use crate::topology::state::BootstrapParams;
+    use gcache_core::topology::commands::{Joiner, Resume};
+    use gcache_core::topology::fixtures::named;
+    use gcache_core::topology::state::BootstrapParams;
+    use gcache_types::ids::{ClusterId, Incarnation, NodeId};
 
     /// A cluster at version 2 whose second and third members support `version`.
     fn state(version: u32) -> State {

@@ -6,8 +6,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::topology::model::member::{MemberRecord, Tombstone};
-use crate::topology::state::State;
+use gcache_core::topology::model::member::{MemberRecord, Tombstone};
+use gcache_core::topology::state::State;
 
 /// Prints all member records from the leader's state.
 pub(super) async fn members(operator: &OperatorArgs) -> Result<(), Failure> {

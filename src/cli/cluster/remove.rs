@@ -7,8 +7,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::ids::NodeId;
-use crate::topology::state::State;
+use gcache_core::topology::state::State;
+use gcache_types::ids::NodeId;
 
 /// The arguments of `cluster remove`.
 #[derive(Debug, ClapArgs)]
@@ -93,10 +93,10 @@ fn find_member(state: &State, text: &str) -> Result<NodeId, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ClusterId;
-    use crate::topology::commands::{Command, SharedSettings};
-    use crate::topology::fixtures;
-    use crate::topology::state::BootstrapParams;
+    use gcache_core::topology::commands::{Command, SharedSettings};
+    use gcache_core::topology::fixtures;
+    use gcache_core::topology::state::BootstrapParams;
+    use gcache_types::ids::ClusterId;
 
     #[test]
     fn a_member_is_found_by_name_or_id_even_after_removal() {

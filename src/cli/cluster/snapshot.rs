@@ -12,8 +12,8 @@ use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{fields, print_json, write};
 use crate::cli::private_file::create_private;
-use crate::file::read_bytes;
-use crate::topology::state::{State, snapshot_file};
+use gcache_core::topology::state::{State, snapshot_file};
+use gcache_runtime::file::read_bytes;
 
 /// The size limit for a snapshot file, which is above the largest state that nodes exchange.
 const SNAPSHOT_MAX_BYTES: u64 = 32 << 20;

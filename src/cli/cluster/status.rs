@@ -9,14 +9,14 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::{Cluster, Observation, node_status};
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
-use crate::ids::{ClusterId, NodeId};
-use crate::membership::obstacle::listed;
-use crate::membership::split::{SeedClusters, Selection};
-use crate::rpc::control_proto::StatusReply;
-use crate::task::join_all;
-use crate::topology::losses::{Losses, losses};
-use crate::topology::model::member::MemberRecord;
-use crate::topology::state::State;
+use gcache_core::membership::obstacle::listed;
+use gcache_core::membership::split::{SeedClusters, Selection};
+use gcache_core::topology::losses::{Losses, losses};
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_core::topology::state::State;
+use gcache_rpc::control_proto::StatusReply;
+use gcache_runtime::task::join_all;
+use gcache_types::ids::{ClusterId, NodeId};
 
 pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::from_args(operator).await?;

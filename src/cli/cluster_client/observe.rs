@@ -9,14 +9,14 @@ use super::{
     Cluster, FailureKind, MAX_QUERIED_MEMBERS, QUICK_STATUS_TIMEOUT, RETRY_INTERVAL, STATUS_TIMEOUT,
 };
 use crate::cli::failure::Failure;
-use crate::ids::Epoch;
-use crate::membership::obstacle::listed;
-use crate::rpc::control;
-use crate::rpc::control_proto::StatusReply;
-use crate::rpc::pipeline::Target;
-use crate::security::belongs_to_other_user;
-use crate::task::{boxed, join_all};
-use crate::topology::state::State;
+use gcache_core::membership::obstacle::listed;
+use gcache_core::topology::state::State;
+use gcache_rpc::control;
+use gcache_rpc::control_proto::StatusReply;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::security::belongs_to_other_user;
+use gcache_runtime::task::{boxed, join_all};
+use gcache_types::ids::Epoch;
 
 /// A cluster state, which may be stale.
 pub(in crate::cli) struct Observation {
@@ -236,7 +236,7 @@ impl Cluster {
         let seeds: Vec<_> = seeds.collect();
         // Every connection is checked, but a failed one is retried for a long time.
         let attempts = seeds.iter().map(async |seed| {
-            let attempt = crate::net::dial(&seed.host, seed.port, &seed.from);
+            let attempt = gcache_runtime::net::dial(&seed.host, seed.port, &seed.from);
             let result = tokio::time::timeout(QUICK_STATUS_TIMEOUT, attempt).await;
             let error = result.ok()?.err()?;
             (error.kind() == std::io::ErrorKind::PermissionDenied)
@@ -328,10 +328,10 @@ fn newest(states: Vec<State>) -> Result<State, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ClusterId;
-    use crate::topology::commands::{Command, SharedSettings};
-    use crate::topology::fixtures::named;
-    use crate::topology::state::BootstrapParams;
+    use gcache_core::topology::commands::{Command, SharedSettings};
+    use gcache_core::topology::fixtures::named;
+    use gcache_core::topology::state::BootstrapParams;
+    use gcache_types::ids::ClusterId;
 
     fn state(cluster: u128, supersedes: &[u128], members: u64) -> State {
         let mut state = State::found(BootstrapParams {

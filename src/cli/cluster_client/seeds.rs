@@ -7,13 +7,13 @@ use tokio::time::timeout;
 
 use super::{Cluster, LeaderReply, REQUEST_TIMEOUT, STATUS_TIMEOUT};
 use crate::cli::failure::Failure;
-use crate::discovery::ADDRESSES_MAX;
-use crate::ids::ClusterId;
-use crate::membership::split::{SeedClusters, Selection};
-use crate::rpc::control::RequestFailure;
-use crate::rpc::pipeline::Target;
-use crate::task::{boxed, join_all};
-use crate::topology::state::State;
+use gcache_core::membership::split::{SeedClusters, Selection};
+use gcache_core::topology::state::State;
+use gcache_rpc::control::RequestFailure;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::discovery::ADDRESSES_MAX;
+use gcache_runtime::task::{boxed, join_all};
+use gcache_types::ids::ClusterId;
 
 /// How long a seed's name may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@ use clap::{CommandFactory, Parser};
 
 use super::{Args, Command};
 use crate::cli::args::help::{EXAMPLE_WIDTH, EXAMPLES};
-use crate::config::Flag;
+use gcache_runtime::config::Flag;
 
 #[test]
 fn the_command_line_is_consistent() {

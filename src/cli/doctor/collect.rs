@@ -10,17 +10,17 @@ use crate::cli::changes;
 use crate::cli::cluster_client::{Cluster, Observation};
 use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Sample, admin_url, scrape_within};
-use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
-use crate::rpc::changes::statements::derive;
-use crate::rpc::changes::wire::{Audit, DeriveRequest, DeriveResponse};
-use crate::rpc::control::bootstrap::status_and_admin_port;
-use crate::rpc::control::probe::logs_in;
-use crate::rpc::control::process;
-use crate::rpc::control_proto::Process;
-use crate::rpc::pipeline::Target;
-use crate::task::{boxed_local, join_all};
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::state::State;
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::state::State;
+use gcache_rpc::changes::statements::derive;
+use gcache_rpc::changes::wire::{Audit, DeriveRequest, DeriveResponse};
+use gcache_rpc::control::bootstrap::status_and_admin_port;
+use gcache_rpc::control::probe::logs_in;
+use gcache_rpc::control::process;
+use gcache_rpc::control_proto::Process;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::client::{OF_COMMANDS, RequestLimits, ask_within};
+use gcache_runtime::task::{boxed_local, join_all};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -7,15 +7,15 @@ use serde_json::Value;
 
 use super::collect::{AdminResponses, Findings, UNWRITABLE_GAUGE};
 use super::problem::Problem;
-use crate::admin::PEER_AUTHENTICATION_CHECK;
 use crate::cli::changes::status::items;
 use crate::cli::cluster_client::Observation;
 use crate::cli::print::plain;
 use crate::cli::scrape::Sample;
-use crate::membership::obstacle::listed;
-use crate::topology::model::follow::OnBehind;
-use crate::topology::model::member::MemberStatus;
-use crate::topology::state::State;
+use gcache_core::membership::obstacle::listed;
+use gcache_core::topology::model::follow::OnBehind;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_runtime::admin::PEER_AUTHENTICATION_CHECK;
 
 /// The share of the memory limit above which an OOM kill is near. `node.memory = "auto"` stays below it.
 const MAX_MEMORY_RATIO: f64 = 0.92;

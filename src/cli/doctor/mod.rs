@@ -16,7 +16,7 @@ use super::args::{OperatorArgs, duration};
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, write};
-use crate::task::boxed_local;
+use gcache_runtime::task::boxed_local;
 
 /// The pause between two examinations with `--wait`.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::escape;
+use gcache_types::escape;
 
 /// The remedies by check. Most checks are those of `/readyz?verbose`.
 pub(super) const REMEDIES: &[(&str, &str)] = &[

@@ -15,14 +15,14 @@ use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
 use crate::cli::setup::load_groups;
-use crate::clock::unix_ms;
-use crate::ids::Epoch;
-use crate::task::boxed_local;
-use crate::telemetry::complain;
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::changes::connections_to_follow;
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::state::State;
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::model::changes::connections_to_follow;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::state::State;
+use gcache_runtime::clock::unix_ms;
+use gcache_runtime::task::boxed_local;
+use gcache_runtime::telemetry::complain;
+use gcache_types::ids::Epoch;
 
 /// The final status of a committed change.
 const APPLIED: &str = "applied";
@@ -126,7 +126,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     let all_groups: Vec<(Arc<str>, GroupDefinition)> = all_groups.collect();
     let mut cluster = Cluster::from_args(&args.operator).await?;
     if desired.iter().any(|(_, it)| it.has_token()) {
-        cluster = crate::task::boxed_local(cluster.for_secrets()).await?;
+        cluster = gcache_runtime::task::boxed_local(cluster.for_secrets()).await?;
     }
     let state = cluster.state().await?;
     let mut difference = difference(&state, desired, args.prune);

@@ -6,16 +6,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::cli::cluster_client::Cluster;
-use crate::membership::obstacle::listed;
-use crate::rpc::changes::statements::derive;
-use crate::rpc::changes::wire::DeriveRequest;
-use crate::rpc::control;
-use crate::rpc::control_proto::{CheckGroupsReply, CheckedGroup};
-use crate::rpc::pipeline::Target;
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::member::MemberStatus;
-use crate::topology::state::State;
+use gcache_core::membership::obstacle::listed;
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_rpc::changes::statements::derive;
+use gcache_rpc::changes::wire::DeriveRequest;
+use gcache_rpc::control;
+use gcache_rpc::control_proto::{CheckGroupsReply, CheckedGroup};
+use gcache_rpc::pipeline::Target;
 
 /// The timeout of the status request that precedes validation.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -183,7 +183,7 @@ fn finding(group: Option<&str>, severity: &str, text: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::control_proto::Finding;
+    use gcache_rpc::control_proto::Finding;
 
     #[test]
     fn a_finding_shared_by_many_groups_is_one_line_after_the_important_ones() {

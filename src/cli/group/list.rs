@@ -6,7 +6,7 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::topology::model::group::CacheGroup;
+use gcache_core::topology::model::group::CacheGroup;
 
 pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
     let observed = Cluster::from_args(operator).await?.observe().await?;
@@ -16,7 +16,7 @@ pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
             "name": &*group.name,
             "id": group.id.0,
             "generation": group.generation.0,
-            "ttl_ms": crate::ids::as_millis(group.definition.ttl),
+            "ttl_ms": gcache_types::ids::as_millis(group.definition.ttl),
             "content_type": group.definition.content_type.as_str(),
             "follow": group.definition.is_followed(),
             "near_cache": group.definition.near_cache,

@@ -29,7 +29,7 @@ use self::verify::{Verify, verify};
 use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
-use crate::task::boxed_local;
+use gcache_runtime::task::boxed_local;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {

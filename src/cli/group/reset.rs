@@ -6,8 +6,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::ids::Epoch;
-use crate::topology::commands::{Command, GroupRef};
+use gcache_core::topology::commands::{Command, GroupRef};
+use gcache_types::ids::Epoch;
 
 pub(super) async fn reset(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
     let cluster = Cluster::from_args(operator).await?;

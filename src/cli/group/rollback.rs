@@ -4,9 +4,9 @@ use super::apply::{commit_difference, difference};
 use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
-use crate::statements::Learning;
-use crate::topology::model::follow::OnBehind;
-use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
+use gcache_core::topology::model::follow::OnBehind;
+use gcache_core::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
+use gcache_sql::Learning;
 
 pub(super) async fn rollback(
     number: u64,

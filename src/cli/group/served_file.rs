@@ -6,11 +6,11 @@ use std::time::Duration;
 use http::Method;
 
 use crate::cli::scrape::admin_url;
-use crate::client::{OF_COMMANDS, RequestLimits, ask_within};
-use crate::escape;
-use crate::rpc::control::process;
-use crate::telemetry::complain;
-use crate::topology::state::State;
+use gcache_core::topology::state::State;
+use gcache_rpc::control::process;
+use gcache_runtime::client::{OF_COMMANDS, RequestLimits, ask_within};
+use gcache_runtime::telemetry::complain;
+use gcache_types::escape;
 
 /// The readiness check of the groups file.
 pub(in crate::cli) const CHECK: &str = "groups-file";

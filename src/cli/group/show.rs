@@ -8,11 +8,11 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
-use crate::config::show_duration;
-use crate::escape;
-use crate::sql_names::spelling;
-use crate::topology::model::follow::{Follow, FollowAction, FollowedTable};
-use crate::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
+use gcache_core::topology::model::follow::{Follow, FollowAction, FollowedTable};
+use gcache_core::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
+use gcache_runtime::config::show_duration;
+use gcache_types::escape;
+use gcache_types::sql_names::spelling;
 
 /// The width of the column of field names.
 const NAME_WIDTH: usize = 16;
@@ -46,7 +46,7 @@ pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Fail
         "on_isolated": group.definition.on_isolated.name(),
         "on_primary_down": group.definition.on_primary_down.name(),
         "copies": group.definition.copies,
-        "max_age_ms": crate::ids::as_millis(group.definition.max_age),
+        "max_age_ms": gcache_types::ids::as_millis(group.definition.max_age),
         "admission": group.definition.admission.name(),
         "memory_share": group.definition.memory_share,
         "near_cache": group.definition.near_cache,

@@ -4,9 +4,9 @@ use super::apply::{check_accepted, difference};
 use super::findings::check;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::print::plain;
-use crate::ids::Epoch;
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::state::State;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::state::State;
+use gcache_types::ids::Epoch;
 
 /// The result of [`synchronize`].
 pub(in crate::cli) enum Outcome {

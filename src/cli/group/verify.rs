@@ -9,13 +9,13 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::escape;
-use crate::rpc::changes::verify;
-use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
-use crate::task::join_all;
-use crate::topology::model::follow::FollowAction;
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::member::MemberRecord;
+use gcache_core::topology::model::follow::FollowAction;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_rpc::changes::verify;
+use gcache_rpc::changes::wire::{VerifyProgress, VerifyRequest};
+use gcache_runtime::task::join_all;
+use gcache_types::escape;
 
 /// The maximum number of mismatched keys that are listed per node.
 const MAX_LISTED_KEYS: usize = 20;

@@ -11,16 +11,16 @@ use super::failure::Failure;
 use super::print::write;
 use super::security;
 use super::setup::{load_groups, open_origin};
-use crate::config::{self, Layers};
 use crate::dev::manifest::DEFAULT_URL;
-use crate::ids::GroupId;
-use crate::loadgen::plan::{Options, Plan};
-use crate::loadgen::{self, Client, GroundTruth, Outcome, Run, Timeline, Workload};
-use crate::net::raise_open_files;
-use crate::shutdown::{Shutdown, Signals};
-use crate::task::boxed_local;
-use crate::topology::model::group::CacheGroup;
-use crate::topology::model::rules::MAX_VALUE_BYTES;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::model::rules::MAX_VALUE_BYTES;
+use gcache_loadgen::plan::{Options, Plan};
+use gcache_loadgen::{Client, GroundTruth, Outcome, Run, Timeline, Workload};
+use gcache_runtime::config::{self, Layers};
+use gcache_runtime::net::raise_open_files;
+use gcache_runtime::shutdown::{Shutdown, Signals};
+use gcache_runtime::task::boxed_local;
+use gcache_types::ids::GroupId;
 
 pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     if args.experiment.is_requested() {
@@ -68,7 +68,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     let outcome = until_signal(run).await?;
     write(outcome.to_string().as_bytes(), false)?;
     if let Some(path) = &json {
-        loadgen::save_json(&outcome, path)?;
+        gcache_loadgen::save_json(&outcome, path)?;
     }
     outcome
         .report

@@ -73,9 +73,11 @@ fn or_variable(
     let Some(text) = std::env::var_os(variable).filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    read(crate::config::without_line_ending(&text.to_string_lossy()))
-        .map(Some)
-        .map_err(|expected| Failure::Usage(format!("{variable} is {text:?}; {expected}")))
+    read(gcache_runtime::config::without_line_ending(
+        &text.to_string_lossy(),
+    ))
+    .map(Some)
+    .map_err(|expected| Failure::Usage(format!("{variable} is {text:?}; {expected}")))
 }
 
 /// Accepts a name that needs no quoting in YAML.

@@ -13,13 +13,13 @@ use super::Setup;
 use crate::cli::failure::Failure;
 use crate::cli::group::init::{FOLLOWED_TTL, shell_word, token, toml_text};
 use crate::cli::private_file::make_private;
-use crate::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
-use crate::file;
-use crate::origin::{Administrator, Reader};
-use crate::security::read_token_file;
-use crate::statements::Learning;
-use crate::statements::model::keys::sha256_hex;
-use crate::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_postgres::{Administrator, Reader};
+use gcache_runtime::config::{MAX_GROUPS_BYTES, SourceFile, parse_groups};
+use gcache_runtime::file;
+use gcache_runtime::security::read_token_file;
+use gcache_sql::Learning;
+use gcache_sql::model::keys::sha256_hex;
 
 /// The first line of a configuration whose role the setup has created, and may therefore change and drop.
 const CONFIG_HEADER: &str =

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::Context;
 use crate::cli::group::init::shell_word;
 use crate::cli::serve::proxy::DEFAULT_PORT;
-use crate::origin::catalog::Catalog;
+use gcache_postgres::catalog::Catalog;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 

@@ -23,13 +23,13 @@ use super::failure::Failure;
 use super::group::init::{open_catalog, table_names};
 use super::print::{warn, write};
 use super::setup::{Configured, configure};
-use crate::config::{OriginUrl, PostgresUrl, RuntimeConfig};
-use crate::origin::catalog::Catalog;
-use crate::origin::setup::{RoleAccess, SetupOptions};
-use crate::origin::{Administrator, Progress};
-use crate::task::boxed_local;
-use crate::telemetry::complain;
-use crate::topology::model::rules::is_group_name;
+use gcache_core::topology::model::rules::is_group_name;
+use gcache_postgres::catalog::Catalog;
+use gcache_postgres::setup::{RoleAccess, SetupOptions};
+use gcache_postgres::{Administrator, Progress};
+use gcache_runtime::config::{OriginUrl, PostgresUrl, RuntimeConfig};
+use gcache_runtime::task::boxed_local;
+use gcache_runtime::telemetry::complain;
 
 /// The limit of the reply to a question.
 const MAX_REPLY_BYTES: u64 = 256;

@@ -9,11 +9,11 @@ use super::tables::{Selection, entry, set_visibility};
 use super::{Context, instructions, report_progress, without_header};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
-use crate::origin::catalog::{Kind, Table};
-use crate::origin::setup::{Effects, GuardChoice, Readiness, RoleAccess, Setup, SetupOptions};
-use crate::origin::{Administrator, PgError, verify_reader};
-use crate::sql_names::quote_identifier;
-use crate::task::boxed_local;
+use gcache_postgres::catalog::{Kind, Table};
+use gcache_postgres::setup::{Effects, GuardChoice, Readiness, RoleAccess, Setup, SetupOptions};
+use gcache_postgres::{Administrator, PgError, verify_reader};
+use gcache_runtime::task::boxed_local;
+use gcache_types::sql_names::quote_identifier;
 
 const NO_TABLE: &str = "found no table to cache";
 

@@ -8,11 +8,11 @@ use super::{Context, ask, summary};
 use crate::cli::failure::Failure;
 use crate::cli::group::init::token::random_hex;
 use crate::cli::password;
-use crate::escape;
-use crate::origin::catalog::{Kind, Table};
-use crate::origin::password::{RolePassword, role_password};
-use crate::origin::setup::{ApplicationRole, Roles};
-use crate::origin::{Administrator, Reader, search_path_in, with_password, with_search_path};
+use gcache_postgres::catalog::{Kind, Table};
+use gcache_postgres::password::{RolePassword, role_password};
+use gcache_postgres::setup::{ApplicationRole, Roles};
+use gcache_postgres::{Administrator, Reader, search_path_in, with_password, with_search_path};
+use gcache_types::escape;
 
 const DEFAULT_ROLE: &str = "gcache";
 

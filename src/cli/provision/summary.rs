@@ -1,6 +1,6 @@
 //! Formats the summary that precedes the question of `gcache setup`. Pure.
 
-use crate::escape;
+use gcache_types::escape;
 
 const WIDTH: usize = 100;
 const LABEL_WIDTH: usize = 10;

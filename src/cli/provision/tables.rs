@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::roles::Application;
 use crate::cli::failure::Failure;
 use crate::cli::group::init::select::select;
-use crate::origin::catalog::{Kind, RowSecurity, Table};
-use crate::origin::setup::Effects;
-use crate::sql_names::TableName;
-use crate::statements::Learning;
-use crate::statements::learning::secrets::is_credential_table;
+use gcache_postgres::catalog::{Kind, RowSecurity, Table};
+use gcache_postgres::setup::Effects;
+use gcache_sql::Learning;
+use gcache_sql::learning::secrets::is_credential_table;
+use gcache_types::sql_names::TableName;
 
 /// The tables of `learn`, and why others are not cached.
 #[derive(Default)]

@@ -5,8 +5,8 @@ use super::summary::{self, Summary};
 use super::{Context, report_progress, without_header};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
-use crate::origin::Administrator;
-use crate::sql_names::quote_identifier;
+use gcache_postgres::Administrator;
+use gcache_types::sql_names::quote_identifier;
 
 /// Fails unless the files are those of a setup, and have no other group.
 fn stored_login(files: &Files, administrator: &Administrator) -> Result<Login, Failure> {

@@ -17,16 +17,16 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
-use crate::hash::{KeyHash, MAX_KEY_BYTES};
-use crate::ids::{GroupId, NodeId};
-use crate::rpc::explain;
-use crate::rpc::proto::{
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_core::topology::state::State;
+use gcache_rpc::explain;
+use gcache_rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest,
 };
-use crate::task::{boxed_local, join_all};
-use crate::topology::model::group::CacheGroup;
-use crate::topology::model::member::MemberRecord;
-use crate::topology::state::State;
+use gcache_runtime::task::{boxed_local, join_all};
+use gcache_types::hash::{KeyHash, MAX_KEY_BYTES};
+use gcache_types::ids::{GroupId, NodeId};
 
 /// The timeout for finding the leader, which must outlast an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);

@@ -6,8 +6,8 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use crate::topology::commands::Command;
-use crate::topology::state::State;
+use gcache_core::topology::commands::Command;
+use gcache_core::topology::state::State;
 
 /// The notice that `ring` commands print while rebalancing is paused.
 pub(super) const PAUSED: &str = "paused: no rebalancing until gcache ring resume";

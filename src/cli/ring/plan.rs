@@ -13,12 +13,12 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::hash::PARTITIONS;
-use crate::ids::NodeId;
-use crate::topology::model::member::MemberRecord;
-use crate::topology::model::rules::{MAX_NAME_BYTES, is_name};
-use crate::topology::moves::forecast::{Change, Forecast, ForecastError, Share};
-use crate::topology::state::State;
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_core::topology::model::rules::{MAX_NAME_BYTES, is_name};
+use gcache_core::topology::moves::forecast::{Change, Forecast, ForecastError, Share};
+use gcache_core::topology::state::State;
+use gcache_types::hash::PARTITIONS;
+use gcache_types::ids::NodeId;
 
 /// The arguments of `ring plan`. The changes are made all at once.
 #[derive(Debug, ClapArgs)]
@@ -298,7 +298,7 @@ fn size(bytes: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::model::member::{Member, MemberStatus, Zone};
+    use gcache_core::topology::model::member::{Member, MemberStatus, Zone};
 
     #[test]
     fn changes_are_parsed() {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use http::Method;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{RequestLimits, ask_within};
-use crate::config::host_port;
-use crate::metrics::sample::parse;
-use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
-use crate::task::join_all;
-use crate::topology::model::member::MemberRecord;
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_runtime::client::{RequestLimits, ask_within};
+use gcache_runtime::config::host_port;
+use gcache_runtime::metrics::sample::parse;
+use gcache_runtime::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
+use gcache_runtime::task::join_all;
 
 /// The interval between the scrapes: long enough to compute a rate, and short enough for interactive use.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -113,7 +113,7 @@ fn read(text: &str, member: &str) -> Sample {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::property::{Property, seeded, texts};
+    use gcache_types::property::{Property, texts};
 
     #[test]
     fn a_member_is_distinguished_from_the_others_of_one_exposition() {

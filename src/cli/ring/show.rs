@@ -7,9 +7,9 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::hash::PARTITIONS;
-use crate::topology::model::member::{MemberRecord, MemberStatus};
-use crate::topology::state::State;
+use gcache_core::topology::model::member::{MemberRecord, MemberStatus};
+use gcache_core::topology::state::State;
+use gcache_types::hash::PARTITIONS;
 
 /// The width of the longest bar, chosen so that the table fits 120 columns.
 const BAR_WIDTH: usize = 48;

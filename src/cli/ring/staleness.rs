@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use crate::cli::changes::status::{items, summary};
 use crate::cli::cluster_client::Cluster;
 use crate::cli::print::plain;
-use crate::rpc::changes::verify::verify;
-use crate::rpc::changes::wire::VerifyRequest;
-use crate::topology::model::group::CacheGroup;
-use crate::topology::model::member::MemberRecord;
-use crate::topology::state::State;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::model::member::MemberRecord;
+use gcache_core::topology::state::State;
+use gcache_rpc::changes::verify::verify;
+use gcache_rpc::changes::wire::VerifyRequest;
 
 /// The outcome of comparing the owner's entry with the primary's row.
 enum Comparison {

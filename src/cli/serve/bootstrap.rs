@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::cli::failure::Failure;
-use crate::config::{NodeAddress, Seed};
+use gcache_runtime::config::{NodeAddress, Seed};
 
 /// Returns the initial members, or None if `expect` is 0.
 ///

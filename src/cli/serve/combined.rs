@@ -13,19 +13,19 @@ use super::groups_file::{GroupsFile, Progress};
 use super::node::{self, is_only_seed, keep_stored_name};
 use super::process::Process;
 use super::repair::check_data_dir;
-use crate::admin::{AdminContext, Probe, with_checks};
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::setup::{Configured, name};
-use crate::config::{
+use crate::startup::{DEFAULT_RESP_PORT, internal_address};
+use gcache_frontend::Startup;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::admin::{AdminContext, Probe, with_checks};
+use gcache_runtime::config::{
     Access, AdvertisedHost, BindHost, Flag, Host, PortChoice, RuntimeConfig, Seed,
 };
-use crate::frontend::Startup;
-use crate::net::Cores;
-use crate::rpc::pipeline::Target;
-use crate::startup::{DEFAULT_RESP_PORT, internal_address};
-use crate::task::boxed_local;
+use gcache_runtime::net::Cores;
+use gcache_runtime::task::boxed_local;
 
 const DEFAULT_DATA_DIR: &str = "gcache-data";
 
@@ -138,6 +138,7 @@ pub(in crate::cli) async fn serve(
         ready = with_checks(ready, move |readiness| observed.borrow().report(readiness));
     }
     let endpoints = AdminContext {
+        version: crate::version::WITH_COMMIT,
         who: format!("node and frontend {}", name(&config)),
         ready,
         targets: node.targets,

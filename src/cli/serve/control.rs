@@ -3,14 +3,14 @@
 use crate::cli::addresses::{advertised_host, advertised_port};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{bind, name};
-use crate::config::{NodeAddress, RuntimeConfig};
-use crate::identity::protection::{self, Agent};
-use crate::net::{BACKLOG, Caller};
-use crate::node::control::Parts;
-use crate::security::Security;
 use crate::startup::NodeSite;
-use crate::topology::commands::COMMAND_VERSION;
-use crate::topology::model::rules::is_name;
+use gcache_core::topology::commands::COMMAND_VERSION;
+use gcache_core::topology::model::rules::is_name;
+use gcache_node::control::Parts;
+use gcache_runtime::config::{NodeAddress, RuntimeConfig};
+use gcache_runtime::identity::protection::{self, Agent};
+use gcache_runtime::net::{BACKLOG, Caller};
+use gcache_runtime::security::Security;
 
 /// Validates the node's name and advertised address.
 pub(super) fn check(config: &RuntimeConfig) -> Result<(), Failure> {

@@ -13,14 +13,14 @@ use crate::cli::group::init::{self, GENERATED, TABLE_OPTIONS};
 use crate::cli::print::write;
 use crate::cli::security;
 use crate::cli::setup::{Configured, checked_groups, enable_near_cache, faults, origin};
-use crate::clock::unix_ms;
-use crate::config::{Flag, OriginUrl, RuntimeConfig, SourceFile, parse_groups};
 use crate::dev::{self, MAX_NODES};
-use crate::net::{Cores, raise_open_files};
-use crate::raft::latch::Root;
-use crate::shutdown::{Shutdown, Signals};
-use crate::task::boxed_local;
-use crate::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_raft::latch::Root;
+use gcache_runtime::clock::unix_ms;
+use gcache_runtime::config::{Flag, OriginUrl, RuntimeConfig, SourceFile, parse_groups};
+use gcache_runtime::net::{Cores, raise_open_files};
+use gcache_runtime::shutdown::{Shutdown, Signals};
+use gcache_runtime::task::boxed_local;
 
 /// The built-in configuration, used without `--config`.
 pub(in crate::cli) const DEV_CONFIG: SourceFile<'_> = SourceFile {
@@ -222,7 +222,7 @@ pub(in crate::cli) async fn dev(
         .map(|(name, _)| name.clone());
     let origin = match custom_origin {
         Some(origin) => origin,
-        None => crate::origin::from_csv(DEV_TABLE, DEV_ROWS, faults(&config.origin))
+        None => gcache_postgres::from_csv(DEV_TABLE, DEV_ROWS, faults(&config.origin))
             .map_err(|error| Failure::Failed(error.to_string()))?,
     };
     raise_open_files();
@@ -251,7 +251,7 @@ pub(in crate::cli) async fn dev(
         return match shutdown.failure() {
             Some(failed) => Err(Failure::Failed(failed.to_string())),
             None => started.map(drop).map_err(|error| {
-                if error.is::<crate::frontend::TokenError>() {
+                if error.is::<gcache_frontend::TokenError>() {
                     Failure::Usage(error.to_string())
                 } else {
                     error.into()

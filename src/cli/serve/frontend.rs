@@ -6,20 +6,19 @@ use clap::Args as ClapArgs;
 use tokio::net::TcpListener;
 
 use super::process::Process;
-use crate::admin::AdminContext;
 use crate::cli::addresses::{advertised_host, advertised_port};
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name};
-use crate::config::{Flag, NodeAddress, PortChoice, RuntimeConfig, SEED_PORT, Seed};
-use crate::frontend;
-use crate::net::Cores;
-use crate::rpc::control_proto;
-use crate::rpc::pipeline::local::LocalNode;
-use crate::security::Role;
 use crate::startup::{PreparedFrontend, Upstream};
+use gcache_rpc::control_proto;
+use gcache_rpc::pipeline::local::LocalNode;
+use gcache_runtime::admin::AdminContext;
+use gcache_runtime::config::{Flag, NodeAddress, PortChoice, RuntimeConfig, SEED_PORT, Seed};
+use gcache_runtime::net::Cores;
+use gcache_runtime::security::Role;
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Frontend {
@@ -88,6 +87,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
     let frontend = spawn(&config, &process, prepared, None, None);
     let endpoints = AdminContext {
+        version: crate::version::WITH_COMMIT,
         who: format!("frontend {}", name(&config)),
         ready: frontend.ready,
         targets: None,
@@ -98,7 +98,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
 }
 
 /// Keeps serving until load balancers have noticed that the frontend is stopping.
-pub(super) async fn drain(config: &RuntimeConfig, drainer: frontend::Drainer) {
+pub(super) async fn drain(config: &RuntimeConfig, drainer: gcache_frontend::Drainer) {
     let delay = config.frontend.drain_delay;
     drainer
         .drain(delay.unwrap_or_else(security::drain_delay))
@@ -126,8 +126,8 @@ pub(super) fn spawn(
     process: &Process,
     frontend: PreparedFrontend,
     local_node: Option<LocalNode>,
-    startup: Option<frontend::Startup>,
-) -> frontend::Frontend {
+    startup: Option<gcache_frontend::Startup>,
+) -> gcache_frontend::Frontend {
     let bound = |listener: &TcpListener| listener.local_addr().ok().map(tracing::field::display);
     tracing::info!(address = bound(&frontend.listener), resp = frontend.resp.as_ref().and_then(bound), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
     let upstream = Upstream {

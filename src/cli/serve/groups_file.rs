@@ -8,21 +8,21 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::admin::Readiness;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::group::served_file::{APPLIED_PREFIX, CHECK};
 use crate::cli::group::sync::{Outcome, differs, synchronize};
 use crate::cli::redact;
 use crate::cli::setup::checked_groups;
-use crate::config::RuntimeConfig;
-use crate::raft::latch::Root;
-use crate::rpc::pipeline::Target;
-use crate::shutdown::Shutdown;
-use crate::task::{boxed_local, spawn_blocking};
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::member::MemberStatus;
-use crate::topology::state::State;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_raft::latch::Root;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::admin::Readiness;
+use gcache_runtime::config::RuntimeConfig;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_runtime::task::{boxed_local, spawn_blocking};
 
 /// The interval between attempts while the database or the leader is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

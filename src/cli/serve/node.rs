@@ -7,19 +7,18 @@ use clap::Args as ClapArgs;
 use super::bootstrap::initial_members;
 use super::control;
 use super::process::Process;
-use crate::admin::AdminContext;
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name, origin, require};
-use crate::config::{Flag, NodeAddress, ProcessId, RuntimeConfig, Seed, is_same_host};
-use crate::net::{BACKLOG, Cores};
-use crate::node;
-use crate::raft::directory::node_names;
-use crate::rpc::pipeline::local::LocalNode;
-use crate::security::Role;
 use crate::startup::PreparedNode;
+use gcache_raft::directory::node_names;
+use gcache_rpc::pipeline::local::LocalNode;
+use gcache_runtime::admin::AdminContext;
+use gcache_runtime::config::{Flag, NodeAddress, ProcessId, RuntimeConfig, Seed, is_same_host};
+use gcache_runtime::net::{BACKLOG, Cores};
+use gcache_runtime::security::Role;
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Node {
@@ -114,6 +113,7 @@ pub(in crate::cli) async fn node(
     let process = Process::start(&config, &dropped_logs, sources, security, cores)?;
     let (node, _) = spawn(&config, &process, prepared, address);
     let endpoints = AdminContext {
+        version: crate::version::WITH_COMMIT,
         who: format!("node {}", name(&config)),
         ready: node.ready,
         targets: node.targets,
@@ -187,7 +187,7 @@ pub(super) fn spawn(
     process: &Process,
     node: PreparedNode,
     address: SocketAddr,
-) -> (node::Node, LocalNode) {
+) -> (gcache_node::Node, LocalNode) {
     let own = &node.control.own;
     let advertised = NodeAddress {
         host: own.host.to_string(),

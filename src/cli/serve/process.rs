@@ -3,16 +3,16 @@
 use tokio::sync::watch;
 
 use super::reload;
-use crate::admin::{self, AdminContext, with_checks};
 use crate::cli::failure::Failure;
 use crate::cli::setup::{Sources, bind, name};
-use crate::config::RuntimeConfig;
-use crate::metrics::Registry;
-use crate::net::{BACKLOG, Cores, raise_open_files};
-use crate::security::Security;
-use crate::shutdown::{Shutdown, Signals};
 use crate::startup::Resources;
-use crate::telemetry::LostLines;
+use gcache_runtime::admin::{self, AdminContext, with_checks};
+use gcache_runtime::config::RuntimeConfig;
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::{BACKLOG, Cores, raise_open_files};
+use gcache_runtime::security::Security;
+use gcache_runtime::shutdown::{Shutdown, Signals};
+use gcache_runtime::telemetry::LostLines;
 
 /// The metrics, admin port and shutdown handling that every long-running process has.
 pub(super) struct Process {

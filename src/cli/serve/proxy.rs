@@ -10,21 +10,21 @@ use parking_lot::RwLock;
 use tokio::net::TcpListener;
 
 use super::reload;
-use crate::admin::{self, AdminContext};
 use crate::cli::args::help::{CONFIGURATION, NETWORK};
 use crate::cli::args::{ClientArgs, duration};
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::bind;
-use crate::loadgen::plan::resp_target;
-use crate::metrics::Registry;
-use crate::net::{BACKLOG, Cores, raise_open_files};
-use crate::origin::Upstream;
-use crate::proxy::{self, CacheOptions, ProxyContext, UnixSocket};
-use crate::shutdown::{Shutdown, Signals};
-use crate::task::spawn_blocking;
-use crate::topology::model::rules::is_group_name;
-use crate::{identity, machine, telemetry};
+use gcache_core::topology::model::rules::is_group_name;
+use gcache_loadgen::plan::resp_target;
+use gcache_postgres::Upstream;
+use gcache_proxy::{CacheOptions, ProxyContext, UnixSocket};
+use gcache_runtime::admin::{self, AdminContext};
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::{BACKLOG, Cores, raise_open_files};
+use gcache_runtime::shutdown::{Shutdown, Signals};
+use gcache_runtime::task::spawn_blocking;
+use gcache_runtime::{identity, machine, telemetry};
 
 pub(in crate::cli) const DEFAULT_PORT: u16 = 9432;
 
@@ -206,7 +206,7 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     let cores = Cores::start(workers)
         .map_err(|it| Failure::Failed(format!("failed to start threads: {it}")))?;
     tracing::info!(%address, upstream = upstream.describe(), verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
-    let running = proxy::spawn(ProxyContext {
+    let running = gcache_proxy::spawn(ProxyContext {
         listener,
         socket,
         upstream,
@@ -219,6 +219,7 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     });
     if let Some(listener) = admin {
         let endpoints = AdminContext {
+            version: crate::version::WITH_COMMIT,
             who: format!("proxy {address}"),
             ready: Arc::clone(&running.ready),
             targets: None,

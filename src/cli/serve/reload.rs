@@ -9,9 +9,9 @@ use tokio::sync::watch;
 use crate::cli::failure::Failure;
 use crate::cli::redact;
 use crate::cli::setup::Sources;
-use crate::shutdown::Shutdown;
-use crate::task::spawn_blocking;
-use crate::telemetry;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_runtime::task::spawn_blocking;
+use gcache_runtime::telemetry;
 
 /// The only setting that a running process adopts.
 const LOG_SETTING: &str = "process.log";

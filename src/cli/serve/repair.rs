@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::cli::failure::Failure;
-use crate::raft::standalone::{find_damage, is_marked, is_new, set_aside, set_marked};
+use gcache_raft::standalone::{find_damage, is_marked, is_new, set_aside, set_marked};
 
 /// Sets the state of node `name` aside if it is damaged, the node has never had peers, and `groups` can replace it.
 ///

@@ -3,7 +3,7 @@
 use bytesize::ByteSize;
 use serde_json::{Value, json};
 
-use crate::config::Prices;
+use gcache_runtime::config::Prices;
 
 /// The resources of one node.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -96,7 +96,7 @@ pub(super) fn rows(costs: &[Value]) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::TaskPrices;
+    use gcache_runtime::config::TaskPrices;
 
     #[test]
     fn memory_is_worth_its_price_while_the_database_costs_more() {

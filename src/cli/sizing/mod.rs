@@ -16,11 +16,11 @@ use super::demand::{COMMAND_TIMEOUT, Demand, percent, rate};
 use super::failure::Failure;
 use super::print::{table, write};
 use super::scrape::{Scrape, scrape_within};
-use crate::config::{ByteSize, Prices};
-use crate::file::read_text;
-use crate::rpc::control::process;
-use crate::rpc::proto::DemandReply;
-use crate::task::join_all;
+use gcache_rpc::control::process;
+use gcache_rpc::proto::DemandReply;
+use gcache_runtime::config::{ByteSize, Prices};
+use gcache_runtime::file::read_text;
+use gcache_runtime::task::join_all;
 
 /// The size limit for a price file.
 const PRICES_MAX_BYTES: u64 = 1 << 20;
@@ -206,7 +206,7 @@ fn merge<'a>(responses: impl Iterator<Item = &'a DemandReply>) -> BTreeMap<u32, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::proto::{GroupDemand, SizeEstimate};
+    use gcache_rpc::proto::{GroupDemand, SizeEstimate};
 
     fn response(calls_per_second: f64, ratios: [f64; 2]) -> DemandReply {
         let size = |(times_memory, hit_ratio)| SizeEstimate {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args as ClapArgs, ValueEnum};
 
 use crate::cli::args::OperatorArgs;
-use crate::config::read_duration;
+use gcache_runtime::config::read_duration;
 
 /// `gcache top`.
 #[derive(Debug, ClapArgs)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::rates::Selection;
-use crate::metrics::LOADED_KEYS;
+use gcache_runtime::metrics::LOADED_KEYS;
 
 /// Outcomes of loads that are not server errors.
 const SUCCESSFUL_LOADS: [&str; 3] = ["found", "absent", "bad-key"];

@@ -28,9 +28,9 @@ use self::views::Snapshot;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, write};
-use crate::metrics::Registry;
-use crate::shutdown::Shutdown;
-use crate::task::boxed_local;
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_runtime::task::boxed_local;
 
 /// The width of `--once` output that does not go to a terminal.
 const DEFAULT_WIDTH: usize = 80;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cli::scrape::Scrape;
-use crate::rpc::control_proto::Process;
+use gcache_rpc::control_proto::Process;
 
 /// The role of a node in [`Process::role`].
 pub(super) const NODE: &str = "node";

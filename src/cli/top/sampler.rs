@@ -15,9 +15,9 @@ use crate::cli::demand::Demand;
 use crate::cli::failure::Failure;
 use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Scrape, scrape};
-use crate::rpc::control::process;
-use crate::task::{boxed_local, join_all};
-use crate::topology::state::State;
+use gcache_core::topology::state::State;
+use gcache_rpc::control::process;
+use gcache_runtime::task::{boxed_local, join_all};
 
 /// The length of the hot key list. `gcache hotkeys` lists more.
 const MAX_HOT_KEYS: u32 = 100;

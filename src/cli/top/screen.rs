@@ -16,7 +16,7 @@ use super::layout::{Line, Tone};
 use super::sampler::Sampler;
 use super::views::Snapshot;
 use crate::cli::failure::Failure;
-use crate::task::boxed_local;
+use gcache_runtime::task::boxed_local;
 
 /// The capacity of the terminal event queue. The reader thread blocks when the queue is full.
 const EVENT_QUEUE: usize = 16;

@@ -11,8 +11,8 @@ use super::statements::{StatementRow, statement_rows};
 use super::tokens::{TokenRow, token_rows};
 use super::totals::Totals;
 use crate::cli::scrape::Sample;
-use crate::metrics::LOADED_KEYS;
-use crate::rpc::control_proto::Process;
+use gcache_rpc::control_proto::Process;
+use gcache_runtime::metrics::LOADED_KEYS;
 
 const REQUESTS: &str = "gcache_frontend_request_seconds_count";
 const LATENCY_BUCKETS: &str = "gcache_frontend_request_seconds_bucket";

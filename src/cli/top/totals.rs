@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::rates::{STATEMENT_READS, Selection};
-use crate::metrics::LOADED_KEYS;
+use gcache_runtime::metrics::LOADED_KEYS;
 
 /// The totals of a cluster.
 #[derive(Clone, Debug, Default, Serialize, PartialEq)]

@@ -4,12 +4,12 @@
 use http::{Method, StatusCode};
 
 use super::*;
-use crate::client::{HttpResponse, ask, key_url};
-use crate::config::{Layers, SourceFile, load_layers, parse_groups};
-use crate::ids::Epoch;
-use crate::origin::from_csv;
-use crate::origin::memory::Faults;
-use crate::topology::placement::place;
+use gcache_core::topology::placement::place;
+use gcache_postgres::from_csv;
+use gcache_postgres::memory::Faults;
+use gcache_runtime::client::{HttpResponse, ask, key_url};
+use gcache_runtime::config::{Layers, SourceFile, load_layers, parse_groups};
+use gcache_types::ids::Epoch;
 
 /// The name of each cluster's only group. Both groups have the same ID.
 const GROUPS: [&str; 2] = ["ours", "theirs"];
@@ -25,7 +25,7 @@ fn build_view(cluster: &str, member: &Member, group: &str) -> Arc<View> {
     let fixed = static_view(members.clone(), groups).unwrap();
     let groups = fixed
         .cache_groups()
-        .map(|group| crate::topology::CacheGroup::clone(group));
+        .map(|group| gcache_core::topology::CacheGroup::clone(group));
     let table = place(&members, None, Epoch(1));
     let view = View::build(cluster, Epoch(1), members, &table, groups.collect());
     Arc::new(view.unwrap())
@@ -47,7 +47,7 @@ async fn a_node_rejects_callers_that_follow_another_cluster() {
         view,
         origin: from_csv("t", "k,v\na,1\n", Faults::default()).unwrap(),
         registry: registry.clone(),
-        clock: Clock::start(),
+        clock: Clock::pausable(),
         shutdown: shutdown.clone(),
     };
     fixture(node_view).node(&member, listener);

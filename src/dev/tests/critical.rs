@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use futures_util::stream::{self, StreamExt};
 
 use super::*;
-use crate::config::{Flag, Layers, LoadedConfig, load_layers};
-use crate::origin::from_csv;
-use crate::origin::memory::Faults;
-use crate::shutdown::fault_injection::ExitMode;
+use gcache_postgres::from_csv;
+use gcache_postgres::memory::Faults;
+use gcache_runtime::config::{Flag, Layers, LoadedConfig, load_layers};
+use gcache_runtime::shutdown::fault_injection::ExitMode;
 
 /// The critical tasks of two nodes and a frontend in one process. Discovery runs a task only if a seed is a name that
 /// must be resolved. There is no load probe, because the nodes share their workers and must never be drained.
@@ -70,7 +70,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
     let loaded = config();
     let dir = tempfile::tempdir().unwrap();
     let context = DevContext {
-        cores: crate::net::Cores::default(),
+        cores: gcache_runtime::net::Cores::default(),
         nodes: 2,
         origin: from_csv("t", "k,v\na,1\n", Faults::default()).unwrap(),
         groups: Vec::new(),

@@ -7,12 +7,12 @@ use futures_util::future::join_all;
 use http::{Method, StatusCode};
 
 use super::*;
-use crate::cache::LoadError;
-use crate::client::{ask, key_url};
-use crate::config::{Layers, SourceFile, load_layers, parse_groups};
-use crate::origin::{Administration, Loading};
-use crate::origin::{BoxFuture, RowCallback};
-use crate::topology::CacheGroup;
+use gcache_core::cache::LoadError;
+use gcache_core::topology::CacheGroup;
+use gcache_postgres::{Administration, Loading};
+use gcache_postgres::{BoxFuture, RowCallback};
+use gcache_runtime::client::{ask, key_url};
+use gcache_runtime::config::{Layers, SourceFile, load_layers, parse_groups};
 
 const KEYS: usize = 6;
 const WRITES: u64 = 60;
@@ -90,7 +90,7 @@ async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
         view: watch::channel(Arc::new(view)).1,
         origin: Arc::<Versions>::clone(origin),
         registry: Registry::new(),
-        clock: Clock::start(),
+        clock: Clock::pausable(),
         shutdown: shutdown.clone(),
     };
     for (member, listener) in members.iter().zip(listeners) {

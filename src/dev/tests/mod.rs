@@ -8,13 +8,12 @@ mod views;
 use tokio::sync::watch;
 
 use super::*;
-use crate::clock::Clock;
-use crate::ids::NodeId;
-use crate::metrics::Registry;
-use crate::node;
-use crate::topology::model::member::{Member, MemberStatus};
-use crate::topology::view::View;
-use crate::topology::view::fixed::static_view;
+use gcache_core::topology::model::member::{Member, MemberStatus};
+use gcache_core::topology::view::View;
+use gcache_core::topology::view::fixed::static_view;
+use gcache_runtime::clock::Clock;
+use gcache_runtime::metrics::Registry;
+use gcache_types::ids::NodeId;
 
 /// How long a frontend may take to reach its nodes.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,10 +30,10 @@ struct Fixture<'a> {
 
 impl Fixture<'_> {
     fn node(&self, member: &Member, listener: TcpListener) {
-        let context = node::NodeContext {
+        let context = gcache_node::NodeContext {
             shares_cores: true,
             initial_members: None,
-            place: node::TopologySource::Fixed {
+            place: gcache_node::TopologySource::Fixed {
                 me: member.id,
                 view: self.view.clone(),
             },
@@ -45,11 +44,11 @@ impl Fixture<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        let _ready = node::spawn(self.config, context);
+        let _ready = gcache_node::spawn(self.config, context);
     }
 
     fn frontend(&self, listener: TcpListener) -> Probe {
-        let context = frontend::FrontendContext {
+        let context = gcache_frontend::FrontendContext {
             resp: None,
             dev_manifest: None,
             local_node: None,
@@ -57,13 +56,13 @@ impl Fixture<'_> {
             listener,
             cores: Cores::default(),
             security: Security::default(),
-            entrance: frontend::ClientSecurity::default(),
-            views: frontend::Views::Given(self.view.clone()),
+            entrance: gcache_frontend::ClientSecurity::default(),
+            views: gcache_frontend::Views::Given(self.view.clone()),
             registry: self.registry.labelled("node", "frontend"),
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        frontend::spawn(self.config, context).ready
+        gcache_frontend::spawn(self.config, context).ready
     }
 }
 

@@ -3,13 +3,13 @@
 use http::{Method, StatusCode};
 
 use super::*;
-use crate::client::{HttpResponse, ask, key_url};
-use crate::config::{Layers, SourceFile, load_layers, parse_groups};
-use crate::hash::KeyHash;
-use crate::ids::{Epoch, GroupId};
-use crate::origin::from_csv;
-use crate::origin::memory::Faults;
-use crate::topology::place;
+use gcache_core::topology::place;
+use gcache_postgres::from_csv;
+use gcache_postgres::memory::Faults;
+use gcache_runtime::client::{HttpResponse, ask, key_url};
+use gcache_runtime::config::{Layers, SourceFile, load_layers, parse_groups};
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Epoch, GroupId};
 
 const GROUPS: &str =
     "[groups.g]\ntable = \"t\"\nkey_column = \"k\"\nvalue_column = \"v\"\nttl = \"60s\"\n";
@@ -38,7 +38,7 @@ fn views(members: &[Member]) -> (Arc<View>, Arc<View>) {
     let table = place(members, Some(&old_table), Epoch(2));
     let groups = old
         .cache_groups()
-        .map(|group| crate::topology::CacheGroup::clone(group))
+        .map(|group| gcache_core::topology::CacheGroup::clone(group))
         .collect();
     let new = View::build(old.cluster(), Epoch(2), members.to_vec(), &table, groups).unwrap();
     (Arc::new(old), Arc::new(new))
@@ -72,7 +72,7 @@ async fn cluster_with_views(nodes: [ViewSelector; 2], frontends: ViewSelector) -
         view,
         origin: from_csv("t", &format!("k,v\n{rows}"), Faults::default()).unwrap(),
         registry: registry.clone(),
-        clock: Clock::start(),
+        clock: Clock::pausable(),
         shutdown: shutdown.clone(),
     };
     for ((member, listener), node) in members.iter().zip(listeners).zip(nodes) {

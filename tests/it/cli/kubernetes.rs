@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use gcache::config::parse_duration;
+use gcache_runtime::config::parse_duration;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::bad_input::{files, run_in};

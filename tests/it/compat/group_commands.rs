@@ -4,11 +4,11 @@
 
 use std::fmt::Write as _;
 
-use gcache::config::{SourceFile, parse_groups};
-use gcache::ids::ClusterId;
-use gcache::topology::commands::SetGroups;
-use gcache::topology::model::group::{GroupDefinition, GroupSource};
-use gcache::topology::{Command, Refusal, State};
+use gcache_core::topology::commands::SetGroups;
+use gcache_core::topology::model::group::{GroupDefinition, GroupSource};
+use gcache_core::topology::{Command, Refusal, State};
+use gcache_runtime::config::{SourceFile, parse_groups};
+use gcache_types::ids::ClusterId;
 use xxhash_rust::xxh3::xxh3_64;
 
 const GROUPS: &str = "

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use gcache::rpc::control_proto::StatusReply;
-use gcache::rpc::control_proto::enter_reply::Outcome;
+use gcache_rpc::control_proto::StatusReply;
+use gcache_rpc::control_proto::enter_reply::Outcome;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use tokio::time::Instant;
 
-use gcache::topology::model::member::MemberStatus;
+use gcache_core::topology::model::member::MemberStatus;
 
 use crate::testkit::builder::Builder;
 use crate::testkit::cloud_map::{CloudMap, Mood, Serving};

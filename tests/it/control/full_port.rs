@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 
 use futures_util::stream;
-use gcache::net::{Caller, Connection as GrpcConnection, raise_open_files};
-use gcache::rpc::proto::PipelineRequest;
-use gcache::rpc::proto::cache_client::CacheClient;
+use gcache_rpc::proto::PipelineRequest;
+use gcache_rpc::proto::cache_client::CacheClient;
+use gcache_runtime::net::{Caller, Connection as GrpcConnection, raise_open_files};
 use tonic::Code;
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;

@@ -1,10 +1,10 @@
 //! The reason why a node cannot come up is reported in `/readyz`, in its log and by a metric. More reasons are tested
 //! in `founding`, `named`, `old_copies` and `refused`.
 
-use gcache::ids::Incarnation;
-use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::topology::commands::{Command, Joiner};
-use gcache::topology::model::member::MAX_MEMBERS;
+use gcache_core::topology::commands::{Command, Joiner};
+use gcache_core::topology::model::member::MAX_MEMBERS;
+use gcache_rpc::control_proto::enter_reply::Outcome;
+use gcache_types::ids::Incarnation;
 
 use crate::harness::control::{Absent, logs};
 use crate::harness::metrics;

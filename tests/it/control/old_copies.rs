@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use gcache::ids::NodeId;
+use gcache_types::ids::NodeId;
 
 use crate::harness::control::logs;
 use crate::testkit::builder::Builder;

@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use gcache::net::DEFAULT_CLUSTER;
-use gcache::rpc::control::enter;
-use gcache::rpc::control_proto::EnterRequest;
-use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::rpc::pipeline::Target;
+use gcache_rpc::control::enter;
+use gcache_rpc::control_proto::EnterRequest;
+use gcache_rpc::control_proto::enter_reply::Outcome;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::net::DEFAULT_CLUSTER;
 use serde_json::{Value, json};
 
 use crate::harness::control::Absent;

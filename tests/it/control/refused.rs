@@ -2,14 +2,14 @@
 
 use std::net::Ipv4Addr;
 
-use gcache::ids::{Incarnation, NodeId};
-use gcache::net::DEFAULT_CLUSTER;
-use gcache::rpc::control;
-use gcache::rpc::control_proto::EnterRequest;
-use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::rpc::pipeline::Target;
-use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
-use gcache::topology::model::member::Zone;
+use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::model::member::Zone;
+use gcache_rpc::control;
+use gcache_rpc::control_proto::EnterRequest;
+use gcache_rpc::control_proto::enter_reply::Outcome;
+use gcache_rpc::pipeline::Target;
+use gcache_runtime::net::DEFAULT_CLUSTER;
+use gcache_types::ids::{Incarnation, NodeId};
 
 use crate::harness::control::NOWHERE;
 use crate::testkit::builder::Builder;

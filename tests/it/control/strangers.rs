@@ -2,10 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use gcache::ids::NodeId;
-use gcache::net::Caller;
-use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::topology::commands::Command;
+use gcache_core::topology::commands::Command;
+use gcache_rpc::control_proto::enter_reply::Outcome;
+use gcache_runtime::net::Caller;
+use gcache_types::ids::NodeId;
 use prost::bytes::Bytes;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
@@ -157,7 +157,7 @@ async fn raft_messages_from_non_members_are_refused_with_a_reason() {
     let answer = told(&controlled, 0, of_another.clone()).await;
     assert_eq!(answer, Ok(WRONG_CLUSTER));
     let caller = Caller {
-        security: gcache::security::Security::default(),
+        security: gcache_runtime::security::Security::default(),
         address: Ipv4Addr::LOCALHOST.into(),
         cluster: "west".into(),
     };

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use gcache::topology::model::member::MemberStatus;
+use gcache_core::topology::model::member::MemberStatus;
 
 use crate::harness::control::logs;
 use crate::harness::followed::{Followed, Options, followed_table};

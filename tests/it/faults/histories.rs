@@ -8,7 +8,7 @@
 
 use std::net::Ipv4Addr;
 
-use gcache::topology::model::member::MemberStatus::{Down, Up};
+use gcache_core::topology::model::member::MemberStatus::{Down, Up};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gcache::topology::model::member::MemberStatus;
+use gcache_core::topology::model::member::MemberStatus;
 
 use crate::testkit::processes::Processes;
 use crate::testkit::processes::name;

@@ -6,8 +6,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use gcache::rpc::proto::GetRequest;
-use gcache::rpc::proto::cache_client::CacheClient;
+use gcache_rpc::proto::GetRequest;
+use gcache_rpc::proto::cache_client::CacheClient;
 
 use crate::harness::grpc::connect;
 use crate::harness::layout::Layout;

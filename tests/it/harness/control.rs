@@ -5,13 +5,13 @@
 
 use std::path::PathBuf;
 
-use gcache::ids::Incarnation;
-use gcache::net::DEFAULT_CLUSTER;
-use gcache::rpc::control;
-use gcache::rpc::control_proto::enter_reply::Outcome;
-use gcache::rpc::control_proto::{EnterRequest, Member, StatusReply};
-use gcache::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
-use gcache::topology::model::member::Zone;
+use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::model::member::Zone;
+use gcache_rpc::control;
+use gcache_rpc::control_proto::enter_reply::Outcome;
+use gcache_rpc::control_proto::{EnterRequest, Member, StatusReply};
+use gcache_runtime::net::DEFAULT_CLUSTER;
+use gcache_types::ids::Incarnation;
 
 use crate::harness::metrics;
 use crate::testkit::address::{ADMIN, GRPC, RAFT};
@@ -314,7 +314,7 @@ impl Absent {
         let command = if self.id == 0 {
             Command::Join(node)
         } else {
-            let id = gcache::ids::NodeId(self.id);
+            let id = gcache_types::ids::NodeId(self.id);
             Command::Resume(Resume { id, node })
         };
         command.encode().to_vec()

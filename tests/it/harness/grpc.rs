@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use gcache::net::{Caller, Connection};
+use gcache_runtime::net::{Caller, Connection};
 use tonic::transport::Channel;
 
 use crate::testkit::processes::Processes;

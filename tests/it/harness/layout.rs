@@ -1,8 +1,8 @@
 //! The key ownership that the nodes of a test cluster have agreed on.
 
-use gcache::hash::KeyHash;
-use gcache::topology::state::State;
-use gcache::topology::view::{MemberIndex, View};
+use gcache_core::topology::state::State;
+use gcache_core::topology::view::{MemberIndex, View};
+use gcache_types::hash::KeyHash;
 
 use crate::testkit::processes::{Processes, index_of};
 

@@ -5,9 +5,9 @@
 
 use std::net::SocketAddr;
 
-use gcache::rpc::control;
-use gcache::topology::model::member::MemberStatus;
-use gcache::topology::state::State;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_rpc::control;
 
 use crate::testkit::builder::Builder;
 use crate::testkit::cluster::{RPC_TIMEOUT, STATE_POLL, VOTERS, summary};

@@ -1,7 +1,7 @@
 //! What a node offers to any gRPC client: lookups, health and reflection.
 
-use gcache::rpc::proto::cache_client::CacheClient;
-use gcache::rpc::proto::{Call, GetReply, GetRequest, PipelineRequest, Via};
+use gcache_rpc::proto::cache_client::CacheClient;
+use gcache_rpc::proto::{Call, GetReply, GetRequest, PipelineRequest, Via};
 use tokio_stream::StreamExt;
 use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;

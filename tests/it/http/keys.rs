@@ -1,6 +1,6 @@
 //! Which bytes and how many of them a key may have.
 
-use gcache::client::key_url;
+use gcache_runtime::client::key_url;
 
 use crate::testkit::http::{Answer, ask, ask_raw, get, request};
 use crate::testkit::processes::Processes;

@@ -1,6 +1,6 @@
 //! Eviction at either end, and the node's tracking budget: memory stays bounded, and invalidations still hold.
 
-use gcache::near_cache::Tracker;
+use gcache_core::near_cache::Tracker;
 
 use super::fixture::{Fixture, LONG_TIMEOUTS, is_local, near_group, plain_group, settings};
 use crate::harness::claims::claims;

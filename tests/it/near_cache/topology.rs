@@ -1,6 +1,6 @@
 //! Entries that a frontend holds while their keys get another owner, which does not know of them.
 
-use gcache::topology::model::member::MemberStatus::Down;
+use gcache_core::topology::model::member::MemberStatus::Down;
 use nix::sys::signal::Signal;
 
 use super::fixture::{Fixture, near_group};

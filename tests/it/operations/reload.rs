@@ -109,7 +109,8 @@ async fn expiring_certificates_and_a_missed_ca_rotation_are_reported() {
     copy(&cluster).unwrap();
     let certify = |cluster: &Processes, hours: u64| {
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
-        params.not_after = (gcache::clock::calendar() + Duration::from_secs(hours * 3600)).into();
+        params.not_after =
+            (gcache_runtime::clock::calendar() + Duration::from_secs(hours * 3600)).into();
         let key = rcgen::KeyPair::generate().unwrap();
         cluster.write("cert.pem", &params.self_signed(&key).unwrap().pem());
         cluster.write("key.pem", &key.serialize_pem());

@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 
 use futures_util::future::join_all;
-use gcache::net::{Caller, Connection};
-use gcache::rpc::proto::cache_client::CacheClient;
-use gcache::rpc::proto::{GetRequest, Via};
+use gcache_rpc::proto::cache_client::CacheClient;
+use gcache_rpc::proto::{GetRequest, Via};
+use gcache_runtime::net::{Caller, Connection};
 use serde_json::json;
 use tempfile::TempDir;
 use tonic::transport::Channel;

@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use gcache::net::Caller;
-use gcache::rpc::proto::cache_client::CacheClient;
-use gcache::rpc::proto::{GetRequest, Via};
+use gcache_rpc::proto::cache_client::CacheClient;
+use gcache_rpc::proto::{GetRequest, Via};
+use gcache_runtime::net::Caller;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use gcache::clock::calendar;
-use gcache::security::new_bundles;
+use gcache_runtime::clock::calendar;
+use gcache_runtime::security::new_bundles;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 
 use crate::harness::fronted::{dev, server, table};

@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use gcache::client::{OF_COMMANDS, ask_as};
-use gcache::security::ClientCredentials;
+use gcache_runtime::client::{OF_COMMANDS, ask_as};
+use gcache_runtime::security::ClientCredentials;
 use http::Method;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use gcache::ids::ClusterId;
-use gcache::membership::bootstrap::{
+use gcache_core::membership::bootstrap::{
     Action, Bootstrap, Failure, Peer, Phase, Response, SeedList, SeedPoll, Stored,
 };
+use gcache_types::ids::ClusterId;
 
 use super::bugs::Bug;
 use super::faults::{Fault, Scenario};

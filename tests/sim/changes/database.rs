@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gcache::changes::{Lsn, Position, Snapshot};
+use gcache_core::changes::{Lsn, Position, Snapshot};
 
 use super::world::{LOAD_ENDS, World};
 use crate::queue::{MILLISECOND, Micros};

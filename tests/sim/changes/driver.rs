@@ -5,14 +5,14 @@ mod actions;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use gcache::changes::reader::{ProbeResult, Reader, ReaderSettings, ReaderView};
-use gcache::changes::tags::TagLog;
-use gcache::changes::takeover::{self, Observed, SlotCopy};
-use gcache::changes::{Event, GroupStart, Lsn, Work};
-use gcache::ids::{Epoch, GroupId, Millis};
-use gcache::topology::commands::{FollowCommand, ReaderHeader};
-use gcache::topology::model::changes::Started;
-use gcache::topology::model::follow::ResetReason;
+use gcache_core::changes::reader::{ProbeResult, Reader, ReaderSettings, ReaderView};
+use gcache_core::changes::tags::TagLog;
+use gcache_core::changes::takeover::{self, Observed, SlotCopy};
+use gcache_core::changes::{Event, GroupStart, Lsn, Work};
+use gcache_core::topology::commands::{FollowCommand, ReaderHeader};
+use gcache_core::topology::model::changes::Started;
+use gcache_core::topology::model::follow::ResetReason;
+use gcache_types::ids::{Epoch, GroupId, Millis};
 
 use super::admissions::Admitter;
 use super::admissions::learning::Learning;

@@ -1,8 +1,8 @@
 //! The faults of a history, and the leader that replaces failed nodes.
 
-use gcache::ids::Incarnation;
-use gcache::topology::commands::FollowCommand;
-use gcache::topology::model::changes::Assignee;
+use gcache_core::topology::commands::FollowCommand;
+use gcache_core::topology::model::changes::Assignee;
+use gcache_types::ids::Incarnation;
 
 use super::database::{Source, Table};
 use super::nodes::Node;

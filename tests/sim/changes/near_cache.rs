@@ -8,14 +8,14 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use gcache::changes::{After, PartitionSet, Position};
-use gcache::hash::{KeyHash, PARTITIONS};
-use gcache::ids::{Epoch, GroupId, Millis, Partition};
-use gcache::near_cache::{
+use gcache_core::changes::{After, PartitionSet, Position};
+use gcache_core::near_cache::{
     self, Announcements, Covered, Holder, Loan, LookupResult, MAX_TERM_MS, Renewal, Store, Tracker,
     Validity,
 };
-use gcache::ownership::LeaseState;
+use gcache_core::ownership::LeaseState;
+use gcache_types::hash::{KeyHash, PARTITIONS};
+use gcache_types::ids::{Epoch, GroupId, Millis, Partition};
 
 use super::bugs::Bug;
 use super::database::ROWS;

@@ -3,10 +3,10 @@
 use std::mem;
 
 use bytes::Bytes;
-use gcache::changes::takeover::SlotCopy;
-use gcache::changes::{Applied, Barrier, BarrierOutcome, Coverage, GroupStart, KeyScope, Lsn};
-use gcache::ids::{Epoch, GroupId, Millis, Partition};
-use gcache::topology::model::changes::{Assignee, Started};
+use gcache_core::changes::takeover::SlotCopy;
+use gcache_core::changes::{Applied, Barrier, BarrierOutcome, Coverage, GroupStart, KeyScope, Lsn};
+use gcache_core::topology::model::changes::{Assignee, Started};
+use gcache_types::ids::{Epoch, GroupId, Millis, Partition};
 
 use super::bugs::Bug;
 use super::driver::Session;

@@ -1,7 +1,7 @@
 //! The guarantees: the staleness bound, read-your-writes, and recovery after the faults end.
 
-use gcache::changes::Position;
-use gcache::ids::Partition;
+use gcache_core::changes::Position;
+use gcache_types::ids::Partition;
 
 use super::database::{Database, ROWS, Source};
 use super::reads::Key;

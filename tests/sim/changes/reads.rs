@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use bytes::Bytes;
-use gcache::changes::entry_plan::{EntryRead, Requirement, plan_entry};
-use gcache::changes::{After, ReadPlan};
-use gcache::entry_key::EntryKind;
-use gcache::hash::KeyHash;
-use gcache::ids::{Generation, GroupId, Partition};
-use gcache::statements::model::versions::{RESULT_HEADER_BYTES, Version};
+use gcache_core::changes::entry_plan::{EntryRead, Requirement, plan_entry};
+use gcache_core::changes::{After, ReadPlan};
+use gcache_sql::model::versions::{RESULT_HEADER_BYTES, Version};
+use gcache_types::entry_key::EntryKind;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Generation, GroupId, Partition};
 
 use super::bugs::Bug;
 use super::database::ROWS;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use gcache::hash::PARTITIONS;
-use gcache::ids::{GroupId, NodeId, Partition};
-use gcache::topology::commands::{Command, SetGroups};
-use gcache::topology::model::changes::Following;
-use gcache::topology::model::follow::{Consistency, Follow, OnBehind};
-use gcache::topology::model::group::{GroupSource, GroupValue};
-use gcache::topology::state::State;
-use gcache::topology::view::View;
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::model::changes::Following;
+use gcache_core::topology::model::follow::{Consistency, Follow, OnBehind};
+use gcache_core::topology::model::group::{GroupSource, GroupValue};
+use gcache_core::topology::state::State;
+use gcache_core::topology::view::View;
+use gcache_types::hash::PARTITIONS;
+use gcache_types::ids::{GroupId, NodeId, Partition};
 
 use super::admissions::Published;
 use super::bugs::Bug;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use gcache::raft::disk::Column;
-use gcache::topology::state::State;
+use gcache_core::topology::state::State;
+use gcache_raft::disk::Column;
 
 use crate::disk::Rows;
 use crate::node::Node;

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::ids::NodeId;
-use gcache::raft::driver::ELECTION_TICKS;
-use gcache::raft::event::Event;
-use gcache::topology::model::quorum::Quorum;
+use gcache_core::topology::model::quorum::Quorum;
+use gcache_raft::driver::ELECTION_TICKS;
+use gcache_raft::event::Event;
+use gcache_types::ids::NodeId;
 
 use crate::node::Node;
 use crate::violation::{Checked, Promise, ensure};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gcache::raft::event::Role;
+use gcache_raft::event::Role;
 
 use crate::violation::{Checked, Promise, ensure};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use gcache::ids::{Epoch, Generation, GroupId, NodeId, Partition};
-use gcache::ownership::Authority;
-use gcache::topology::model::member::MemberStatus;
-use gcache::topology::state::State;
-use gcache::topology::view::Route;
+use gcache_core::ownership::Authority;
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::state::State;
+use gcache_core::topology::view::Route;
+use gcache_types::ids::{Epoch, Generation, GroupId, NodeId, Partition};
 
 use super::log::Committed;
 use crate::leases::Leasing;

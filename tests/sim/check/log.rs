@@ -8,9 +8,9 @@ use std::hash::Hasher;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gcache::topology::commands::Command;
-use gcache::topology::model::quorum::Quorum;
-use gcache::topology::state::State;
+use gcache_core::topology::commands::Command;
+use gcache_core::topology::model::quorum::Quorum;
+use gcache_core::topology::state::State;
 use prost::Message as _;
 use xxhash_rust::xxh3::Xxh3Default;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::topology::state::State;
+use gcache_core::topology::state::State;
 
 use crate::violation::{Checked, Promise, ensure};
 
@@ -37,7 +37,7 @@ impl Members {
         let back = self
             .gone
             .iter()
-            .find(|id| !state.is_tombstone(gcache::ids::NodeId(**id)));
+            .find(|id| !state.is_tombstone(gcache_types::ids::NodeId(**id)));
         ensure(back.is_none(), Promise::IdsAreNeverReused, || {
             format!("the tombstone of {back:?} is gone")
         })

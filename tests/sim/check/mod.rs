@@ -14,7 +14,7 @@ pub(crate) mod sends;
 pub(crate) mod strangers;
 
 use bytes::Bytes;
-use gcache::topology::state::State;
+use gcache_core::topology::state::State;
 use prost::Message as _;
 
 use self::disk::Disks;

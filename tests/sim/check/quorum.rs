@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use gcache::ids::NodeId;
-use gcache::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
-use gcache::topology::state::State;
+use gcache_core::topology::model::quorum::{Quorum, QuorumChange, QuorumRole};
+use gcache_core::topology::state::State;
+use gcache_types::ids::NodeId;
 use prost::Message as _;
 
 use crate::violation::{Checked, Promise, ensure};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use gcache::raft::event::{Outcome, RequestId};
+use gcache_raft::event::{Outcome, RequestId};
 
 use super::log::Committed;
 use crate::queue::{Micros, SECOND};

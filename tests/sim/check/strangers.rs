@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::ids::Incarnation;
-use gcache::raft::envelope::{Envelope, Sender};
-use gcache::raft::event::{Effect, Event};
+use gcache_raft::envelope::{Envelope, Sender};
+use gcache_raft::event::{Effect, Event};
+use gcache_types::ids::Incarnation;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::node::{CLUSTER, Node, Timed};

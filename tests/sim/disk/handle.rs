@@ -1,6 +1,6 @@
 //! The handle through which a driver writes to the simulated disk.
 
-use gcache::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
+use gcache_raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 
 use super::{SimDisk, apply};
 

@@ -1,6 +1,6 @@
 //! The simulated disk is as durable as a real one, and no more.
 
-use gcache::raft::disk::Disk as _;
+use gcache_raft::disk::Disk as _;
 
 use super::*;
 
@@ -73,7 +73,7 @@ fn a_range_is_deleted_up_to_its_end() {
 }
 
 #[cfg(feature = "simulation")]
-impl gcache::raft::log::conformance::Machine for SimDisk {
+impl gcache_raft::log::conformance::Machine for SimDisk {
     type Disk = Handle;
 
     fn start(&mut self) -> Handle {
@@ -90,6 +90,6 @@ impl gcache::raft::log::conformance::Machine for SimDisk {
 #[test]
 fn the_raft_log_passes_conformance_on_the_simulated_disk() {
     for seed in 0..100 {
-        gcache::raft::log::conformance::check(&mut SimDisk::default(), seed, 60);
+        gcache_raft::log::conformance::check(&mut SimDisk::default(), seed, 60);
     }
 }

@@ -1,10 +1,10 @@
 //! A client's call to a member, and the member's initial checks on it.
 
-use gcache::cache::{Receipt, Role};
-use gcache::ids::Epoch;
-use gcache::near_cache::Revocation;
-use gcache::ownership::read_action::may_answer;
-use gcache::topology::view::Route;
+use gcache_core::cache::{Receipt, Role};
+use gcache_core::near_cache::Revocation;
+use gcache_core::ownership::read_action::may_answer;
+use gcache_core::topology::view::Route;
+use gcache_types::ids::Epoch;
 
 use super::near_cache::FillRequest;
 use super::world::{Happening, World};

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use gcache::cache::{
+use gcache_core::cache::{
     AckStatus, Entry, ExportProgress, FeedEndReason, Item, Receipt, Role, StampValidity,
 };
-use gcache::hash::KeyHash;
-use gcache::ids::Tenure;
-use gcache::ownership::streams;
-use gcache::topology::lease::{Grant, Renewal};
+use gcache_core::ownership::streams;
+use gcache_core::topology::lease::{Grant, Renewal};
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::Tenure;
 
 use super::member::stamps;
 use super::peek::Peek;

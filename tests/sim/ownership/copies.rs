@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::cache::Role::Owner;
-use gcache::cache::{
+use gcache_core::cache::Role::Owner;
+use gcache_core::cache::{
     Entry, ExportProgress, FeedEndReason, Item, PartitionSet, Receipt, StampValidity,
 };
-use gcache::hash::KeyHash;
-use gcache::ids::{Partition, Tenure};
-use gcache::ownership::streams::{self, CopyStamps};
-use gcache::topology::commands::{Command, SetGroups};
-use gcache::topology::state::State;
-use gcache::topology::view::View;
+use gcache_core::ownership::streams::{self, CopyStamps};
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::state::State;
+use gcache_core::topology::view::View;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Partition, Tenure};
 
 use super::carry::Carried;
 use super::slips::Slip;

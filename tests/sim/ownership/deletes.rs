@@ -1,12 +1,12 @@
 //! A node's deletes: the entry is dropped at once, and the delete is acknowledged when every holder has applied it.
 
-use gcache::cache::{AckStatus, Receipt, Role};
-use gcache::ids::Epoch;
-use gcache::ownership::Authority;
-use gcache::ownership::settle::{self, AfterDrop, AfterWait};
-use gcache::topology::model::group::CacheGroup;
-use gcache::topology::model::partitions::Copies;
-use gcache::topology::view::PartitionRole;
+use gcache_core::cache::{AckStatus, Receipt, Role};
+use gcache_core::ownership::Authority;
+use gcache_core::ownership::settle::{self, AfterDrop, AfterWait};
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::model::partitions::Copies;
+use gcache_core::topology::view::PartitionRole;
+use gcache_types::ids::Epoch;
 
 use super::call::{Call, LOOK_EVERY, WaitsFor};
 use super::member::Member;

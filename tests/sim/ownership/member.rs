@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gcache::cache::{Cache, Limits, Request, Role, Stamps};
-use gcache::ids::{Generation, Incarnation, Millis, NodeId, Partition, Tenure};
-use gcache::ownership::replica_fences::Fences;
-use gcache::ownership::{Authority, LeaseState};
-use gcache::topology::lease::Lease;
-use gcache::topology::model::group::CacheGroup;
-use gcache::topology::moves::MoveReport;
-use gcache::topology::view::{PartitionRole, Route, View};
+use gcache_core::cache::{Cache, Limits, Request, Role, Stamps};
+use gcache_core::ownership::replica_fences::Fences;
+use gcache_core::ownership::{Authority, LeaseState};
+use gcache_core::topology::lease::Lease;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::moves::MoveReport;
+use gcache_core::topology::view::{PartitionRole, Route, View};
+use gcache_types::ids::{Generation, Incarnation, Millis, NodeId, Partition, Tenure};
 
 use super::copies::FOR_EVER;
 use super::reads::Waiting;
@@ -70,8 +70,8 @@ impl Member {
         };
         let mut lease = Lease::new(NodeId(id), Incarnation(start));
         // Another simulator covers its connections.
-        lease.connects(gcache::topology::connections::Connections {
-            keeps_to: gcache::ids::Epoch(u64::MAX),
+        lease.connects(gcache_core::topology::connections::Connections {
+            keeps_to: gcache_types::ids::Epoch(u64::MAX),
             wanted: 0,
         });
         Self {

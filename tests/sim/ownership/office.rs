@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gcache::ids::{Epoch, Incarnation, NodeId};
-use gcache::topology::commands::{Command, GroupRef, MoveRun, PrepareMoves, Resume};
-use gcache::topology::leader::autopilot::Step;
-use gcache::topology::leader::injected_bug::InjectedBug;
-use gcache::topology::leader::interface::{LeadershipCheck, Outcome, RenewalResponse};
-use gcache::topology::leader::{
+use gcache_core::topology::commands::{Command, GroupRef, MoveRun, PrepareMoves, Resume};
+use gcache_core::topology::leader::autopilot::Step;
+use gcache_core::topology::leader::injected_bug::InjectedBug;
+use gcache_core::topology::leader::interface::{LeadershipCheck, Outcome, RenewalResponse};
+use gcache_core::topology::leader::{
     Caller, Effect, Event, EventContext, Leader, RaftStatus, Settings, TICK_MS,
 };
-use gcache::topology::lease::{Grant, Renewal};
-use gcache::topology::model::member::MemberStatus;
-use gcache::topology::model::quorum::Progress;
+use gcache_core::topology::lease::{Grant, Renewal};
+use gcache_core::topology::model::member::MemberStatus;
+use gcache_core::topology::model::quorum::Progress;
+use gcache_types::ids::{Epoch, Incarnation, NodeId};
 
 use super::carry::Carried;
 use super::slips::Slip;

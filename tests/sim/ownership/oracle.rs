@@ -1,7 +1,7 @@
 //! The guarantee: a read that begins after an acknowledged invalidation returns no older version.
 
-use gcache::cache::Role;
-use gcache::ownership::read_action;
+use gcache_core::cache::Role;
+use gcache_core::ownership::read_action;
 
 use super::world::KEYS;
 use crate::queue::{MILLISECOND, Micros};

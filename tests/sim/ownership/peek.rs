@@ -1,8 +1,8 @@
 //! Peeks: requests to the old owner for entries that it has not transferred.
 
-use gcache::ids::{Generation, Tenure};
-use gcache::ownership::streams::{may_give, moves_out};
-use gcache::topology::view::Route;
+use gcache_core::ownership::streams::{may_give, moves_out};
+use gcache_core::topology::view::Route;
+use gcache_types::ids::{Generation, Tenure};
 
 use super::carry::Carried;
 use super::wire::Sent;

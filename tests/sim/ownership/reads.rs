@@ -4,10 +4,10 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use gcache::cache::{Entry, Fill, Freshness, LoadOutcome, Loaded, LookupResult, Role};
-use gcache::ownership::Authority;
-use gcache::ownership::read_action::{ReadAction, answer};
-use gcache::topology::view::Route;
+use gcache_core::cache::{Entry, Fill, Freshness, LoadOutcome, Loaded, LookupResult, Role};
+use gcache_core::ownership::Authority;
+use gcache_core::ownership::read_action::{ReadAction, answer};
+use gcache_core::topology::view::Route;
 
 use super::call::Call;
 use super::oracle::{Detail, LOAD_MAX};
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Loads a key for a flight: from the old owner if it may have the entry, otherwise from the origin.
-    fn load(&mut self, id: u64, key: usize, lead: gcache::cache::LoadPermit, route: &Route) {
+    fn load(&mut self, id: u64, key: usize, lead: gcache_core::cache::LoadPermit, route: &Route) {
         let number = self.number();
         let member = &self.members[&id];
         let is_owner = lead.role() == Role::Owner;
@@ -147,7 +147,7 @@ impl World {
         let Some(load) = self.loads.get(&number) else {
             return;
         };
-        let role = load.lead.as_ref().map(gcache::cache::LoadPermit::role);
+        let role = load.lead.as_ref().map(gcache_core::cache::LoadPermit::role);
         let (id, key, is_alive) = (
             load.member,
             load.key,
@@ -187,7 +187,7 @@ impl World {
         let value = load.version.to_le_bytes();
         let outcome = lead.finish(Loaded::Value(&value), &fill);
         if self.slip == Some(Slip::NoToken) && !outcome.stored {
-            let parts = gcache::cache::EntryParts {
+            let parts = gcache_core::cache::EntryParts {
                 tenure: fill.stamps.tenure,
                 generation: fill.stamps.generation,
                 ..outcome.entry.parts()

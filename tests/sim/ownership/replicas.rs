@@ -1,9 +1,9 @@
 //! The database behind the members: a primary, and replicas that lag, restart and miss promotions.
 
-use gcache::cache::Role;
-use gcache::ids::NodeId;
-use gcache::ownership::Authority;
-use gcache::ownership::replica_fences::{LoadKey, Position, ServerRequirement};
+use gcache_core::cache::Role;
+use gcache_core::ownership::Authority;
+use gcache_core::ownership::replica_fences::{LoadKey, Position, ServerRequirement};
+use gcache_types::ids::NodeId;
 
 use super::slips::Slip;
 use super::world::{Happening, KEYS, World};
@@ -195,7 +195,7 @@ impl World {
         let loaded = LoadKey {
             hash: self.hash(key),
             tenure: match self.slip {
-                Some(Slip::UnfencedOwner) => gcache::ids::Tenure(1),
+                Some(Slip::UnfencedOwner) => gcache_types::ids::Tenure(1),
                 _ => stamps.tenure,
             },
             group: self.group(),

@@ -3,10 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use gcache::cache::{Batch, ExportProgress, Feed, FeedEndReason, PartitionSet, StreamId};
-use gcache::ids::{Incarnation, NodeId, Partition, Tenure};
-use gcache::ownership::streams;
-use gcache::topology::view::{Stamps, View};
+use gcache_core::cache::{Batch, ExportProgress, Feed, FeedEndReason, PartitionSet, StreamId};
+use gcache_core::ownership::streams;
+use gcache_core::topology::view::{Stamps, View};
+use gcache_types::ids::{Incarnation, NodeId, Partition, Tenure};
 
 use super::carry::Carried;
 use super::copies::Copied;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use gcache::topology::model::timing::{DOWN_MS, Timing};
-use gcache::topology::state::State;
+use gcache_core::topology::model::timing::{DOWN_MS, Timing};
+use gcache_core::topology::state::State;
 
 use super::slips::Slip;
 use super::world::{FRONTENDS, World};

@@ -1,8 +1,8 @@
 //! Entries between members, in the production wire form, so that ages are converted between different clocks.
 
-use gcache::cache::{Entry, EntryParts};
-use gcache::ids::{Millis, Tenure};
-use gcache::rpc::transfer::{self, ReceivedEntry};
+use gcache_core::cache::{Entry, EntryParts};
+use gcache_rpc::transfer::{self, ReceivedEntry};
+use gcache_types::ids::{Millis, Tenure};
 
 use super::oracle::Oracle;
 use super::slips::Slip;

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gcache::cache::LoadPermit;
-use gcache::hash::KeyHash;
-use gcache::ids::{GroupId, NodeId, Partition};
-use gcache::topology::Refusal;
-use gcache::topology::commands::Command;
-use gcache::topology::model::timing::DOWN_MS;
-use gcache::topology::state::State;
-use gcache::topology::view::View;
+use gcache_core::cache::LoadPermit;
+use gcache_core::topology::Refusal;
+use gcache_core::topology::commands::Command;
+use gcache_core::topology::model::timing::DOWN_MS;
+use gcache_core::topology::state::State;
+use gcache_core::topology::view::View;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{GroupId, NodeId, Partition};
 
 use super::Seen;
 use super::call::Call;
@@ -70,7 +70,7 @@ pub(super) enum Happening {
     /// The leader's tick.
     Office,
     /// The leader's quorum round completes.
-    Round(gcache::topology::leader::interface::LeadershipCheck),
+    Round(gcache_core::topology::leader::interface::LeadershipCheck),
     /// A message between members.
     Carried(Carried),
     /// A member polls whether it may report a view.
@@ -427,11 +427,11 @@ impl World {
         let standby = id(route.standby).filter(|id| !self.is_paused(*id));
         if call.is_delete() {
             let Some(owner) = owner else { return };
-            (call.to, call.role) = (owner, gcache::cache::Role::Owner);
+            (call.to, call.role) = (owner, gcache_core::cache::Role::Owner);
         } else if let Some(owner) = reached {
-            (call.to, call.role) = (owner, gcache::cache::Role::Owner);
+            (call.to, call.role) = (owner, gcache_core::cache::Role::Owner);
         } else if let Some(standby) = standby.filter(|_| !self.dice.chance(200)) {
-            (call.to, call.role) = (standby, gcache::cache::Role::Standby);
+            (call.to, call.role) = (standby, gcache_core::cache::Role::Standby);
         } else {
             let there: Vec<u64> = self.members.keys().copied().collect();
             let there: Vec<u64> = there
@@ -441,7 +441,7 @@ impl World {
             let Some(last) = self.dice.pick(&there) else {
                 return;
             };
-            (call.to, call.role) = (last, gcache::cache::Role::LastResort);
+            (call.to, call.role) = (last, gcache_core::cache::Role::LastResort);
         }
         let after = self.delay();
         self.queue.push(after, Happening::Arrive(call));

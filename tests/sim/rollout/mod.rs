@@ -12,8 +12,8 @@ mod task;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gcache::ids::NodeId;
-use gcache::raft::event::RequestId;
+use gcache_raft::event::RequestId;
+use gcache_types::ids::NodeId;
 
 use self::service::Do;
 pub(crate) use self::service::Operation;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use gcache::ids::NodeId;
-use gcache::membership::termination::{self, DegradedMode, EndAction, is_relieved};
-use gcache::topology::state::State as Topology;
+use gcache_core::membership::termination::{self, DegradedMode, EndAction, is_relieved};
+use gcache_core::topology::state::State as Topology;
+use gcache_types::ids::NodeId;
 
 use super::Deed;
 use super::task::State;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gcache::topology::commands::Command;
+use gcache_core::topology::commands::Command;
 
 use super::task::{State, Task};
 use super::{LOOK_EVERY, Rollout};

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use gcache::ids::{Incarnation, Millis, NodeId};
-use gcache::membership::admitting::{Admission, admit};
-use gcache::membership::founding::Candidate;
-use gcache::membership::join::{JoinStep, begin};
-use gcache::membership::leave::{
+use gcache_core::membership::admitting::{Admission, admit};
+use gcache_core::membership::founding::Candidate;
+use gcache_core::membership::join::{JoinStep, begin};
+use gcache_core::membership::leave::{
     self, GracefulLeave, LeaveInputs, LeaveStep, ShutdownStep, ShutdownTimer, Stage,
 };
-use gcache::membership::readiness::{Membership, checks, is_up};
-use gcache::membership::seed_status::{KnownLeader, SeedStatus};
-use gcache::membership::termination;
-use gcache::raft::event::{Outcome, RequestId};
-use gcache::topology::commands::{Change, Command, Joiner, SharedSettings};
-use gcache::topology::leader::heir;
-use gcache::topology::state::State as Topology;
+use gcache_core::membership::readiness::{Membership, checks, is_up};
+use gcache_core::membership::seed_status::{KnownLeader, SeedStatus};
+use gcache_core::membership::termination;
+use gcache_core::topology::commands::{Change, Command, Joiner, SharedSettings};
+use gcache_core::topology::leader::heir;
+use gcache_core::topology::state::State as Topology;
+use gcache_raft::event::{Outcome, RequestId};
+use gcache_types::ids::{Incarnation, Millis, NodeId};
 
 use super::outliving::Without;
 use super::service::Operation;

@@ -1,8 +1,10 @@
 //! Disk faults: hangs, corruption, restores from an old copy, and directory locking.
 
-use gcache::ids::NodeId;
-use gcache::membership::termination::{DegradedMode, DegradedStep, LOOK_EVERY_MS, is_relieved};
-use gcache::raft::thread::STALL_MAX;
+use gcache_core::membership::termination::{
+    DegradedMode, DegradedStep, LOOK_EVERY_MS, is_relieved,
+};
+use gcache_raft::thread::STALL_MAX;
+use gcache_types::ids::NodeId;
 
 use super::Step;
 use crate::check::disk::hard;

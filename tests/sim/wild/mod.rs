@@ -14,8 +14,8 @@ mod witnesses;
 
 use std::collections::BTreeMap;
 
-use gcache::membership::open_log::OpenStep;
-use gcache::raft::envelope::Envelope;
+use gcache_core::membership::open_log::OpenStep;
+use gcache_raft::envelope::Envelope;
 
 use crate::dice::Dice;
 use crate::disk::Rows;

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use gcache::ids::ClusterId;
-use gcache::raft::envelope::Envelope;
-use gcache::raft::event::Event;
-use gcache::raft::filter::MAX_MESSAGE_BYTES;
+use gcache_raft::envelope::Envelope;
+use gcache_raft::event::Event;
+use gcache_raft::filter::MAX_MESSAGE_BYTES;
+use gcache_types::ids::ClusterId;
 use prost::Message as _;
 
 use super::Step;

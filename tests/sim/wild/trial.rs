@@ -1,6 +1,6 @@
 //! At the end of a wild run, one node's state is made to diverge, and some node must report it.
 
-use gcache::topology::commands::Command;
+use gcache_core::topology::commands::Command;
 
 use crate::cluster;
 use crate::faults::Fault;
@@ -25,8 +25,8 @@ impl World {
             return Ok(());
         };
         let quorum = self.checks.log.state().quorum().clone();
-        let followers =
-            self.up(|node| node.id != leader && quorum.contains(gcache::ids::NodeId(node.id)));
+        let followers = self
+            .up(|node| node.id != leader && quorum.contains(gcache_types::ids::NodeId(node.id)));
         let Some(id) = self.dice.pick(&followers) else {
             return Ok(());
         };

@@ -1,8 +1,8 @@
 //! Mixed-version clusters: members on the older version, upgrades and a rollback.
 
-use gcache::ids::{Incarnation, NodeId};
-use gcache::topology::commands::{COMMAND_VERSION, Command, Finalize, Joiner, Resume};
-use gcache::topology::state::State;
+use gcache_core::topology::commands::{COMMAND_VERSION, Command, Finalize, Joiner, Resume};
+use gcache_core::topology::state::State;
+use gcache_types::ids::{Incarnation, NodeId};
 
 use crate::check::disk::snapshot_state;
 use crate::cluster;

@@ -1,8 +1,8 @@
 //! Detects that a node starts on an old copy of its log, from what reachable peers remember. Uses the production rule,
 //! with the data that production requests from the seeds.
 
-use gcache::ids::{Incarnation, NodeId};
-use gcache::membership::rollback::{Witness, stale};
+use gcache_core::membership::rollback::{Witness, stale};
+use gcache_types::ids::{Incarnation, NodeId};
 
 use crate::faults::Fault;
 use crate::node::CLUSTER;

@@ -18,12 +18,12 @@ use crate::cli::args::help::OUTPUT;
 use crate::cli::failure::Failure;
 use crate::cli::identity::endpoint;
 use crate::cli::print::{print_json, write};
-use crate::config::read_cluster_name;
-use crate::identity;
-use crate::raft::recovery::{
+use gcache_core::topology::state::State;
+use gcache_raft::recovery::{
     BootstrapNode, DiscoveredLog, LogInventory, Plan, Recovered, RecoveryError,
 };
-use crate::topology::state::State;
+use gcache_runtime::config::read_cluster_name;
+use gcache_runtime::identity;
 
 /// The `--id` value that selects this ECS task's ID.
 const FROM_TASK: &str = "from-task-metadata";

@@ -3,9 +3,9 @@
 use super::follow::{Decision, Outcome};
 use super::propose::{Generated, Skipped};
 use super::toml_text::comment;
-use crate::escape;
-use crate::topology::model::group::GroupDefinition;
-use crate::topology::model::rules::MAX_GROUPS;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::rules::MAX_GROUPS;
+use gcache_types::escape;
 
 /// The maximum size of a generated file. It is below the 256 KiB that every release reads, to allow for later edits.
 const MAX_FILE_BYTES: usize = 240 << 10;

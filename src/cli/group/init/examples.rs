@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::draft::Draft;
-use crate::client::escape;
-use crate::hash::MAX_KEY_BYTES;
-use crate::origin::catalog::Catalog;
+use gcache_postgres::catalog::Catalog;
+use gcache_runtime::client::escape;
+use gcache_types::hash::MAX_KEY_BYTES;
 
 /// The maximum number of groups for which an example is printed.
 const MAX_EXAMPLES: usize = 25;

@@ -2,9 +2,9 @@
 
 use super::foreign_key::Lookup;
 use super::toml_text::{array_field, field, string};
-use crate::keys::KeyType;
-use crate::origin::catalog::{Column, Table};
-use crate::sql_names::spelling;
+use gcache_postgres::catalog::{Column, Table};
+use gcache_types::keys::KeyType;
+use gcache_types::sql_names::spelling;
 
 fn spellings<'c>(columns: &'c [&Column]) -> impl Iterator<Item = String> + 'c {
     columns.iter().map(|column| spelling(&column.name))

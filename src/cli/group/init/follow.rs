@@ -1,8 +1,8 @@
 //! Decides which generated groups get `follow`, and lists the setup steps for the others. Pure.
 
 use super::Options;
-use crate::escape;
-use crate::origin::setup::{Readiness, Setup};
+use gcache_postgres::setup::{Readiness, Setup};
+use gcache_types::escape;
 
 /// The maximum number of lines of a script that is included in a summary.
 const MAX_SCRIPT_LINES: usize = 40;

@@ -1,8 +1,8 @@
 //! The query of a one-to-many group: all rows that have a foreign key's value, as a JSON array. Pure.
 
-use crate::keys::KeyType;
-use crate::origin::catalog::{Column, Table};
-use crate::sql_names::quote_identifier;
+use gcache_postgres::catalog::{Column, Table};
+use gcache_types::keys::KeyType;
+use gcache_types::sql_names::quote_identifier;
 
 /// A lookup of rows by a foreign key.
 pub(super) struct Lookup<'a> {

@@ -7,9 +7,9 @@ use std::collections::{HashMap, HashSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::origin::catalog::{Column, Table};
-use crate::sql_names::words;
-use crate::topology::model::rules::MAX_GROUP_NAME_BYTES;
+use gcache_core::topology::model::rules::MAX_GROUP_NAME_BYTES;
+use gcache_postgres::catalog::{Column, Table};
+use gcache_types::sql_names::words;
 
 /// The group names of a database.
 #[derive(Default)]
@@ -84,7 +84,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::topology::model::rules::is_group_name;
+    use gcache_core::topology::model::rules::is_group_name;
 
     fn group_names(tables: &[(&str, &str)]) -> Vec<String> {
         let tables = tables.iter().zip(1..).map(|((schema, name), oid)| Table {

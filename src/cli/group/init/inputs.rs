@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::statement_text;
-use crate::origin::PgError;
-use crate::origin::catalog::Catalog;
-use crate::sql_lexer::{Kind, Token, tokenize};
-use crate::sql_names::words;
-use crate::statements::learning::first_table;
-use crate::statements::matching::shape::{Generality, generalize};
-use crate::statements::usage::masking::mask_numbers;
-use crate::statements::{Derivation, MAX_STATEMENTS, Statements, TextRead, parameter_count};
-use crate::topology::model::rules::is_group_name;
+use gcache_core::topology::model::rules::is_group_name;
+use gcache_postgres::PgError;
+use gcache_postgres::catalog::Catalog;
+use gcache_runtime::config::statement_text;
+use gcache_sql::learning::first_table;
+use gcache_sql::matching::shape::{Generality, generalize};
+use gcache_sql::usage::masking::mask_numbers;
+use gcache_sql::{Derivation, MAX_STATEMENTS, Statements, TextRead, parameter_count};
+use gcache_types::sql_lexer::{Kind, Token, tokenize};
+use gcache_types::sql_names::words;
 
 /// The limit of distinct statements that are checked against the database.
 const MAX_CANDIDATES: usize = 4 * MAX_STATEMENTS;

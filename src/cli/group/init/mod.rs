@@ -28,12 +28,12 @@ use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure};
-use crate::config::{OriginUrl, RuntimeConfig, read_duration};
-use crate::origin::catalog::{Catalog, Kind};
-use crate::origin::setup::SetupOptions;
-use crate::task::boxed_local;
-use crate::telemetry::complain;
-use crate::topology::model::rules::{MAX_TTL, MIN_TTL};
+use gcache_core::topology::model::rules::{MAX_TTL, MIN_TTL};
+use gcache_postgres::catalog::{Catalog, Kind};
+use gcache_postgres::setup::SetupOptions;
+use gcache_runtime::config::{OriginUrl, RuntimeConfig, read_duration};
+use gcache_runtime::task::boxed_local;
+use gcache_runtime::telemetry::complain;
 
 /// The help heading of [`Options`].
 pub(in crate::cli) const GENERATED: &str = "Generated groups";

@@ -1,7 +1,7 @@
 //! Explains why a role cannot read a table, with the statements that fix it. Pure.
 
-use crate::origin::catalog::{RowSecurity, Table};
-use crate::sql_names::{quote_identifier, spelling};
+use gcache_postgres::catalog::{RowSecurity, Table};
+use gcache_types::sql_names::{quote_identifier, spelling};
 
 /// Returns the reason that no row of `table` can be read, if there is one.
 pub(super) fn unreadable_reason(table: &Table) -> Option<String> {

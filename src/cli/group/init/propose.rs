@@ -8,12 +8,12 @@ use super::foreign_key::Lookup;
 use super::group_names::GroupNames;
 use super::privileges::{grant_advice, unreadable_reason};
 use super::toml_text::{comment, field};
-use crate::config::{SourceFile, parse_groups};
-use crate::keys::MAX_KEY_COLUMNS;
-use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
-use crate::sql_names::{quote_identifier, spelling};
-use crate::statements::learning::secrets::is_credential_table;
-use crate::topology::model::group::GroupDefinition;
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_postgres::catalog::{Column, Index, Kind, RowSecurity, Table};
+use gcache_runtime::config::{SourceFile, parse_groups};
+use gcache_sql::learning::secrets::is_credential_table;
+use gcache_types::keys::MAX_KEY_COLUMNS;
+use gcache_types::sql_names::{quote_identifier, spelling};
 
 /// Without `follow`, the TTL limits how long a value is stale.
 const DEFAULT_TTL: &str = "60s";

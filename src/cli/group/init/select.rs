@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use crate::origin::catalog::Table;
-use crate::sql_names::TableName;
+use gcache_postgres::catalog::Table;
+use gcache_types::sql_names::TableName;
 
 /// The minimum similarity, from 0 to 1, at which a table is suggested for an unknown name.
 const MIN_SIMILARITY: f64 = 0.6;

@@ -8,16 +8,17 @@ use super::inputs::{Selection, name_from, note, select};
 use super::propose::FOLLOWED_TTL;
 use super::{Options, check_ttl, token, toml_text};
 use crate::cli::failure::Failure;
-use crate::config::{RuntimeConfig, SourceFile, parse_groups};
-use crate::origin::PgError;
-use crate::origin::catalog::{Catalog, Table};
-use crate::origin::setup::SetupOptions;
-use crate::sql_lexer::{Kind, Token, tokenize};
-use crate::sql_names::{TableName, spelling};
-use crate::statements::learning::secrets::is_credential_table;
-use crate::statements::{Derivation, Derived, MAX_STATEMENTS};
-use crate::topology::model::group::GroupDefinition;
-use crate::{escape, file};
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_postgres::PgError;
+use gcache_postgres::catalog::{Catalog, Table};
+use gcache_postgres::setup::SetupOptions;
+use gcache_runtime::config::{RuntimeConfig, SourceFile, parse_groups};
+use gcache_runtime::file;
+use gcache_sql::learning::secrets::is_credential_table;
+use gcache_sql::{Derivation, Derived, MAX_STATEMENTS};
+use gcache_types::escape;
+use gcache_types::sql_lexer::{Kind, Token, tokenize};
+use gcache_types::sql_names::{TableName, spelling};
 
 const MAX_FILE_BYTES: u64 = 32 << 20;
 

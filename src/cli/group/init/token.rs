@@ -8,11 +8,11 @@ use ring::rand::{SystemRandom, generate};
 
 use crate::cli::failure::Failure;
 use crate::cli::private_file::{create_private, make_private};
-use crate::config::{TokenList, redact_path};
-use crate::security::read_token_file;
-use crate::statements::model::keys::sha256_hex;
-use crate::telemetry::complain;
-use crate::topology::model::group::MAX_GROUP_TOKENS;
+use gcache_core::topology::model::group::MAX_GROUP_TOKENS;
+use gcache_runtime::config::{TokenList, redact_path};
+use gcache_runtime::security::read_token_file;
+use gcache_runtime::telemetry::complain;
+use gcache_sql::model::keys::sha256_hex;
 
 /// Returns the `token_sha256` line for the tokens in `path`. Creates the file with a random token if it is missing.
 /// The line is a secret, so a file that receives the standard output becomes private.

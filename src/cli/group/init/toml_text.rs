@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::escape::{self, is_unprintable};
+use gcache_types::escape::{self, is_unprintable};
 
 /// The maximum line width of an array.
 const LINE_WIDTH: usize = 120;

@@ -1,12 +1,12 @@
 //! Explains why a statement still reaches the database. Pure.
 
-use crate::rpc::changes::wire::GetRefusalsResponse;
-use crate::sql_lexer::{Token, tokenize};
-use crate::statements::learning::secrets::is_secret_name;
-use crate::statements::learning::{MAX_SQL_BYTES, name_of};
-use crate::statements::matching::functions;
-use crate::statements::usage::Outcome;
-use crate::statements::{Derivation, Derived, Learning};
+use gcache_rpc::changes::wire::GetRefusalsResponse;
+use gcache_sql::learning::secrets::is_secret_name;
+use gcache_sql::learning::{MAX_SQL_BYTES, name_of};
+use gcache_sql::matching::functions;
+use gcache_sql::usage::Outcome;
+use gcache_sql::{Derivation, Derived, Learning};
+use gcache_types::sql_lexer::{Token, tokenize};
 
 /// A listed statement as the reader has analyzed it.
 pub(super) type Analysis<'a> = (&'a Derivation, &'a Result<Derived, String>);
@@ -113,7 +113,7 @@ fn may_write(sql: &str) -> (String, &'static str) {
     let mut cause = "it locks rows, uses a cursor, or calls a function that may write".to_owned();
     let names = functions::unlisted(sql).join(", ");
     if !names.is_empty() {
-        cause = format!("{cause}: {}", crate::escape::line(&names));
+        cause = format!("{cause}: {}", gcache_types::escape::line(&names));
     }
     (cause, "none, unless the application can do without that")
 }

@@ -9,8 +9,8 @@ use super::{MAX_SHOWN_STATEMENTS, abbreviated};
 use crate::cli::changes::status::items;
 use crate::cli::group::init::shell_word;
 use crate::cli::print::plain;
-use crate::rpc::changes::wire::GetRefusalsResponse;
-use crate::topology::model::group::CacheGroup;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_rpc::changes::wire::GetRefusalsResponse;
 
 /// Null unless the group learns.
 pub(super) fn summarize(group: &CacheGroup, offers: &GetRefusalsResponse) -> Value {

@@ -14,15 +14,15 @@ use crate::cli::changes::status::items;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
-use crate::rpc::changes::wire::GetRefusalsResponse;
-use crate::rpc::changes::{self, usage};
-use crate::sql_lexer::tokenize;
-use crate::statements::usage::ledger::KEPT_MINUTES;
-use crate::statements::usage::{OTHER, Outcome, Outcomes, Usage};
-use crate::task::join_all;
-use crate::telemetry::complain;
-use crate::topology::model::group::CacheGroup;
-use crate::topology::model::member::{MemberRecord, MemberStatus};
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::model::member::{MemberRecord, MemberStatus};
+use gcache_rpc::changes::wire::GetRefusalsResponse;
+use gcache_rpc::changes::{self, usage};
+use gcache_runtime::task::join_all;
+use gcache_runtime::telemetry::complain;
+use gcache_sql::usage::ledger::KEPT_MINUTES;
+use gcache_sql::usage::{OTHER, Outcome, Outcomes, Usage};
+use gcache_types::sql_lexer::tokenize;
 
 /// The limits of the text output.
 const MAX_SHOWN_STATEMENTS: usize = 15;

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{MAX_SHOWN_STATEMENTS, abbreviated, causes, number};
 use crate::cli::changes::status::items;
 use crate::cli::print::plain;
-use crate::statements::usage::Outcome;
+use gcache_sql::usage::Outcome;
 
 /// The text omits a cause with less than this share of its statement's count, unless it ranks first.
 const MIN_SHOWN_SHARE: f64 = 0.2;

@@ -6,8 +6,8 @@ use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
 use crate::cli::args::help::{CLUSTER, examples};
 use crate::cli::args::{Credentials, OperatorArgs};
-use crate::loadgen::experiments::scenario::action::Action;
-use crate::loadgen::experiments::scenario::spec::Scenario;
+use gcache_loadgen::experiments::scenario::action::Action;
+use gcache_loadgen::experiments::scenario::spec::Scenario;
 
 /// The driver for fault injection and scaling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -28,7 +28,7 @@ pub(in crate::cli) struct Experiment {
     /// Built-in experiment to run instead of a load test
     #[arg(long, value_name = "NAME", value_parser = Scenario::names())]
     pub(in crate::cli) experiment: Option<String>,
-    /// Custom scenario file; see src/loadgen/experiments/scenarios for examples
+    /// Custom scenario file; see crates/loadgen/src/experiments/scenarios for examples
     #[arg(long, value_name = "FILE", conflicts_with = "experiment")]
     pub(in crate::cli) scenario: Option<PathBuf>,
     /// Skip the long-running steps

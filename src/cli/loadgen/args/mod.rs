@@ -10,9 +10,9 @@ use clap::Args as ClapArgs;
 use self::experiment::{Experiment, Reports};
 use crate::cli::args::help::{FRONTEND, LOAD, OUTPUT, VERIFICATION};
 use crate::cli::args::{ClientArgs, duration};
-use crate::config::OriginUrl;
-use crate::loadgen::ReadCommand;
-use crate::loadgen::plan::{Arrivals, Distribution};
+use gcache_loadgen::ReadCommand;
+use gcache_loadgen::plan::{Arrivals, Distribution};
+use gcache_runtime::config::OriginUrl;
 
 #[derive(Debug, ClapArgs)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]

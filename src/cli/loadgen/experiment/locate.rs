@@ -8,7 +8,7 @@ use crate::cli::cluster_client::{Cluster, START_HINT};
 use crate::cli::failure::Failure;
 use crate::cli::loadgen::args::Loadgen;
 use crate::dev::manifest::{DEFAULT_URL, Manifest};
-use crate::loadgen::plan::is_resp_url;
+use gcache_loadgen::plan::is_resp_url;
 
 /// Returns the cluster, and whether it is known to run a debug build. Fills in `args.urls` if none was given.
 ///

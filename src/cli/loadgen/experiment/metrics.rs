@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::observer::Observer;
-use crate::admin::{self, AdminContext, Readiness};
 use crate::cli::failure::Failure;
-use crate::loadgen::experiments::{LiveMetrics, Record};
-use crate::metrics::Registry;
-use crate::net::listen;
-use crate::rpc::control::follow;
-use crate::rpc::control_proto::{Process, WatchRequest};
-use crate::shutdown::Shutdown;
+use gcache_loadgen::experiments::{LiveMetrics, Record};
+use gcache_rpc::control::follow;
+use gcache_rpc::control_proto::{Process, WatchRequest};
+use gcache_runtime::admin::{self, AdminContext, Readiness};
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::net::listen;
+use gcache_runtime::shutdown::Shutdown;
 
 /// The role of this process in the nodes' list of scrape targets.
 pub(in crate::cli) const LOADGEN: &str = "loadgen";
@@ -84,6 +84,7 @@ pub(super) async fn serve(
         });
     };
     let endpoints = AdminContext {
+        version: crate::version::WITH_COMMIT,
         who: LOADGEN.into(),
         ready: Arc::new(Readiness::default),
         targets: None,

@@ -25,20 +25,20 @@ use crate::cli::group::findings::validate;
 use crate::cli::print::format_timestamp;
 use crate::cli::security;
 use crate::cli::setup::enable_near_cache;
-use crate::client::{ClientError, OF_COMMANDS, send_text};
-use crate::clock::unix_ms;
-use crate::config::{SourceFile, parse_groups, redact};
-use crate::file::read_text;
-use crate::ids::Epoch;
-use crate::loadgen::experiments::driver::{Driver, Kind};
-use crate::loadgen::experiments::scenario::spec::Scenario;
-use crate::loadgen::experiments::{self, Environment, LoadTarget, Record, Results};
-use crate::loadgen::plan::is_resp_url;
-use crate::net::raise_open_files;
-use crate::shutdown::{Shutdown, Signals};
-use crate::task::boxed_local;
-use crate::topology::commands::{Command, SetGroups};
-use crate::topology::model::group::GroupDefinition;
+use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::model::group::GroupDefinition;
+use gcache_loadgen::experiments::driver::{Driver, Kind};
+use gcache_loadgen::experiments::scenario::spec::Scenario;
+use gcache_loadgen::experiments::{self, Environment, LoadTarget, Record, Results};
+use gcache_loadgen::plan::is_resp_url;
+use gcache_runtime::client::{ClientError, OF_COMMANDS, send_text};
+use gcache_runtime::clock::unix_ms;
+use gcache_runtime::config::{SourceFile, parse_groups, redact};
+use gcache_runtime::file::read_text;
+use gcache_runtime::net::raise_open_files;
+use gcache_runtime::shutdown::{Shutdown, Signals};
+use gcache_runtime::task::boxed_local;
+use gcache_types::ids::Epoch;
 
 /// The environment variable with the directory of the local ECS emulator.
 const LOCAL_VARIABLE: &str = "GCACHE_ECS_LOCAL";
@@ -265,7 +265,8 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
         }
         DriverArg::Ecs => {
             let name = args.cluster_name.clone();
-            let name = name.or_else(|| crate::cli::setup::variable(crate::config::NAME_VARIABLE));
+            let name =
+                name.or_else(|| crate::cli::setup::variable(gcache_runtime::config::NAME_VARIABLE));
             // The naming scheme of the stacks in ecs/.
             Kind::Ecs(format!("gcache-{}", name.unwrap_or_else(|| "dev".into())))
         }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use crate::cli::failure::Failure;
 use crate::cli::loadgen::args::experiment::Reports;
 use crate::cli::print::write;
-use crate::file::read_text;
-use crate::loadgen::experiments::report::{
+use gcache_loadgen::experiments::report::{
     compare_results, headline, render_markdown, save_results,
 };
-use crate::loadgen::experiments::{Results, merge_results};
-use crate::telemetry::complain;
+use gcache_loadgen::experiments::{Results, merge_results};
+use gcache_runtime::file::read_text;
+use gcache_runtime::telemetry::complain;
 
 /// The size limit for a `report.json`. The reports of the built-in experiments are below 1 MiB.
 const REPORT_MAX_BYTES: u64 = 32 << 20;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gcache::clock::unix_ms;
+use gcache_runtime::clock::unix_ms;
 use tokio::time::Instant;
 
 /// Shows the time since the run began.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use gcache::topology::model::member::MemberStatus;
+use gcache_core::topology::model::member::MemberStatus;
 
 use super::super::members::{has_status, owns_partitions, remove};
 use super::cluster::MonitoredCluster;

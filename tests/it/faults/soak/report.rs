@@ -205,7 +205,7 @@ impl Report {
     )]
     pub(super) fn log(&self, line: &str) {
         let time = time::OffsetDateTime::from_unix_timestamp(
-            (gcache::clock::unix_ms() / 1000).cast_signed(),
+            (gcache_runtime::clock::unix_ms() / 1000).cast_signed(),
         );
         let (hour, minute, second) = time.expect("the date is plausible").to_hms();
         let elapsed = self.clock.now().as_secs_f64();

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use gcache_rpc::proto::Detail;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
-use super::requests::{
-    AFTER, ONLY_IF_CACHED, get_with, grpc, make_hot, multi_get, results, unary_get,
-};
+use super::requests::{AFTER, ONLY_IF_CACHED, get_with, make_hot, multi_get, results, unary_get};
 use crate::harness::followed::{
     Followed, Options, followed_table, is_behind, is_hit, logical_server, origin_url,
 };

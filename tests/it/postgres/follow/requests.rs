@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use gcache::net::{Caller, Connection};
-use gcache::rpc::proto::cache_client::CacheClient;
-use gcache::rpc::proto::{GetReply, GetRequest};
+use gcache_rpc::proto::cache_client::CacheClient;
+use gcache_rpc::proto::{GetReply, GetRequest};
+use gcache_runtime::net::{Caller, Connection};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};

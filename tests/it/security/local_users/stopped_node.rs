@@ -40,7 +40,7 @@ async fn gets_request(listener: &TcpListener, is_expected: bool) -> bool {
     loop {
         match accept_decided(listener).await.read_u8().await {
             // A liveness ping has no data.
-            Ok(gcache::net::PING) => {}
+            Ok(gcache_runtime::net::PING) => {}
             Err(_) if is_expected => {}
             first_byte => return first_byte.is_ok(),
         }
@@ -69,7 +69,10 @@ async fn a_restarted_dev_cluster_sends_nothing_to_its_previous_ports() {
         while let Ok((mut stream, _)) = listener.accept() {
             let mut sent = Vec::new();
             let _reset = std::io::Read::read_to_end(&mut stream, &mut sent);
-            assert!(sent.iter().all(|it| *it == gcache::net::PING), "{sent:?}");
+            assert!(
+                sent.iter().all(|it| *it == gcache_runtime::net::PING),
+                "{sent:?}"
+            );
             connections += 1;
         }
     }

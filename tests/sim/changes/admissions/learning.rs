@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gcache::statements::learning::learner::{Candidate, Learner, Size, Update};
+use gcache_sql::learning::learner::{Candidate, Learner, Size, Update};
 
 use super::name;
 use crate::changes::bugs::Bug;
@@ -155,7 +155,7 @@ impl World {
     }
 
     /// Lets the reader continue once it has applied `epoch`.
-    fn finish_update(&mut self, term: u64, epoch: gcache::ids::Epoch) {
+    fn finish_update(&mut self, term: u64, epoch: gcache_types::ids::Epoch) {
         self.on_reader(term, MILLISECOND, move |world, session| {
             if world.nodes[session.node].applied.view.epoch() < epoch {
                 return world.finish_update(term, epoch);

@@ -8,7 +8,7 @@ mod task;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use gcache::statements::model::admission::{Admission, Admissions};
+use gcache_sql::model::admission::{Admission, Admissions};
 
 pub(super) use self::task::Admitter;
 use super::bugs::Bug;

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use gcache::changes::Work;
-use gcache::ids::{Epoch, GroupId};
-use gcache::statements::dependencies::roster::{Analysis, ColumnSet, Roster};
-use gcache::statements::model::admission::{Admission, Admissions};
-use gcache::topology::model::follow::ResetReason;
+use gcache_core::changes::Work;
+use gcache_core::topology::model::follow::ResetReason;
+use gcache_sql::dependencies::roster::{Analysis, ColumnSet, Roster};
+use gcache_sql::model::admission::{Admission, Admissions};
+use gcache_types::ids::{Epoch, GroupId};
 
 use super::name;
 use crate::changes::bugs::Bug;

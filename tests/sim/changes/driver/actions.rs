@@ -1,10 +1,10 @@
 //! Carries out the actions of the reader's state machine.
 
 use bytes::Bytes;
-use gcache::changes::Lsn;
-use gcache::changes::reader::{Action, ProbeResult, Reader};
-use gcache::ids::{GroupId, Millis};
-use gcache::topology::commands::FollowCommand;
+use gcache_core::changes::Lsn;
+use gcache_core::changes::reader::{Action, ProbeResult, Reader};
+use gcache_core::topology::commands::FollowCommand;
+use gcache_types::ids::{GroupId, Millis};
 
 use super::{Session, key};
 use crate::changes::bugs::Bug;

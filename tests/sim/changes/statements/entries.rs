@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use gcache::changes::ReadPlan;
-use gcache::changes::entry_plan::Requirement;
-use gcache::entry_key::EntryKind;
-use gcache::ids::Generation;
-use gcache::statements::model::versions::{Version, result_header};
+use gcache_core::changes::ReadPlan;
+use gcache_core::changes::entry_plan::Requirement;
+use gcache_sql::model::versions::{Version, result_header};
+use gcache_types::entry_key::EntryKind;
+use gcache_types::ids::Generation;
 
 use super::derivation;
 use super::frontend::{Mark, Response, Step, Target};

@@ -1,8 +1,8 @@
 //! A frontend's read of a statement: its versions in parallel, then the result under their digest.
 
-use gcache::changes::After;
-use gcache::ids::Epoch;
-use gcache::statements::model::versions::Versions;
+use gcache_core::changes::After;
+use gcache_sql::model::versions::Versions;
+use gcache_types::ids::Epoch;
 
 use super::{VERSION_ROWS, derivation, version_key};
 use crate::changes::bugs::Bug;

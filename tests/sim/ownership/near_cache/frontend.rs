@@ -1,7 +1,7 @@
 //! The frontend's end of the lease streams: local hits, fills, renewals and confirmations.
 
-use gcache::ids::{Epoch, Millis};
-use gcache::near_cache::{Holder, Key, Loan, LookupResult, MAX_TERM_MS, Renewal, Update};
+use gcache_core::near_cache::{Holder, Key, Loan, LookupResult, MAX_TERM_MS, Renewal, Update};
+use gcache_types::ids::{Epoch, Millis};
 
 use super::{CORES, Endpoints, Event, FillRequest, Message, Response, Stream};
 use crate::ownership::call::Call;

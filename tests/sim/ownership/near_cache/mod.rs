@@ -9,8 +9,8 @@ mod report;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gcache::ids::Epoch;
-use gcache::near_cache::{Fill, Grant, Holder, MAX_TERM_MS, Renewal, Store, Tracker, Update};
+use gcache_core::near_cache::{Fill, Grant, Holder, MAX_TERM_MS, Renewal, Store, Tracker, Update};
+use gcache_types::ids::Epoch;
 
 pub(super) use self::report::Report;
 use super::slips::Slip;

@@ -1,10 +1,10 @@
 //! The node's end of the lease streams: tracking, grants, recalls and resets.
 
-use gcache::cache::{Entry, Role};
-use gcache::hash::KeyHash;
-use gcache::ids::{Epoch, Millis};
-use gcache::near_cache::{MAX_TERM_MS, Renewal, Revocation, Tracker, Validity, term_end};
-use gcache::ownership::Authority;
+use gcache_core::cache::{Entry, Role};
+use gcache_core::near_cache::{MAX_TERM_MS, Renewal, Revocation, Tracker, Validity, term_end};
+use gcache_core::ownership::Authority;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::{Epoch, Millis};
 
 use super::{Event, FillRequest, Message, Response};
 use crate::ownership::call::Call;

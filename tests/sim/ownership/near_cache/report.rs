@@ -1,7 +1,7 @@
 //! A member's report of a view, which waits until no frontend can serve an entry that was lent before it.
 
-use gcache::ids::Millis;
-use gcache::near_cache::{MAX_TERM_MS, Revocation, term_end};
+use gcache_core::near_cache::{MAX_TERM_MS, Revocation, term_end};
+use gcache_types::ids::Millis;
 
 use crate::ownership::call::LOOK_EVERY;
 use crate::ownership::slips::Slip;

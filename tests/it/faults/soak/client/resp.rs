@@ -225,7 +225,7 @@ fn an_old_row_behind_a_delete_is_caught_unless_it_is_marked() {
         http: address,
         resp: address,
     };
-    let now_us = gcache::clock::unix_ms() * 1000;
+    let now_us = gcache_runtime::clock::unix_ms() * 1000;
     let value = |version| Reply::bulk(format!("cold:0:{version}:{now_us}:f:{}", "a".repeat(128)));
     for (plain, marked, status, is_caught) in [
         (1, 1, "gcache; hit", false),

@@ -1,8 +1,8 @@
 //! Private numbers that older hooks and servers have let through.
 
-use gcache::raft::directory::Directory;
-use gcache::raft::log::Log;
-use gcache::raft::rocks::RocksDisk;
+use gcache_raft::directory::Directory;
+use gcache_raft::log::Log;
+use gcache_raft::rocks::RocksDisk;
 use raft::eraftpb::{Entry, Snapshot, SnapshotMetadata};
 use serde_json::json;
 

@@ -1,0 +1,20 @@
+//! The reasons why a replication stream cannot continue. Pure.
+
+/// Why a replication stream cannot continue.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The server sent an error with this SQLSTATE.
+    #[error("error from PostgreSQL: {message} ({code})")]
+    Server { code: String, message: String },
+    /// The server ended the stream in an orderly way, as it does when it shuts down.
+    #[error("the server ended the replication stream")]
+    Ended,
+    #[error("malformed replication stream: {0}")]
+    Malformed(&'static str),
+    #[error("unexpected message type {0:#04x} in the replication stream")]
+    UnknownMessage(u8),
+    /// The table descriptions exceed the memory limit. This includes dropped tables, because the stream does not report
+    /// drops.
+    #[error("the replication stream has described too many tables")]
+    TooManyRelations,
+}

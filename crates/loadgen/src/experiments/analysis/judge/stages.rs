@@ -1,0 +1,146 @@
+//! The measures of stages and of placement. Pure.
+
+use super::findings::{Findings, excluded_case};
+use crate::experiments::analysis::record::{Direct, Record, Ring, Stage};
+use crate::experiments::scenario::measure::Measure;
+
+/// Nodes are saturated if they use at least this share of the CPU time per vCPU that they used in the first stage.
+const MIN_SATURATION: f64 = 0.85;
+
+/// A stage whose nodes were queried directly.
+#[derive(Clone, Copy, Debug)]
+struct Throughput<'a> {
+    stage: &'a Stage,
+    direct: Direct,
+}
+
+impl Throughput<'_> {
+    fn cores_used_per_vcpu(self) -> f64 {
+        self.direct.cores_per_node * self.stage.members as f64 / self.stage.power
+    }
+
+    /// Lookups per second per available core, given `cores_per_vcpu` cores per vCPU.
+    ///
+    /// Background CPU is subtracted, because under a small cap it takes a large share, which depends on the node size.
+    fn per_available_core(self, cores_per_vcpu: f64) -> f64 {
+        let idle = self.direct.rest_cores * self.stage.members as f64;
+        let available = cores_per_vcpu * self.stage.power - idle;
+        if available > 0.0 {
+            self.direct.lookups_per_second / available
+        } else {
+            f64::NAN
+        }
+    }
+}
+
+/// The values of `measure` in the stages and placements of `record`.
+pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
+    let rings = |metric: fn(&Ring) -> f64| {
+        let rings = record.rings.iter();
+        rings
+            .map(|ring| (metric(ring), format!("{} nodes", ring.members)))
+            .collect()
+    };
+    let stages = record.stages.iter();
+    let throughputs: Vec<_> = stages
+        .filter_map(|stage| {
+            Some(Throughput {
+                stage,
+                direct: stage.direct?,
+            })
+        })
+        .collect();
+    match (measure, &throughputs[..]) {
+        (Measure::CostGrowth, [first, others @ ..]) => cost_growth(*first, others),
+        (Measure::LinearPercent, [first, others @ ..]) => linearity(*first, others),
+        (Measure::RingOffPartitions, _) => rings(|ring| ring.off_partitions),
+        (Measure::RingSurplusMoves, _) => {
+            rings(|ring| ring.moved.saturating_sub(ring.least) as f64)
+        }
+        (Measure::FailedPercent, _) => record.stages.iter().flat_map(failed_percent).collect(),
+        _ => Findings::default(),
+    }
+}
+
+/// The failure rate of each workload. A workload without requests yields NaN, which is later listed as excluded.
+fn failed_percent(stage: &Stage) -> impl Iterator<Item = (f64, String)> {
+    stage.loads.iter().map(|load| {
+        let percent = 100.0 * load.failed as f64 / load.requests as f64;
+        (percent, format!("{}, {}", load.workload, stage.what))
+    })
+}
+
+fn cost_growth(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
+    let growth = |other: &Throughput<'_>| {
+        (
+            other.direct.cpu_us / first.direct.cpu_us,
+            other.stage.what.clone(),
+        )
+    };
+    others.iter().map(growth).collect()
+}
+
+/// Each stage's throughput per available core, as a percentage of the first stage's. The first stage is assumed to be
+/// saturated.
+fn linearity(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
+    let cores = first.cores_used_per_vcpu();
+    let mut findings = Findings::default();
+    for other in others {
+        let percent = 100.0 * other.per_available_core(cores) / first.per_available_core(cores);
+        let name = &other.stage.what;
+        if other.cores_used_per_vcpu() >= MIN_SATURATION * cores {
+            findings.cases.push((percent, name.clone()));
+        } else {
+            let reason = "the load generator did not saturate the nodes";
+            findings
+                .excluded
+                .push(excluded_case(Measure::LinearPercent, name, percent, reason));
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three nodes that idle at 0.02 cores each, and need 2 µs per lookup.
+    fn stage(power: f64, cores_per_node: f64) -> Stage {
+        Stage {
+            what: format!("{power} vCPUs"),
+            members: 3,
+            power,
+            direct: Some(Direct {
+                lookups_per_second: 3.0 * (cores_per_node - 0.02) / 2e-6,
+                cpu_us: 2.0,
+                cores_per_node,
+                rest_cores: 0.02,
+            }),
+            ..Stage::default()
+        }
+    }
+
+    fn against_small_nodes(other: Stage) -> Findings {
+        let record = Record {
+            stages: vec![stage(3.0, 0.05), other],
+            ..Record::default()
+        };
+        findings(Measure::LinearPercent, &record)
+    }
+
+    #[test]
+    fn idle_cpu_does_not_make_larger_nodes_look_superlinear() {
+        let (percent, _) = against_small_nodes(stage(12.0, 0.2)).cases[0];
+        assert_eq!(percent.round(), 100.0);
+    }
+
+    #[test]
+    fn an_unsaturated_stage_is_listed_as_excluded() {
+        let findings = against_small_nodes(stage(12.0, 0.11));
+        assert!(findings.cases.is_empty());
+        assert_eq!(
+            findings.excluded,
+            ["12 vCPUs (50%): the load generator did not saturate the nodes"]
+        );
+    }
+}

@@ -1,0 +1,226 @@
+//! Measures node throughput and CPU time per lookup by saturating nodes over the frontend's pipeline protocol.
+//!
+//! Each node receives only keys that it owns, at the same concurrency, so a slow node does not throttle the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::experiments::analysis::record::Direct;
+use crate::experiments::analysis::sample::{Cluster, ClusterSample};
+use crate::experiments::analysis::steps::cpu_and_lookups;
+use gcache_core::topology::view::View;
+use gcache_rpc::pipeline::{Metrics, Pipeline, Target};
+use gcache_rpc::proto::Call;
+use gcache_runtime::config::{Layers, RuntimeConfig, load_layers};
+use gcache_runtime::metrics::Registry;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::GroupId;
+
+/// Pipelines per node, each of which simulates a frontend.
+const PIPELINES_PER_NODE: usize = 2;
+
+/// Lookups in flight per pipeline: enough to keep a node capped at 0.05 cores busy for its quota in each CFS period.
+const DEPTH: usize = 512;
+
+/// The timeout for opening all pipelines, and for each lookup.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The cheapest of this many measurements counts, because interference from the host only adds CPU time.
+const WINDOWS: usize = 3;
+
+/// How long the load runs before measurement starts.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// A sample of the cluster, and the CPU seconds of each process's worker threads at the same moment.
+pub type WorkerSample = (ClusterSample, BTreeMap<String, f64>);
+
+/// Takes [`WorkerSample`]s.
+pub trait WorkerSampler: Sync {
+    /// Fails if no node provides the topology.
+    fn sample_workers(&self) -> BoxFuture<'_, Result<WorkerSample, String>>;
+}
+
+/// Sends lookups for `keys` of `group` to their owners, in windows of `seconds`. The keys must already be cached.
+///
+/// # Errors
+/// A member is unreachable, a lookup fails, or the nodes' metrics are unavailable.
+pub(super) async fn drive(
+    cluster: &impl Cluster,
+    workers: Option<&dyn WorkerSampler>,
+    group: &str,
+    keys: impl Iterator<Item = Bytes>,
+    seconds: u64,
+) -> anyhow::Result<Direct> {
+    let (view, from) = cluster.view().await.map_err(anyhow::Error::msg)?;
+    let group = view
+        .cache_group_by_name(group)
+        .context("the experiment's cache group no longer exists")?
+        .id;
+    let keys_by_owner = keys_by_owner(&view, group, keys);
+    let mut config: RuntimeConfig = load_layers(&Layers::default())?.config;
+    // A saturated node with a CPU cap is throttled for longer than the default ping timeout.
+    config.pipeline.ping_timeout = TIMEOUT;
+    let shutdown = Shutdown::new();
+    let mut pipelines = Vec::new();
+    for (member, keys) in view.members().iter().zip(&keys_by_owner) {
+        // Members that are down own no keys.
+        for _ in 0..if keys.is_empty() {
+            0
+        } else {
+            PIPELINES_PER_NODE
+        } {
+            let metrics = Metrics::register(&Registry::new(), &member.name, true);
+            let peer = (Target::of(member, &from), Arc::from(view.cluster()));
+            let pipeline = Pipeline::open(peer, (&config.pipeline).into(), metrics, &shutdown);
+            pipelines.push((pipeline, Arc::clone(keys)));
+        }
+    }
+    let opened = timeout(TIMEOUT, async {
+        while !pipelines
+            .iter()
+            .all(|(pipeline, _)| pipeline.is_reachable())
+        {
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+    opened.await.context(
+        "failed to connect to a node; with mTLS, direct lookups require --frontend-tls-bundle",
+    )?;
+    let call = Call {
+        group: group.0,
+        epoch: view.epoch().0,
+        ..Call::default()
+    };
+    let mut tasks = JoinSet::new();
+    for (pipeline, keys) in pipelines {
+        tasks.spawn(send_lookups(pipeline, keys, call));
+    }
+    sleep(WARM_UP).await;
+    let measured = measure(cluster, workers, Duration::from_secs(seconds)).await;
+    let early_exit = tasks.try_join_next();
+    shutdown.begin();
+    drop(tasks);
+    if let Some(reason) = early_exit {
+        anyhow::bail!("a lookup failed: {}", reason?);
+    }
+    measured
+}
+
+async fn measure(
+    cluster: &impl Cluster,
+    workers: Option<&dyn WorkerSampler>,
+    window: Duration,
+) -> anyhow::Result<Direct> {
+    let sample = async || match workers {
+        Some(workers) => workers.sample_workers().await,
+        None => Ok((cluster.look().await?, BTreeMap::new())),
+    };
+    let mut first = sample().await.map_err(anyhow::Error::msg)?;
+    let mut results = Vec::new();
+    for _ in 0..WINDOWS {
+        sleep(window).await;
+        let last = sample().await.map_err(anyhow::Error::msg)?;
+        results.push(summarize(&first, &last)?);
+        first = last;
+    }
+    results.sort_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
+    Ok(results[0])
+}
+
+/// Computes throughput and CPU usage between two samples.
+///
+/// Background work is measured under the load. At rest it costs twice as much, because each timer wakes an idle CPU.
+fn summarize(first: &WorkerSample, last: &WorkerSample) -> anyhow::Result<Direct> {
+    let (used, lookups, nodes) = cpu_and_lookups(&first.0, &last.0);
+    let seconds = (last.0.unix_ms - first.0.unix_ms) / 1e3;
+    ensure!(
+        lookups > 0.0 && seconds > 0.0,
+        "the nodes reported no lookups"
+    );
+    let increases = (last.1.iter()).filter_map(|(name, now)| Some(now - first.1.get(name)?));
+    let workers: f64 = increases.sum();
+    // Older nodes do not report their workers.
+    let for_lookups = if workers > 0.0 { workers } else { used };
+    Ok(Direct {
+        lookups_per_second: (lookups / seconds).round(),
+        cpu_us: 1e6 * for_lookups / lookups,
+        cores_per_node: used / seconds / nodes,
+        rest_cores: (used - for_lookups).max(0.0) / seconds / nodes,
+    })
+}
+
+/// The keys that each member owns, in member order.
+fn keys_by_owner(
+    view: &View,
+    group: GroupId,
+    keys: impl Iterator<Item = Bytes>,
+) -> Vec<Arc<[Bytes]>> {
+    let mut keys_by_owner = vec![Vec::new(); view.members().len()];
+    for key in keys {
+        if let Some(owner) = view.route(KeyHash::of(group, &key)).owner {
+            keys_by_owner[owner.get()].push(key);
+        }
+    }
+    keys_by_owner.into_iter().map(Arc::from).collect()
+}
+
+/// Looks up random keys until cancelled. Returns the reason if a lookup yields no value.
+async fn send_lookups(pipeline: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
+    let calls = stream::repeat_with(|| {
+        let key = keys[fastrand::usize(..keys.len())].clone();
+        pipeline.call(call, key, (Instant::now() + TIMEOUT, None))
+    });
+    let mut responses = std::pin::pin!(calls.buffer_unordered(DEPTH));
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(reply) if !reply.value.is_empty() => {}
+            Ok(reply) => {
+                return format!(
+                    "empty response with status {}",
+                    reply.answer.status().as_str_name()
+                );
+            }
+            Err(error) => return error.to_string(),
+        }
+    }
+    String::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::experiments::analysis::sample::NodeMetrics;
+    use crate::experiments::analysis::sample::tests::sample;
+
+    #[test]
+    fn background_cpu_is_not_charged_to_lookups() {
+        let at = |seconds: f64| {
+            let mut sample = sample(&[1, 1]);
+            sample.unix_ms = seconds * 1e3;
+            for node in &mut sample.nodes {
+                node.figures = Some(NodeMetrics {
+                    cpu_seconds: seconds * 0.05,
+                    lookups: seconds * 5_000.0,
+                    ..NodeMetrics::default()
+                });
+            }
+            let workers = ["a", "b"].map(|name| (name.to_owned(), seconds * 0.04));
+            (sample, workers.into())
+        };
+        let direct = summarize(&at(10.0), &at(14.0)).unwrap();
+        assert!((direct.rest_cores - 0.01).abs() < 1e-9);
+        assert_eq!(direct.lookups_per_second, 10_000.0);
+        assert!((direct.cpu_us - 8.0).abs() < 1e-9);
+        assert!((direct.cores_per_node - 0.05).abs() < 1e-9);
+        assert!(summarize(&at(1.0), &at(1.0)).is_err());
+    }
+}

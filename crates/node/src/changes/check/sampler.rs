@@ -1,0 +1,197 @@
+//! The background checks: up to `changes.checks_per_second` entries of followed groups, half of them recently changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::budget::{CheckBudget, earning_time_ms};
+use super::{CheckResults, ConsistencyChecker};
+use gcache_core::cache::{Entry, LoadError, LoadErrorKind};
+use gcache_core::topology::model::changes::Following;
+use gcache_core::topology::model::follow::FollowAction;
+use gcache_core::topology::model::group::CacheGroup;
+use gcache_core::topology::view::View;
+use gcache_postgres::redacted;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_types::hash::KeyHash;
+use gcache_types::ids::GroupId;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// While the WAL does not move, no entry can become wrong. After this many such rounds without a mismatch, only every
+/// tenth one runs.
+const QUIET_ROUNDS: u64 = 5;
+const IDLE_STRIDE: u64 = 10;
+
+/// Whether to sample this group. With an ignored table, differences are expected until the TTL expires.
+fn is_sampled(following: &Following) -> bool {
+    let mut tables = following.follow.tables.iter();
+    following.started.is_some() && tables.all(|table| table.action != FollowAction::Ignore)
+}
+
+/// The number of budgets in use in the cluster.
+fn budget_count(view: &View) -> usize {
+    let followed = view.cache_groups().filter(|it| it.definition.is_followed());
+    let kinds: BTreeSet<_> = followed
+        .map(|it| it.definition.statements().is_some())
+        .collect();
+    view.members().len() * kinds.len()
+}
+
+impl ConsistencyChecker {
+    /// Runs until shutdown. Without followed groups, it only waits for new views.
+    pub(in crate::changes) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        tokio::select! {
+            () = self.sample_forever() => shutdown.begun().await,
+            () = shutdown.begun() => {}
+        }
+    }
+
+    /// Returns when the view channel is closed.
+    async fn sample_forever(&self) {
+        let mut views = self.node.view.clone();
+        // For keys and for statements, so that an expensive statement does not suspend the checks of keys.
+        let mut budgets = [(); 2].map(|()| CheckBudget::new(self.node.clock.now()));
+        let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
+        let (mut position, mut quiet_rounds) = (None, 0_u64);
+        while views.wait_for(is_used).await.is_ok() {
+            let view = self.view();
+            for group in view
+                .cache_groups()
+                .filter(|group| group.definition.is_followed())
+            {
+                self.count(group, &CheckResults::default());
+            }
+            let previous = std::mem::replace(&mut position, self.node.tracker.coverage().highest());
+            let is_quiet = position.is_some()
+                && position == previous
+                && self.node.tracker.connection_error().is_none();
+            quiet_rounds = if is_quiet { quiet_rounds + 1 } else { 0 };
+            let is_due = quiet_rounds < QUIET_ROUNDS || quiet_rounds.is_multiple_of(IDLE_STRIDE);
+            // Avoid adding load to a recovering database.
+            if is_due && !self.node.origin.is_ramping_up() && self.round(&view, &mut budgets).await
+            {
+                quiet_rounds = 0;
+            }
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether it found a wrong entry.
+    async fn round(&self, view: &View, budgets: &mut [CheckBudget; 2]) -> bool {
+        let mut samples: Vec<(&CacheGroup, Vec<Entry>)> = Vec::new();
+        for (id, entries) in self.pick(view) {
+            match view.cache_group(id) {
+                Some(group) if group.definition.statements().is_some() => {
+                    let due = entries
+                        .into_iter()
+                        .filter(|it| self.is_affordable(view, group, it));
+                    samples.extend(due.map(|entry| (&**group, vec![entry])));
+                }
+                Some(group) => samples.push((group, entries)),
+                None => {}
+            }
+        }
+        // The budget may end the round early, which must not always skip the same groups.
+        fastrand::shuffle(&mut samples);
+        let mut has_mismatch = false;
+        for (group, entries) in samples {
+            let budget = &mut budgets[usize::from(group.definition.statements().is_some())];
+            if budget.allows_check(self.node.clock.now()) {
+                let (cost, is_wrong) = self.check_sample(group, entries).await;
+                has_mismatch |= is_wrong;
+                budget.charge(cost, budget_count(view), self.node.clock.now());
+            }
+        }
+        has_mismatch
+    }
+
+    /// Whether a result has been cached for long enough to earn its check in advance. A statement that exceeds
+    /// `origin.timeout` is left to `gcache group verify`, because it would suspend all other checks for too long.
+    fn is_affordable(&self, view: &View, group: &CacheGroup, entry: &Entry) -> bool {
+        let cost = self.expected_time(group, entry);
+        cost <= self.query_timeout
+            && entry.age_ms(self.node.clock.now()) >= earning_time_ms(cost, budget_count(view))
+    }
+
+    /// Checks and counts entries. Returns the time to charge to the budget, and whether any entry was wrong.
+    async fn check_sample(&self, group: &CacheGroup, entries: Vec<Entry>) -> (Duration, bool) {
+        let (mut results, sampled) = (CheckResults::default(), entries.len() as u64);
+        if let Err(error) = self.check(group, entries, &mut results).await {
+            // Waiting for a login or a lock costs the database nothing.
+            if error.kind == LoadErrorKind::Unavailable || self.node.origin.blocked(group).is_some()
+            {
+                results.query_time = Duration::ZERO;
+            } else if group.definition.statements().is_none() {
+                // These keys have loaded in time before, so a timeout indicates an outage rather than their cost.
+                results.query_time = results.query_time.min(ROUND_INTERVAL);
+            }
+            let error = redacted(&error);
+            tracing::debug!(group = %group.name, %error, "consistency check failed");
+            let checked = results.matched + results.changed + results.mismatched.len() as u64;
+            results.errors = sampled - checked;
+        }
+        self.count(group, &results);
+        let cost = if group.definition.statements().is_some() {
+            results.query_time
+        } else {
+            // An operator who asks for more checks of keys gets a budget to match.
+            results.query_time / self.checks_per_second.max(1)
+        };
+        (cost, !results.mismatched.is_empty())
+    }
+
+    /// Records a result for every entry, unless a query fails.
+    async fn check(
+        &self,
+        group: &CacheGroup,
+        mut entries: Vec<Entry>,
+        results: &mut CheckResults,
+    ) -> Result<(), LoadError> {
+        let mut different = Vec::new();
+        while !entries.is_empty() {
+            let batch = self.take_batch(group, &mut entries);
+            different.extend(self.compare(group, batch, results).await?);
+        }
+        let mut survivors = self.await_invalidation(group, different, results).await;
+        while !survivors.is_empty() {
+            let batch = self.take_batch(group, &mut survivors);
+            self.confirm(group, batch, results).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the distinct entries of one round. A missed invalidation is most likely among recently changed keys.
+    fn pick(&self, view: &View) -> BTreeMap<GroupId, Vec<Entry>> {
+        let groups = view.changes().groups.keys().copied();
+        let groups = groups.filter(|id| view.following(*id).is_some_and(is_sampled));
+        let groups: BTreeSet<GroupId> = groups.collect();
+        let is_eligible =
+            |entry: &Entry| groups.contains(&entry.group()) && self.is_checkable(view, entry);
+        let cache = &self.node.cache;
+        let recent = self.node.tracker.recently_changed().into_iter().rev();
+        let recent = recent.filter_map(|changed| {
+            let hash = KeyHash::of(changed.group, &changed.key);
+            cache.peek(changed.group, &changed.key, hash)
+        });
+        let mut recent = recent.filter(is_eligible);
+        let mut picked: BTreeMap<GroupId, Vec<Entry>> = BTreeMap::new();
+        if groups.is_empty() {
+            return picked;
+        }
+        for _ in 0..self.checks_per_second {
+            let entry = fastrand::bool().then(|| recent.next()).flatten();
+            let entry = entry.or_else(|| cache.sample(fastrand::usize(..), is_eligible));
+            let Some(entry) = entry else {
+                break;
+            };
+            let entries = picked.entry(entry.group()).or_default();
+            if !entries.iter().any(|other| other.is_same(&entry)) {
+                entries.push(entry);
+            }
+        }
+        picked
+    }
+}

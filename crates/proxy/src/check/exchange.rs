@@ -1,0 +1,239 @@
+//! Writes the proxy's own requests for a client's session, and collects their replies. Pure.
+//!
+//! They leave the client's unnamed statement alone. In a transaction they run under a savepoint, so that their failure
+//! does not abort it.
+
+use crate::prepared::reserved::NAME;
+use crate::protocol::request::Request;
+use crate::protocol::statement::{Read, Statement};
+use crate::protocol::wire::{self, BINARY, Description};
+
+/// A portal that does not exist. The server logs its name.
+const CANCELLED_PORTAL: &[u8] = b"gcache proxy: the read was cancelled";
+
+const STATEMENT: u8 = b'S';
+const PORTAL: u8 = b'P';
+
+/// The purpose of one of the proxy's own requests, whose replies the client does not get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Describes the client's read, so its error is the read's.
+    Describe,
+    /// Describes an earlier simple query of the read's shape.
+    DescribeTwin,
+    /// Describes the text of a prepared statement as if it were new.
+    DescribeAgain,
+    Savepoint,
+    Identity,
+    Resolve,
+    Restricted,
+    Prepared,
+    Privileges,
+    Check,
+    ShortCheck,
+    Control,
+}
+
+/// One round of the proxy's requests.
+#[derive(Default)]
+pub(crate) struct Requests {
+    pub(crate) bytes: Vec<u8>,
+    /// The messages that have replies, in order.
+    pub(crate) pending: Vec<(Request, Purpose)>,
+}
+
+impl Requests {
+    fn parse(&mut self, purpose: Purpose, name: &[u8], sql: &str, types: &[u32]) {
+        let start = wire::begin(&mut self.bytes, b'P');
+        for text in [name, sql.as_bytes()] {
+            self.bytes.extend_from_slice(text);
+            self.bytes.push(0);
+        }
+        wire::write_types(&mut self.bytes, types);
+        wire::end(&mut self.bytes, start);
+        self.pending
+            .push((Request::Parse(name.into(), Statement::Other), purpose));
+    }
+
+    /// Runs a statement with text arguments and binary results.
+    fn execute(&mut self, purpose: Purpose, portal: &[u8], statement: &[u8], arguments: &[&str]) {
+        let (start, out) = (wire::begin(&mut self.bytes, b'B'), &mut self.bytes);
+        for part in [
+            portal,
+            b"\0",
+            statement,
+            b"\0\0\0",
+            &(arguments.len() as u16).to_be_bytes(),
+        ] {
+            out.extend_from_slice(part);
+        }
+        for argument in arguments {
+            wire::write_value(out, |out| out.extend_from_slice(argument.as_bytes()));
+        }
+        out.extend([1, BINARY].into_iter().flat_map(u16::to_be_bytes));
+        wire::end(out, start);
+        wire::write(out, b'E', &[portal, &[0; 5]]);
+        let is_unnamed = portal.is_empty();
+        self.pending.push((Request::Bind { is_unnamed }, purpose));
+        self.pending.push((Request::Execute, purpose));
+    }
+
+    fn close(&mut self, kind: u8, name: &[u8]) {
+        wire::write(&mut self.bytes, b'C', &[&[kind], name, b"\0"]);
+        let statement = (kind == STATEMENT).then(|| name.into());
+        self.pending
+            .push((Request::Close(statement), Purpose::Control));
+    }
+
+    fn describe(&mut self, purpose: Purpose, name: &[u8]) {
+        wire::write(&mut self.bytes, b'D', &[&[STATEMENT], name, b"\0"]);
+        let is_unnamed_portal = false;
+        self.pending
+            .push((Request::Describe { is_unnamed_portal }, purpose));
+    }
+
+    /// Describes the client's prepared statement, or else the text of its simple query. Like an execution, this takes
+    /// the table locks, and fails if the text or the statement is no longer valid.
+    pub(super) fn describe_read(&mut self, read: &Read, name: Option<&[u8]>) {
+        if name.is_none() {
+            self.parse(Purpose::Describe, b"", &read.sql, &[]);
+        }
+        self.describe(Purpose::Describe, name.unwrap_or_default());
+        if name.is_none() {
+            self.close(STATEMENT, b"");
+        }
+    }
+
+    /// A simple query does this even in an aborted transaction.
+    pub(crate) fn close_unnamed(&mut self) {
+        self.close(STATEMENT, b"");
+    }
+
+    /// Like [`Self::describe_read`] for a simple query, whose text stays prepared as `twin`.
+    pub(super) fn prepare_twin(&mut self, read: &Read, twin: &str) {
+        self.prepare(Purpose::Describe, twin, &read.sql);
+        self.describe(Purpose::Describe, twin.as_bytes());
+    }
+
+    /// Takes the locks of a simple query, and fails unless its description is still that of `twin`.
+    pub(super) fn describe_twin(&mut self, twin: &str) {
+        self.describe(Purpose::DescribeTwin, twin.as_bytes());
+    }
+
+    pub(super) fn describe_again(&mut self, read: &Read) {
+        self.parse(Purpose::DescribeAgain, NAME, &read.sql, &read.types);
+        self.describe(Purpose::DescribeAgain, NAME);
+        self.close(STATEMENT, NAME);
+    }
+
+    /// Parses and runs a statement, and leaves nothing behind.
+    pub(super) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[&str]) {
+        self.parse(purpose, NAME, sql, &[]);
+        self.execute(purpose, NAME, NAME, arguments);
+        self.close(PORTAL, NAME);
+        self.close(STATEMENT, NAME);
+    }
+
+    pub(super) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
+        self.close(STATEMENT, name.as_bytes());
+        self.parse(purpose, name.as_bytes(), sql, &[]);
+    }
+
+    /// Runs a check in the unnamed portal, which the client's read replaces in any case. After a hit, it is an
+    /// exhausted portal like the read's own.
+    pub(super) fn check(
+        &mut self,
+        purpose: Purpose,
+        name: &str,
+        arguments: &[&str],
+        keeps_portal: bool,
+    ) {
+        self.execute(purpose, b"", name.as_bytes(), arguments);
+        if !keeps_portal {
+            self.close(PORTAL, b"");
+        }
+    }
+
+    /// Sends the requests of `body`, whose errors a transaction can recover from.
+    pub(super) fn protected(&mut self, is_in_transaction: bool, body: impl FnOnce(&mut Self)) {
+        // An error may have left it.
+        self.close(STATEMENT, NAME);
+        if is_in_transaction {
+            self.run(Purpose::Savepoint, "SAVEPOINT _gcache_proxy", &[]);
+        }
+        body(self);
+        if is_in_transaction {
+            self.run(Purpose::Control, "RELEASE _gcache_proxy", &[]);
+        }
+    }
+
+    /// Returns a transaction to its state before a [protected](Self::protected) request that has failed.
+    pub(crate) fn recover(&mut self) {
+        self.close(PORTAL, NAME);
+        self.close(STATEMENT, NAME);
+        self.run(Purpose::Control, "ROLLBACK TO _gcache_proxy", &[]);
+        self.run(Purpose::Control, "RELEASE _gcache_proxy", &[]);
+        self.sync();
+    }
+
+    /// Causes an error, which aborts the transaction as a cancelled read would.
+    pub(crate) fn abort(&mut self) {
+        wire::write(&mut self.bytes, b'E', &[CANCELLED_PORTAL, &[0; 5]]);
+        self.pending.push((Request::Execute, Purpose::Control));
+        self.sync();
+    }
+
+    pub(crate) fn sync(&mut self) {
+        wire::write(&mut self.bytes, b'S', &[]);
+        self.pending.push((Request::Sync, Purpose::Control));
+    }
+
+    pub(super) fn flush(&mut self) {
+        wire::write(&mut self.bytes, b'H', &[]);
+    }
+}
+
+/// The replies to one round of the proxy's requests.
+#[derive(Debug, Default)]
+pub(crate) struct Replies {
+    parameters: Vec<u8>,
+    pub(crate) description: Option<Description>,
+    pub(crate) new_description: Option<Description>,
+    /// The first row of each query.
+    rows: Vec<(Purpose, Vec<u8>)>,
+    pub(crate) error: Option<(Purpose, Vec<u8>)>,
+    /// The request whose reply has been discarded for its size.
+    pub(crate) oversized: Option<Purpose>,
+    pub(crate) has_savepoint: bool,
+    /// Whether the read's analysis has raised a notice, which a hit would omit.
+    pub(crate) has_notice: bool,
+    /// Whether the server has reported a setting, which may have changed after the check.
+    pub(crate) has_new_parameter: bool,
+    /// False if an earlier request of the client's has failed, so that the server has skipped these.
+    pub(crate) has_any: bool,
+}
+
+impl Replies {
+    pub(crate) fn add(&mut self, purpose: Purpose, kind: u8, body: &[u8]) {
+        self.has_any |= kind != b'Z';
+        match (kind, purpose) {
+            (b't', _) => self.parameters = body.into(),
+            (b'T', Purpose::Describe | Purpose::DescribeTwin) => {
+                self.description = Description::parse(&self.parameters, body)
+            }
+            (b'T', _) => self.new_description = Description::parse(&self.parameters, body),
+            (b'D', _) if self.row(purpose).is_none() => self.rows.push((purpose, body.into())),
+            (b'E', _) if self.error.is_none() => self.error = Some((purpose, body.into())),
+            (b'C', Purpose::Savepoint) => self.has_savepoint = true,
+            (b'N', Purpose::Describe | Purpose::DescribeTwin) => self.has_notice = true,
+            _ => {}
+        }
+    }
+
+    pub(crate) fn row(&self, purpose: Purpose) -> Option<&[u8]> {
+        self.rows
+            .iter()
+            .find(|(it, _)| *it == purpose)
+            .map(|(_, row)| &**row)
+    }
+}

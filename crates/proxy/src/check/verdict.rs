@@ -1,0 +1,317 @@
+//! Decides by a check's replies whether a hit would equal an execution in this session. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::exchange::{Purpose, Replies};
+use super::expected::{Cause, Settings};
+use super::queries::{self, Access, Check, Objects, ShortCheck, restricted_functions};
+use super::{Checker, RECHECK, Refusal};
+use crate::prepared::reserved::is_reserved;
+use crate::prepared::{self, statement_name};
+use crate::protocol::wire::Description;
+use gcache_sql::usage::Outcome;
+
+/// The backend is idle during a lookup, which may therefore use only half of an idle timeout of at least this length.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// After the database has denied a check, checks take no WAL token for this long.
+const TOKEN_RETRY: Duration = Duration::from_mins(10);
+
+/// The errors for a function that is denied, missing or unsupported.
+const DENIALS: [&[u8]; 4] = [b"42501", b"42883", b"0A000", b"55000"];
+
+const DENIED_CHECK: &str = "denied-check";
+
+/// The result of a check.
+pub(crate) enum Verdict {
+    Passed(Permit),
+    /// A short check has found a change, so a full one must decide.
+    Changed,
+    /// The objects of the read, which has this description, are not known yet.
+    Unresolved(Description),
+    Refused(Refusal),
+    /// A hit would omit a notice, or have other types than an execution.
+    Unsupported,
+    /// A relation has been renamed, dropped, hidden or redefined.
+    Outdated,
+}
+
+/// Proves that the session may see a read's result as of a WAL position. Only a check can create it.
+pub(crate) struct Permit {
+    pub(crate) description: Description,
+    /// The argument of `AFTER`.
+    pub(crate) after: String,
+    pub(crate) settings: Settings,
+    objects: Arc<Objects>,
+}
+
+impl Permit {
+    /// The user-defined types whose binary format is their text.
+    pub(crate) fn text_types(&self) -> Vec<u32> {
+        self.objects.text_types.clone()
+    }
+}
+
+impl Checker<'_> {
+    fn fail(&mut self, causes: Vec<Cause>) -> Refusal {
+        let session = &mut *self.session;
+        session.failed_checks = session.failed_checks.saturating_add(1);
+        if session.failed_checks > 1 {
+            session.bypass_until = self.now + RECHECK;
+        }
+        session.causes.clone_from(&causes);
+        Refusal(Outcome::Session, causes)
+    }
+
+    fn fail_with(&mut self, cause: &'static str) -> Refusal {
+        self.fail(vec![(cause, Vec::new())])
+    }
+
+    /// Forgets the statements that a check has not prepared. Must precede any other use of its replies.
+    pub(crate) fn confirm_statements(&mut self, replies: &Replies) {
+        let has_check = [Purpose::Check, Purpose::ShortCheck]
+            .iter()
+            .any(|it| replies.row(*it).is_some());
+        // The server may have skipped a `Parse`, and a twin would not repeat its notice.
+        if !has_check || replies.has_notice {
+            self.names.reserved.forget_slots();
+            if self.session.settings.is_none() {
+                self.names.reserved.forget();
+            }
+        }
+    }
+
+    /// Takes the SQLSTATE of a request's error that the read itself would not have had.
+    pub(crate) fn judge_error(&mut self, purpose: Purpose, code: &[u8]) -> Refusal {
+        self.names.reserved.forget();
+        if purpose == Purpose::Check && DENIALS.contains(&code) {
+            (self.catalog).update(|it| it.lacks_tokens_until = self.now + TOKEN_RETRY);
+        }
+        match purpose {
+            // A migration has changed the twin's result.
+            Purpose::DescribeTwin => Refusal::of(Outcome::Unavailable),
+            _ => self.fail_with(DENIED_CHECK),
+        }
+    }
+
+    /// Takes a request whose reply has been discarded for its size.
+    pub(crate) fn judge_oversized(&mut self, purpose: Purpose) -> Refusal {
+        self.fail_with(match purpose {
+            Purpose::Prepared => prepared::TOO_MANY,
+            _ => DENIED_CHECK,
+        })
+    }
+
+    /// Refuses a session that is not on gcache's server and database.
+    pub(crate) fn judge_identity(&mut self, replies: &Replies) -> Result<(), Refusal> {
+        let (row, expected) = (replies.row(Purpose::Identity), &self.candidate.expected);
+        if let Err(cause) =
+            queries::check_identity(row.unwrap_or_default(), &self.session.key, expected)
+        {
+            return Err(self.fail_with(cause));
+        }
+        self.session.identified = Some(expected.id);
+        Ok(())
+    }
+
+    /// Takes the objects of a new shape. Returns whether a check can test them.
+    pub(crate) fn resolve(&mut self, replies: &Replies) -> bool {
+        let (candidate, catalog) = (&mut *self.candidate, self.catalog.load());
+        let row = replies.row(Purpose::Resolve).unwrap_or_default();
+        let objects = Objects::parse(
+            row,
+            &candidate.expected,
+            &catalog.restricted,
+            candidate.sent_at,
+        );
+        candidate.objects = objects.map(Arc::new);
+        if candidate.objects.is_some() {
+            (candidate.permissions).update(&self.session.login.user, &catalog, |it| {
+                (it.objects, it.verified_until) = (candidate.objects.clone(), Duration::ZERO);
+            });
+        }
+        candidate.objects.is_some()
+    }
+
+    /// Decides by the replies to a check.
+    pub(crate) fn judge(&mut self, replies: &Replies) -> Verdict {
+        let Some(row) = replies.row(Purpose::ShortCheck) else {
+            return match self.judge_session(replies) {
+                Ok((after, settings)) => self.judge_read(replies, after, settings),
+                Err(refusal) => Verdict::Refused(refusal),
+            };
+        };
+        let (session, objects) = (&mut *self.session, self.candidate.objects.as_ref());
+        let is_allowed = objects.is_some_and(|it| Access::parse(row, it) == Access::Allowed);
+        let after = ShortCheck::parse(row, session.timeline.as_deref()).filter(|_| {
+            is_allowed && !session.may_have_changed && queries::state(row) == session.state
+        });
+        let Some((after, (_, settings))) = after.zip(session.settings.clone()) else {
+            session.may_have_changed = true;
+            return Verdict::Changed;
+        };
+        self.judge_read(replies, after, settings)
+    }
+
+    /// Takes the replies to a full check. Returns the argument of `AFTER`, if the session equals gcache's.
+    fn judge_session(&mut self, replies: &Replies) -> Result<(String, Settings), Refusal> {
+        self.session.may_have_changed = true;
+        let row = replies.row(Purpose::Check).unwrap_or_default();
+        let check = Check::parse(row, &self.candidate.expected);
+        let Some((settings, check)) = check.and_then(|it| Some((self.settings(&it)?, it))) else {
+            self.names.reserved.forget();
+            return Err(self.fail_with(DENIED_CHECK));
+        };
+        let prepared = (replies.row(Purpose::Prepared)).map_or(Some(Vec::new()), queries::names);
+        let Some(prepared) = prepared.filter(|it| !it.iter().any(|name| is_reserved(name))) else {
+            self.names.reserved.forget();
+            return Err(self.fail_with("reserved-name"));
+        };
+        if self.is_in_transaction && (check.has_written || !settings.is_read_committed) {
+            self.session.is_transaction_relayed = true;
+            return Err(Refusal::of(Outcome::Transaction));
+        }
+        let idle_timeout = settings.idle_timeouts[usize::from(self.is_in_transaction)];
+        let causes = causes(&check, &settings, idle_timeout);
+        if !causes.is_empty() {
+            return Err(self.fail(causes));
+        }
+        let session = &mut *self.session;
+        (session.failed_checks, session.checked_at) = (0, self.candidate.sent_at);
+        session.state = queries::state(row);
+        session.timeline = check.timeline.map(str::to_owned);
+        check.role.clone_into(&mut session.role);
+        // SQL has reused these names.
+        prepared.iter().for_each(|it| self.names.forget(it));
+        let name = self
+            .candidate
+            .batch
+            .statement
+            .as_deref()
+            .map(statement_name);
+        if name.is_some_and(|it| prepared.contains(&it)) {
+            return Err(Refusal::of(Outcome::Arguments));
+        }
+        session.may_have_changed = replies.has_new_parameter;
+        Ok((check.after, settings))
+    }
+
+    fn settings(&mut self, check: &Check<'_>) -> Option<Settings> {
+        let (hash, known) = (xxh3_64(check.settings), &mut self.session.settings);
+        if known.as_ref().is_none_or(|(it, _)| *it != hash) {
+            *known = Some((
+                hash,
+                self.candidate.expected.compare(&check.setting_values()?)?,
+            ));
+        }
+        known.as_ref().map(|(_, it)| it.clone())
+    }
+
+    /// Continues with a read whose session equals gcache's.
+    fn judge_read(&mut self, replies: &Replies, after: String, settings: Settings) -> Verdict {
+        self.session.lookups = self.session.lookups.saturating_add(1);
+        if let Some(functions) = (replies.row(Purpose::Restricted)).and_then(restricted_functions) {
+            let until = self.candidate.sent_at + self.candidate.expected.max_staleness;
+            if (self.catalog).update(|it| it.set_restricted(&functions, until)) {
+                self.candidate.objects = None;
+            }
+        }
+        let Some(description) = self.description(replies) else {
+            return Verdict::Unsupported;
+        };
+        let Some(objects) = self.candidate.objects.clone() else {
+            return Verdict::Unresolved(description);
+        };
+        match self.authorize(&objects, replies) {
+            Access::Outdated => Verdict::Outdated,
+            Access::Denied => Verdict::Refused(Refusal::denied(self.session.role.clone())),
+            Access::Allowed if objects.may_read_others => {
+                Verdict::Refused(Refusal::of(Outcome::Function))
+            }
+            Access::Allowed => Verdict::Passed(Permit {
+                description,
+                after,
+                settings,
+                objects,
+            }),
+        }
+    }
+
+    /// The read's description, unless a hit would differ from an execution.
+    fn description(&mut self, replies: &Replies) -> Option<Description> {
+        match (&replies.new_description, &self.candidate.batch.statement) {
+            (Some(new), Some(name)) if Some(new) != replies.description.as_ref() => {
+                self.names.forget(name);
+                return None;
+            }
+            (Some(_), _) => self.candidate.read.set_parsed_at(self.now),
+            (None, _) => {}
+        }
+        replies.description.clone().filter(|_| !replies.has_notice)
+    }
+
+    /// Determines the role's access, and records it for all connections.
+    fn authorize(&self, objects: &Arc<Objects>, replies: &Replies) -> Access {
+        let rows =
+            [Purpose::Privileges, Purpose::Check, Purpose::ShortCheck].map(|it| replies.row(it));
+        let is_unforgeable = rows[0].is_some();
+        let accesses = rows
+            .into_iter()
+            .flatten()
+            .map(|it| Access::parse(it, objects));
+        let access = accesses.max().unwrap_or(Access::Denied);
+        let (candidate, user, catalog) = (
+            &self.candidate,
+            &self.session.login.user,
+            self.catalog.load(),
+        );
+        // A usual hit changes nothing, and so writes no shared state.
+        if access == Access::Allowed
+            && !is_unforgeable
+            && candidate.permissions.get(user, &catalog).denials == 0
+        {
+            return access;
+        }
+        (candidate.permissions).update(user, &catalog, |permission| match access {
+            Access::Allowed => {
+                if is_unforgeable && permission.covers(objects) {
+                    permission.verified_until =
+                        candidate.sent_at + candidate.expected.max_staleness;
+                }
+                permission.denials = 0;
+            }
+            Access::Outdated => permission.objects = None,
+            Access::Denied => {
+                permission.denials = permission.denials.saturating_add(1);
+                permission.role.clone_from(&self.session.role);
+                if permission.denials > 1 {
+                    permission.denied_until = self.now + RECHECK;
+                }
+            }
+        });
+        access
+    }
+}
+
+/// Why a session's reads can have other results than gcache's.
+fn causes(
+    check: &Check<'_>,
+    settings: &Settings,
+    idle_timeout: Option<(&str, Duration)>,
+) -> Vec<Cause> {
+    let mut causes = Vec::from_iter(check.cause.iter().chain(&settings.differences).cloned());
+    if !settings.is_read_committed {
+        let arguments = ["default_transaction_isolation", "read committed"];
+        causes.push(("fixed-setting", arguments.map(String::from).into()));
+    }
+    if let Some((name, _)) = idle_timeout.filter(|(_, it)| *it < MIN_IDLE_TIMEOUT) {
+        causes.push((
+            "idle-timeout",
+            vec![name.to_owned(), format!("{MIN_IDLE_TIMEOUT:?}")],
+        ));
+    }
+    causes
+}

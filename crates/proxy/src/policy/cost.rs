@@ -1,0 +1,354 @@
+//! Chooses between the database and gcache for the reads of one shape. Pure.
+//!
+//! A read is looked up if its execution takes longer than a hit, unless gcache has declined it. Both times are measured,
+//! and an occasional trial of the other route keeps them current. No decision here affects a result.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use crate::client::commands::Skip;
+use gcache_sql::usage::Outcome;
+
+/// One execution of this time is enough evidence, and is never repeated for a trial.
+const SLOW: Duration = Duration::from_millis(50);
+
+/// Trials get rarer for as long as they confirm the choice. In reads.
+const FIRST_TRIAL_INTERVAL: u32 = 8;
+const MAX_TRIAL_INTERVAL: u32 = 4_096;
+
+/// A statement gets a full trial on gcache if a hit takes less than this many executions.
+const MAX_TRIAL_RATIO: u32 = 2;
+
+/// The time of a hit until some are measured. It is low, so that they are. Any slower statement keeps getting trials,
+/// because the last hits may have been measured during a fault.
+pub(super) const FIRST_HIT_TIME: Duration = Duration::from_micros(600);
+
+/// The samples that the long-term mean follows, and the multiple of it that one of them can count as.
+const MEAN_SAMPLES: usize = 64;
+const MAX_MEAN_RATIO: u32 = 4;
+
+/// A trial of gcache has this many reads, because the first are slowed by cold caches.
+const TRIAL_LOOKUPS: u32 = 4;
+
+/// More consecutive declines than these skip the statement, whatever its arguments.
+const TOLERATED_DECLINES: u32 = 3;
+
+/// A skip ends after a number of reads or a time. Both double with each decline.
+const FIRST_SKIP_READS: u32 = 16;
+const FIRST_SKIP: Duration = Duration::from_millis(250);
+const MAX_DOUBLINGS: u32 = 5;
+
+/// A table of arguments starts over at this size.
+const MAX_KEYS: usize = 256;
+
+/// The samples of a time that its estimate uses, and the most that one merge passes on.
+const RECENT_SAMPLES: usize = 8;
+
+/// The last few measurements of a time.
+#[derive(Debug, Default)]
+pub(crate) struct Samples {
+    values: [Duration; RECENT_SAMPLES],
+    count: usize,
+    /// Of more samples than the recent ones, several of which can have waited for a CPU on a busy host.
+    pub(super) mean: Duration,
+    /// This worker's own samples since the last merge.
+    new: VecDeque<Duration>,
+}
+
+impl Samples {
+    pub(crate) fn add(&mut self, value: Duration) {
+        if self.new.len() == RECENT_SAMPLES {
+            self.new.pop_front();
+        }
+        self.new.push_back(value);
+        self.push(value);
+    }
+
+    pub(super) fn take_new(&mut self) -> Vec<Duration> {
+        self.new.drain(..).collect()
+    }
+
+    /// Takes another worker's samples.
+    pub(super) fn merge(&mut self, values: &[Duration]) {
+        values.iter().for_each(|it| self.push(*it));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    fn push(&mut self, value: Duration) {
+        self.values[self.count % self.values.len()] = value;
+        self.count += 1;
+        self.mean = match self.count.min(MEAN_SAMPLES) as u32 {
+            1 => value,
+            count => (self.mean * (count - 1) + value.min(self.mean * MAX_MEAN_RATIO)) / count,
+        };
+    }
+
+    /// The mean without the largest, which is often a cold cache or a wait for a CPU. `None` below `min_count` samples.
+    pub(super) fn estimate(&self, min_count: usize) -> Option<Duration> {
+        let values = &self.values[..self.count.min(self.values.len())];
+        let largest = *values.iter().max().filter(|_| values.len() >= min_count)?;
+        let others = values.iter().sum::<Duration>() - largest;
+        Some(
+            others
+                .checked_div(values.len() as u32 - 1)
+                .unwrap_or(largest),
+        )
+    }
+}
+
+/// What a lookup has to beat.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Price {
+    /// The time of other statements' hits, and what this connection needs in addition.
+    Measured { typical: Duration, setup: Duration },
+    /// The operator's threshold.
+    Fixed(Duration),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Route {
+    pub(super) executions: Samples,
+    pub(super) hits: Samples,
+    paid: bool,
+    trials: u32,
+    reads_since_trial: u32,
+    remaining_trial_lookups: u32,
+    /// Whether the trial is expected to lose. A fast hit then extends it, and a very slow one ends it.
+    is_unlikely_trial: bool,
+    /// When the skip of each declined set of arguments ends, and its doublings.
+    declined: HashMap<u64, (Duration, u32)>,
+    /// Arguments that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
+    sampled: HashMap<u64, u8>,
+    declines: u32,
+    skipped_reads: u32,
+    skip_until: Duration,
+    /// The outcome of the last lookup without a result.
+    cause: Option<Outcome>,
+}
+
+impl Route {
+    /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
+    pub(super) fn record_execution(&mut self, time: Duration) -> bool {
+        let is_new = self.executions.is_empty() && time >= SLOW;
+        if is_new {
+            // The caller publishes it at once, so a merge must not repeat it.
+            self.executions.push(time);
+        } else {
+            self.executions.add(time);
+        }
+        is_new
+    }
+
+    /// Zero without enough evidence.
+    fn execution_time(&self) -> Duration {
+        match self.executions.estimate(1) {
+            Some(recent) if recent >= SLOW => recent,
+            Some(recent) if self.executions.count > 1 => recent.min(self.executions.mean),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Whether this read is worth a lookup.
+    pub(super) fn pays(&mut self, price: Price) -> bool {
+        let execution = self.execution_time();
+        let (hit, setup) = match price {
+            Price::Fixed(threshold) => return execution >= threshold,
+            Price::Measured { typical, setup } => (self.hits.estimate(3).unwrap_or(typical), setup),
+        };
+        if execution < setup {
+            return false;
+        }
+        let pays = execution > hit;
+        if pays != std::mem::replace(&mut self.paid, pays) {
+            (self.trials, self.reads_since_trial, self.is_unlikely_trial) = (0, 0, false);
+        }
+        if self.remaining_trial_lookups > 0 {
+            self.remaining_trial_lookups -= 1;
+            return true;
+        }
+        self.reads_since_trial += 1;
+        if self.reads_since_trial < FIRST_TRIAL_INTERVAL << self.trials {
+            return pays;
+        }
+        self.reads_since_trial = 0;
+        self.trials += u32::from(FIRST_TRIAL_INTERVAL << self.trials < MAX_TRIAL_INTERVAL);
+        if pays {
+            return execution >= SLOW;
+        }
+        self.is_unlikely_trial = execution * MAX_TRIAL_RATIO <= hit;
+        let is_tried = !self.is_unlikely_trial || execution > FIRST_HIT_TIME;
+        self.remaining_trial_lookups = (TRIAL_LOOKUPS - 1) * u32::from(is_tried);
+        is_tried
+    }
+
+    /// The outcome of a read with these arguments, if an earlier decline still applies to it.
+    pub(super) fn skips(&mut self, key: u64, now: Duration) -> Option<Outcome> {
+        let cause = self.cause.unwrap_or(Outcome::Declined);
+        if self
+            .declined
+            .get(&key)
+            .is_some_and(|(until, _)| now < *until)
+        {
+            return Some(cause);
+        }
+        if self.skipped_reads == 0 || now >= self.skip_until || self.sampled.contains_key(&key) {
+            return None;
+        }
+        self.skipped_reads -= 1;
+        Some(cause)
+    }
+
+    pub(super) fn record_hit_time(&mut self, time: Duration) {
+        self.hits.add(time);
+        if self.is_unlikely_trial && time < self.execution_time() {
+            self.remaining_trial_lookups = TRIAL_LOOKUPS;
+        } else if self.is_unlikely_trial && time >= self.execution_time() * MAX_TRIAL_RATIO {
+            self.remaining_trial_lookups = 0;
+        }
+    }
+
+    /// Takes the end of a lookup.
+    pub(super) fn record(&mut self, key: u64, outcome: Outcome, skip: Option<Skip>, now: Duration) {
+        let is_served = matches!(outcome, Outcome::Hit | Outcome::Miss | Outcome::Invalidated);
+        self.cause = (!is_served).then_some(outcome);
+        let (declined, chances) = (self.declined.remove(&key), self.sampled.remove(&key));
+        match skip {
+            None => return (self.declines, self.skipped_reads) = (0, 0),
+            Some(Skip::Arguments) => {
+                let doublings = declined.map_or(0, |(_, it)| MAX_DOUBLINGS.min(it + 1));
+                insert(
+                    &mut self.declined,
+                    key,
+                    (now + FIRST_SKIP * (1 << doublings), doublings),
+                );
+                if declined.is_some() {
+                    return;
+                }
+            }
+            Some(Skip::Statement) => {
+                if is_served || chances != Some(1) {
+                    insert(&mut self.sampled, key, 1 + u8::from(is_served));
+                }
+                if is_served || chances.is_some() {
+                    return;
+                }
+                self.declines = self.declines.max(TOLERATED_DECLINES);
+            }
+            Some(Skip::Briefly) => {}
+        }
+        if let Some(excess) = self.declines.checked_sub(TOLERATED_DECLINES) {
+            let doublings = excess.min(MAX_DOUBLINGS);
+            let factor = if skip == Some(Skip::Briefly) {
+                1
+            } else {
+                1 << doublings
+            };
+            (self.skipped_reads, self.skip_until) =
+                (FIRST_SKIP_READS << doublings, now + FIRST_SKIP * factor);
+        }
+        self.declines = self.declines.saturating_add(1);
+    }
+}
+
+fn insert<T>(table: &mut HashMap<u64, T>, key: u64, value: T) {
+    if table.len() == MAX_KEYS {
+        table.clear();
+    }
+    table.insert(key, value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// The lookups among 2,000 reads, whose executions take `execution(index)`.
+    fn lookups(hit: Duration, execution: impl Fn(u32) -> Duration) -> usize {
+        let (mut route, setup) = (Route::default(), Duration::ZERO);
+        let is_looked_up = |index: &u32| {
+            let pays = route.pays(Price::Measured { typical: MS, setup });
+            if pays {
+                route.record_hit_time(hit);
+            } else {
+                route.record_execution(execution(*index));
+            }
+            pays
+        };
+        (0..2_000).filter(is_looked_up).count()
+    }
+
+    #[test]
+    fn only_statements_that_are_slower_than_their_hits_are_looked_up() {
+        assert_eq!(lookups(MS, |_| MS / 5), 0);
+        assert_eq!(lookups(MS, |_| SLOW), 1_999);
+        assert!(lookups(MS, |_| 3 * MS) > 1_980);
+        assert!(lookups(5 * MS, |_| 2 * MS) < 15, "a large result");
+    }
+
+    #[test]
+    fn outliers_do_not_count_but_slow_arguments_do() {
+        let with_slow = |period| move |index| if index % period == 2 { 20 * MS } else { MS / 5 };
+        assert_eq!(lookups(MS, with_slow(10)), 0);
+        assert!(lookups(MS, with_slow(3)) > 1_900);
+        let with_stalls = |index| if index % 200 > 196 { 20 * MS } else { MS / 5 };
+        assert_eq!(lookups(MS, with_stalls), 0);
+        let slower = |index| if index < 1_000 { MS / 5 } else { 20 * MS };
+        assert!(lookups(MS, slower) > 950);
+    }
+
+    #[test]
+    fn lookups_resume_after_a_period_of_slow_hits() {
+        for slow_reads in [0..20, 100..102, 100..200] {
+            // With 0, every lookup hits. Otherwise, a result is invalidated while it is not looked up.
+            for misses in [0, 2] {
+                let (mut route, mut all_hits) = (Route::default(), Samples::default());
+                let mut consecutive = 0;
+                let is_looked_up = |index: &u32| {
+                    let (typical, setup) = (all_hits.estimate(3).unwrap_or(MS), Duration::ZERO);
+                    let pays = route.pays(Price::Measured { typical, setup });
+                    consecutive = if pays { consecutive + 1 } else { 0 };
+                    if !pays {
+                        route.record_execution(4 * MS);
+                    } else if consecutive > misses {
+                        let usual = if consecutive == 1 { 5 } else { 1 };
+                        let time = MS
+                            * if slow_reads.contains(index) {
+                                200
+                            } else {
+                                usual
+                            };
+                        route.record_hit_time(time);
+                        all_hits.add(time);
+                    }
+                    pays
+                };
+                let later = (0..400).filter(is_looked_up).filter(|it| *it >= 300);
+                assert!(later.count() > 95, "{slow_reads:?}, {misses}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_statement_is_tried_although_the_last_hits_of_others_were_slow() {
+        let (mut route, typical, setup) = (Route::default(), 200 * MS, Duration::ZERO);
+        assert!((0..FIRST_TRIAL_INTERVAL).any(|_| {
+            route.record_execution(4 * MS);
+            route.pays(Price::Measured { typical, setup })
+        }));
+    }
+
+    #[test]
+    fn a_declined_statement_still_sends_the_arguments_that_could_recur() {
+        let (mut route, now) = (Route::default(), Duration::ZERO);
+        route.record(1, Outcome::Declined, Some(Skip::Statement), now);
+        assert_eq!(
+            [1, 2].map(|key| route.skips(key, now)),
+            [None, Some(Outcome::Declined)]
+        );
+        assert_eq!(route.skips(2, FIRST_SKIP), None);
+    }
+}

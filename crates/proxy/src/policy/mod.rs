@@ -1,0 +1,170 @@
+//! Chooses the reads that are worth a lookup, and counts where statements have gone. Pure.
+//!
+//! [`Shared`] has what every worker must see at once, and no lock. [`Local`] has one worker's costs and usage, which
+//! affect no result and are merged periodically.
+
+mod availability;
+mod cost;
+pub(crate) mod local;
+pub(crate) mod presumed;
+pub(crate) mod shapes;
+#[cfg(test)]
+mod tests;
+pub(crate) mod usage;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::availability::Availability;
+use self::cost::{FIRST_HIT_TIME, Price};
+use self::local::{Local, LocalShape};
+use self::shapes::Shapes;
+use super::check::expected::Expected;
+use super::check::privileges::{Catalog, Permissions};
+use super::client::commands::Skip;
+use super::prepared::texts::Texts;
+use super::protocol::statement::Read;
+use super::snapshot::Snapshot;
+use gcache_sql::usage::{Outcome, Tally};
+
+/// About what a connection's first lookup costs in addition, as the backend fills its catalog caches.
+const SETUP_TIME: Duration = Duration::from_millis(2);
+
+/// What the workers of one proxy share.
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// Replaces the measured time of a hit.
+    pub(crate) threshold: Option<Duration>,
+    /// Whether results are only compared with the database's.
+    pub(crate) is_verifying: bool,
+    pub(crate) availability: Snapshot<Availability>,
+    pub(crate) catalog: Snapshot<Catalog>,
+    pub(crate) shapes: Shapes,
+    pub(crate) texts: Texts,
+}
+
+impl Shared {
+    /// Takes gcache's session, or `None` if gcache is unavailable. Only one task may call this.
+    pub(crate) fn set_expected(&self, expected: Option<Expected>) {
+        let expected = expected.map(Arc::new);
+        // This comes first, so that no read combines the new session with the old objects.
+        if (expected.as_ref()).is_some_and(|it| self.availability.load().is_new(it)) {
+            self.catalog.update(Catalog::forget_permissions);
+        }
+        self.availability
+            .update(|it| it.set_expected(expected.clone()));
+    }
+
+    /// Relays all reads until gcache must have noticed a change of the schema.
+    pub(crate) fn note_ddl(&self, database: &[u8], now: Duration) {
+        if self.availability.update(|it| it.note_ddl(database, now)) {
+            self.catalog.update(Catalog::forget_permissions);
+        }
+    }
+}
+
+/// Where a read goes.
+pub(crate) enum Decision {
+    Relay(Outcome),
+    /// Relay it, and ask gcache whether it has the statement. That also lets gcache learn it.
+    Offer {
+        is_first: bool,
+    },
+    LookUp(Arc<Expected>, Arc<Permissions>),
+}
+
+/// The state and the time in which a worker handles one event of a connection.
+pub(crate) struct Context<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) local: &'a mut Local,
+    pub(crate) now: Duration,
+}
+
+impl Context<'_> {
+    fn shape(&mut self, read: &Read) -> &mut LocalShape {
+        self.local.shape(read, &self.shared.shapes)
+    }
+
+    /// Whether a read is worth a lookup or an offer.
+    pub(crate) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
+        let (shared, local) = (self.shared, &*self.local);
+        let measured = || Price::Measured {
+            typical: (local.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
+                .max(2 * local.short_checks.mean),
+            setup: SETUP_TIME * u32::from(is_new_connection),
+        };
+        let price = shared.threshold.map_or_else(measured, Price::Fixed);
+        let route = &mut self.shape(read).route;
+        if route.executions.is_empty() {
+            (route.executions).merge(shared.shapes.slow_execution(read).as_slice());
+        }
+        route.pays(price)
+    }
+
+    /// Decides for a read that [pays](Self::pays). `key` computes the hash of its arguments.
+    pub(crate) fn decide(&mut self, read: &Read, key: impl FnOnce() -> u64) -> Decision {
+        let now = self.now;
+        let Some(expected) = self.shared.availability.load().expected(now) else {
+            return Decision::Relay(Outcome::Unavailable);
+        };
+        let shape = self.shared.shapes.get_or_add(read);
+        let status = **shape.status.load();
+        if now < status.paused_until {
+            Decision::Relay(Outcome::Unavailable)
+        } else if !status.is_matched {
+            let offer = shape
+                .offer(now)
+                .map(|is_first| Decision::Offer { is_first });
+            offer.unwrap_or(Decision::Relay(Outcome::Unmatched))
+        } else if let Some(outcome) = self.shape(read).route.skips(key(), now) {
+            Decision::Relay(outcome)
+        } else {
+            Decision::LookUp(expected, Arc::clone(&shape.permissions))
+        }
+    }
+
+    /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
+    pub(crate) fn record_execution(&mut self, read: &Read, time: Duration) -> bool {
+        let is_new = self.shape(read).route.record_execution(time);
+        if is_new {
+            // No other worker repeats a slow execution only to measure it.
+            (self.shared.shapes).update(read, |it| it.slow_execution = Some(time));
+        }
+        is_new
+    }
+
+    /// Takes the end of a lookup that gcache has answered, or that the proxy has given up.
+    pub(crate) fn record_lookup(
+        &mut self,
+        read: &Read,
+        key: u64,
+        outcome: Outcome,
+        skip: Option<Skip>,
+    ) {
+        let (availability, now) = (&self.shared.availability, self.now);
+        if outcome == Outcome::Hit && !availability.load().backoff.is_zero() {
+            availability.update(|it| it.backoff = Duration::ZERO);
+        }
+        self.shape(read).route.record(key, outcome, skip, now);
+    }
+
+    pub(crate) fn record_hit_time(&mut self, read: &Read, time: Duration) {
+        self.local.hits.add(time);
+        self.shape(read).route.record_hit_time(time);
+    }
+
+    /// Counts a statement that has taken the database `elapsed`, with the round trip. That is zero if it is unknown.
+    pub(crate) fn count(&mut self, read: Option<&Read>, outcome: Outcome, elapsed: Duration) {
+        self.local.record_round_trip(elapsed);
+        let time = elapsed.saturating_sub(self.local.round_trip.unwrap_or_default());
+        self.local.totals[outcome as usize] += 1;
+        let outcomes = match read {
+            Some(read) => &mut self.shape(read).outcomes,
+            None => &mut self.local.others,
+        };
+        *outcomes.entry(outcome).or_default() += Tally {
+            count: 1,
+            micros: time.as_micros() as u64,
+        };
+    }
+}

@@ -1,0 +1,122 @@
+//! A bounded map by shape, and what all workers know about the shapes that are worth a lookup. Pure.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+
+use crate::check::privileges::Permissions;
+use crate::protocol::statement::Read;
+use crate::snapshot::Snapshot;
+
+/// Beyond these limits, a map forgets the shapes that gcache does not have.
+const MAX_SHAPES: usize = 4_096;
+const MAX_BYTES: usize = 32 << 20;
+
+/// The interval between offers of a statement that gcache does not have.
+pub(crate) const OFFER_INTERVAL: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Default)]
+pub(super) struct ShapeMap<T> {
+    /// With the size of each.
+    entries: HashMap<Arc<str>, (T, usize), RandomState>,
+    bytes: usize,
+}
+
+impl<T> ShapeMap<T> {
+    fn get(&self, shape: &str) -> Option<&T> {
+        self.entries.get(shape).map(|(it, _)| it)
+    }
+
+    pub(super) fn get_mut(&mut self, shape: &str) -> Option<&mut T> {
+        self.entries.get_mut(shape).map(|(it, _)| it)
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut T)> {
+        self.entries.iter_mut().map(|(shape, (it, _))| (shape, it))
+    }
+
+    /// `new` returns a value and the size of its text.
+    pub(super) fn get_or_add(
+        &mut self,
+        shape: &Arc<str>,
+        shared: &Shapes,
+        new: impl FnOnce() -> (T, usize),
+    ) -> &mut T {
+        if !self.entries.contains_key(shape) {
+            if self.entries.len() >= MAX_SHAPES || self.bytes >= MAX_BYTES {
+                let (mut count, mut bytes) = (0, 0);
+                self.entries.retain(|shape, (_, size)| {
+                    let is_kept =
+                        count < MAX_SHAPES / 2 && bytes < MAX_BYTES / 2 && shared.is_matched(shape);
+                    if is_kept {
+                        (count, bytes) = (count + 1, bytes + *size);
+                    }
+                    is_kept
+                });
+                self.bytes = bytes;
+            }
+            let (value, size) = new();
+            self.bytes += shape.len() + size;
+            self.entries
+                .insert(Arc::clone(shape), (value, shape.len() + size));
+        }
+        self.get_mut(shape).expect("it was inserted")
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Status {
+    /// Whether gcache has the statement.
+    pub(crate) is_matched: bool,
+    pub(crate) paused_until: Duration,
+    pub(crate) has_logged_mismatch: bool,
+    /// The time of a first execution that was slow.
+    pub(super) slow_execution: Option<Duration>,
+    offered_at: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(super) struct Shape {
+    pub(super) status: Snapshot<Status>,
+    pub(super) permissions: Arc<Permissions>,
+}
+
+impl Shape {
+    /// Claims the offer that is due, and returns whether it is the first.
+    pub(super) fn offer(&self, now: Duration) -> Option<bool> {
+        let is_due = |it: &Status| it.offered_at.is_none_or(|it| now >= it + OFFER_INTERVAL);
+        is_due(&self.status.load()).then_some(())?;
+        (self.status).update(|it| is_due(it).then(|| it.offered_at.replace(now).is_none()))
+    }
+}
+
+/// A new shape copies the map, so the shapes of cheap reads are never added.
+#[derive(Default)]
+pub(crate) struct Shapes(pub(super) Snapshot<ShapeMap<Arc<Shape>>>);
+
+impl Shapes {
+    fn status(&self, shape: &str) -> Option<Status> {
+        self.0.load().get(shape).map(|it| **it.status.load())
+    }
+
+    pub(crate) fn is_matched(&self, shape: &str) -> bool {
+        self.status(shape).is_some_and(|it| it.is_matched)
+    }
+
+    pub(super) fn slow_execution(&self, read: &Read) -> Option<Duration> {
+        self.status(&read.shape)?.slow_execution
+    }
+
+    pub(super) fn get_or_add(&self, read: &Read) -> Arc<Shape> {
+        let known = self.0.load().get(&read.shape).cloned();
+        known.unwrap_or_else(|| {
+            (self.0).update(|map| Arc::clone(map.get_or_add(&read.shape, self, Default::default)))
+        })
+    }
+
+    pub(crate) fn update<R>(&self, read: &Read, change: impl FnMut(&mut Status) -> R) -> R {
+        self.get_or_add(read).status.update(change)
+    }
+}

@@ -1,0 +1,377 @@
+//! Runs the I/O of one client's [`Relay`].
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
+
+use super::sessions::{Registration, Signal};
+use super::{Worker, background, silence};
+use crate::client::commands::Reply;
+use crate::session::relay::{Action, Relay};
+use gcache_postgres::Duplex;
+use gcache_runtime::security::{is_own_user, is_trusted_user};
+use gcache_runtime::sock_diag::{self, SocketId};
+use gcache_runtime::task::boxed;
+
+/// How long the start of a read's batch waits for its `Sync`, which the client may never send.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How long a connection lasts without traffic once its client has closed its socket.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// With this error, libpq and other drivers try the next host of their connection string.
+pub(super) const CANNOT_CONNECT_NOW: &str = "57P03";
+pub(super) const PROTOCOL_VIOLATION: &str = "08P01";
+const CONNECTION_FAILURE: &str = "08006";
+
+pub(super) const LOGIN_TIMED_OUT: &str =
+    "gcache proxy cannot connect to PostgreSQL: the login has timed out";
+
+const SILENT: &str = "gcache proxy has lost its connection to PostgreSQL, which does not respond; \
+    the outcome of the last statement is unknown";
+
+const UNEXPECTED_REPLY: &str = "gcache proxy has received an unexpected message from PostgreSQL";
+
+const READ_BYTES: usize = 64 << 10;
+
+thread_local! {
+    /// Shared by a thread's connections, so that an idle one needs no buffer.
+    static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// An accepted connection.
+pub(super) struct Client {
+    pub(super) stream: Box<dyn Duplex>,
+    pub(super) owner: Owner,
+}
+
+/// A client's operating system user.
+#[derive(Clone, Copy)]
+pub(super) enum Owner {
+    User(u32),
+    /// That of the TCP socket with this address.
+    OfSocket(SocketAddr),
+}
+
+impl Owner {
+    /// Whether it is root or the user of this process, which listens at `server`.
+    pub(super) async fn is_own(self, server: SocketAddr) -> bool {
+        match self {
+            Self::User(user) => is_trusted_user(user),
+            Self::OfSocket(client) => is_own_user(client, server).await,
+        }
+    }
+}
+
+/// A connection to the server.
+pub(super) struct Link {
+    pub(super) stream: Box<dyn Duplex>,
+    pub(super) socket: SocketId,
+}
+
+/// Relays until either side closes the connection.
+pub(super) async fn run(
+    relay: Relay,
+    client: &mut Client,
+    mut server: Link,
+    worker: &Arc<Worker>,
+    login_deadline: Instant,
+) {
+    let mut connection = Connection {
+        relay,
+        client: Peer::new(&mut client.stream),
+        owner: client.owner,
+        server: Peer::new(&mut server.stream),
+        socket: server.socket,
+        registration: worker.state.sessions.register(server.socket.remote.ip()),
+        worker,
+        lookup: None,
+        batch_timer: None,
+        login_timer: Some(Box::pin(sleep_until(login_deadline))),
+        close_timer: None,
+        delivery: None,
+        cancel_reply: None,
+        is_draining: false,
+    };
+    poll_fn(|cx| connection.poll(cx)).await;
+}
+
+/// One of the two sockets.
+struct Peer<'a> {
+    stream: &'a mut Box<dyn Duplex>,
+    has_ended: bool,
+    /// Whether a write has failed. The peer's last messages can still be read.
+    is_gone: bool,
+    /// TLS can keep bytes that a write has accepted.
+    needs_flush: bool,
+    is_shut_down: bool,
+    /// Whether the kernel has given up on the peer.
+    is_silent: bool,
+}
+
+impl<'a> Peer<'a> {
+    fn new(stream: &'a mut Box<dyn Duplex>) -> Self {
+        Self {
+            stream,
+            has_ended: false,
+            is_gone: false,
+            needs_flush: false,
+            is_shut_down: false,
+            is_silent: false,
+        }
+    }
+
+    fn note_end<T>(&mut self, result: io::Result<T>) {
+        self.is_silent |= result.is_err_and(|it| silence::is_silence(it.kind()));
+    }
+
+    /// Passes any input to `receive`. Returns whether anything has happened.
+    fn read(&mut self, cx: &mut task::Context<'_>, receive: impl FnOnce(&[u8])) -> bool {
+        !self.has_ended
+            && INPUT.with_borrow_mut(|buffer| {
+                let mut input = ReadBuf::new(buffer);
+                match Pin::new(&mut self.stream).poll_read(cx, &mut input) {
+                    Poll::Pending => return false,
+                    Poll::Ready(Ok(())) if !input.filled().is_empty() => receive(input.filled()),
+                    Poll::Ready(result) => {
+                        self.has_ended = true;
+                        self.note_end(result);
+                    }
+                }
+                true
+            })
+    }
+
+    /// Returns how many bytes it has written, or has discarded because the peer is gone.
+    fn write(&mut self, cx: &mut task::Context<'_>, output: &[u8]) -> usize {
+        let mut count = 0;
+        if !output.is_empty() && !self.is_gone {
+            match Pin::new(&mut self.stream).poll_write(cx, output) {
+                Poll::Ready(Ok(written @ 1..)) => (count, self.needs_flush) = (written, true),
+                Poll::Ready(result) => {
+                    self.is_gone = true;
+                    self.note_end(result);
+                }
+                Poll::Pending => {}
+            }
+        }
+        if self.needs_flush {
+            self.needs_flush = Pin::new(&mut self.stream).poll_flush(cx).is_pending();
+        }
+        if self.is_gone { output.len() } else { count }
+    }
+}
+
+struct Connection<'a> {
+    relay: Relay,
+    client: Peer<'a>,
+    owner: Owner,
+    server: Peer<'a>,
+    /// That of the server.
+    socket: SocketId,
+    registration: Registration<'a>,
+    worker: &'a Arc<Worker>,
+    lookup: Option<BoxFuture<'a, Option<Reply>>>,
+    batch_timer: Option<Pin<Box<Sleep>>>,
+    login_timer: Option<Pin<Box<Sleep>>>,
+    close_timer: Option<Pin<Box<Sleep>>>,
+    /// Runs from a write to the server until [`silence::is_delivered`] returns.
+    delivery: Option<BoxFuture<'static, bool>>,
+    /// Waits for the end of a cancelled read.
+    cancel_reply: Option<oneshot::Sender<bool>>,
+    is_draining: bool,
+}
+
+impl Connection<'_> {
+    /// Tokio's cooperative budget ends the loop of a busy connection.
+    fn poll(&mut self, cx: &mut task::Context<'_>) -> Poll<()> {
+        self.receive_signals(cx);
+        loop {
+            let mut has_progress = self.transfer(cx);
+            has_progress |= self.limit_batch_wait(cx);
+            has_progress |= self.act(cx);
+            if let Some((code, message)) = self.failure(cx) {
+                self.relay.fail(code, message);
+                (self.server.has_ended, self.server.is_gone, has_progress) = (true, true, true);
+            }
+            let relay = &mut self.relay;
+            if let Some(reply) = self.cancel_reply.take_if(|_| !relay.is_holding()) {
+                // The read may have gone to the database instead.
+                let _is_waiting = reply.send(relay.is_running());
+            }
+            if self.is_draining && !self.server.has_ended && relay.is_between_transactions() {
+                relay.terminate();
+                (self.client.has_ended, self.server.has_ended, has_progress) = (true, true, true);
+            }
+            if self.server.has_ended {
+                relay.end();
+            }
+            let is_delivered = self.server.has_ended && relay.client_output().is_empty();
+            if is_delivered || self.client.is_gone {
+                return Poll::Ready(());
+            }
+            // The server still answers the requests of a client that has closed only its own direction.
+            if self.client.has_ended
+                && !self.server.is_shut_down
+                && !relay.is_holding()
+                && relay.server_output().is_empty()
+            {
+                self.server.is_shut_down = Pin::new(&mut self.server.stream)
+                    .poll_shutdown(cx)
+                    .is_ready();
+                if self.server.is_shut_down {
+                    self.watch_delivery();
+                    has_progress = true;
+                }
+            }
+            if has_progress {
+                self.close_timer = None;
+            } else if self.server.is_shut_down {
+                return self.poll_abandoned(cx);
+            } else {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Ready once a client has closed its whole socket, and the server has been quiet for [`CLOSE_TIMEOUT`].
+    fn poll_abandoned(&mut self, cx: &mut task::Context<'_>) -> Poll<()> {
+        loop {
+            let timer = (self.close_timer).get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
+            task::ready!(timer.as_mut().poll(cx));
+            self.close_timer = None;
+            // TCP sends the same packet whether one direction is closed or both.
+            let is_open = match self.owner {
+                Owner::OfSocket(local) => {
+                    let remote = self.worker.state.address;
+                    (SocketId { local, remote }.query()).is_ok_and(|it| it.owner.is_some())
+                }
+                Owner::User(_) => {
+                    let written = Pin::new(&mut self.client.stream).poll_write(cx, &[]);
+                    !matches!(written, Poll::Ready(Err(_)))
+                }
+            };
+            if !is_open {
+                return Poll::Ready(());
+            }
+        }
+    }
+
+    /// Must follow each write to the server, and the shutdown of that direction.
+    fn watch_delivery(&mut self) {
+        if self.delivery.is_none() && *sock_diag::IS_SUPPORTED {
+            self.delivery = Some(boxed(silence::is_delivered(self.socket)));
+        }
+    }
+
+    /// The SQLSTATE and the message with which the proxy must end the session.
+    fn failure(&mut self, cx: &mut task::Context<'_>) -> Option<(&'static str, &'static str)> {
+        if std::mem::take(&mut self.server.is_silent) {
+            return Some((CONNECTION_FAILURE, SILENT));
+        }
+        if self.server.has_ended {
+            return None;
+        }
+        if self.relay.is_broken {
+            return Some((PROTOCOL_VIOLATION, UNEXPECTED_REPLY));
+        }
+        if self.relay.is_logged_in {
+            self.login_timer = None;
+        }
+        if (self.login_timer.as_mut()).is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
+            return Some((CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT));
+        }
+        let Poll::Ready(is_delivered) = self.delivery.as_mut()?.poll_unpin(cx) else {
+            return None;
+        };
+        self.delivery = None;
+        (!is_delivered).then_some((CONNECTION_FAILURE, SILENT))
+    }
+
+    fn receive_signals(&mut self, cx: &mut task::Context<'_>) {
+        while let Poll::Ready(Some(signal)) = self.registration.signals.poll_recv(cx) {
+            match signal {
+                Signal::Drain => self.is_draining = true,
+                Signal::Cancel(reply) if self.worker.with_context(|it| self.relay.cancel(it)) => {
+                    self.cancel_reply = Some(reply)
+                }
+                Signal::Cancel(reply) => drop(reply.send(true)),
+            }
+        }
+    }
+
+    /// Reads and writes each socket once. Returns whether anything has happened.
+    fn transfer(&mut self, cx: &mut task::Context<'_>) -> bool {
+        let (relay, worker) = (&mut self.relay, self.worker);
+        let mut has_read = relay.accepts_client_input()
+            && (self.client).read(cx, |data| {
+                worker.with_context(|it| relay.receive_from_client(data, it))
+            });
+        has_read |= relay.accepts_server_input()
+            && (self.server).read(cx, |data| {
+                worker.with_context(|it| relay.receive_from_server(data, it))
+            });
+        let to_server = self.server.write(cx, relay.server_output());
+        relay.sent_to_server(to_server);
+        let to_client = self.client.write(cx, relay.client_output());
+        relay.sent_to_client(to_client);
+        if to_server > 0 {
+            self.watch_delivery();
+        }
+        has_read || to_server + to_client > 0
+    }
+
+    /// Returns whether it has released an incomplete batch.
+    fn limit_batch_wait(&mut self, cx: &mut task::Context<'_>) -> bool {
+        if !self.relay.awaits_batch() {
+            self.batch_timer = None;
+            return false;
+        }
+        let timer = self
+            .batch_timer
+            .get_or_insert_with(|| Box::pin(sleep(BATCH_TIMEOUT)));
+        let is_over = self.client.has_ended || timer.as_mut().poll(cx).is_ready();
+        if is_over {
+            self.batch_timer = None;
+            self.worker.with_context(|it| self.relay.end_batch_wait(it));
+        }
+        is_over
+    }
+
+    /// Starts the relay's actions, and completes its lookup. Returns whether that has happened.
+    fn act(&mut self, cx: &mut task::Context<'_>) -> bool {
+        let worker = self.worker;
+        for action in self.relay.actions.drain(..) {
+            match action {
+                Action::SetKey(key) => self.registration.set_key(key),
+                Action::LookUp(lookup) => {
+                    self.lookup = Some(boxed(async move { worker.look_up(&lookup).await }))
+                }
+                Action::Offer(offer) => worker.spawn(background::offer(Arc::clone(worker), offer)),
+                Action::Compare(comparison) => {
+                    worker.spawn(background::compare(Arc::clone(worker), comparison))
+                }
+            }
+        }
+        if !self.relay.is_looking_up() {
+            self.lookup = None;
+        }
+        let Some(Poll::Ready(reply)) = self.lookup.as_mut().map(|it| it.poll_unpin(cx)) else {
+            return false;
+        };
+        self.lookup = None;
+        worker.with_context(|it| self.relay.complete_lookup(reply.as_ref(), it));
+        true
+    }
+}

@@ -1,0 +1,127 @@
+//! Accepts clients on loopback and on a Unix socket, and hands each to a worker.
+
+use std::fs::{self, Permissions};
+use std::future::pending;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::connection::{Client, Owner};
+use super::limits::Limits;
+use super::{Worker, login};
+use gcache_postgres::Duplex;
+
+/// The pause after an error, such as a lack of memory.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A socket at the path that libpq derives from a directory and a port. The file is removed when this is dropped.
+#[derive(Debug)]
+pub struct UnixSocket {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+impl UnixSocket {
+    /// Replaces a socket that no process listens on. As with PostgreSQL's, the directory's mode restricts access.
+    pub fn bind(directory: &Path, port: u16) -> io::Result<Self> {
+        let path = directory.join(format!(".s.PGSQL.{port}"));
+        let is_socket = fs::symlink_metadata(&path).is_ok_and(|it| it.file_type().is_socket());
+        let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        if is_socket && std::os::unix::net::UnixStream::connect(&path).is_err_and(is_refused) {
+            fs::remove_file(&path)?;
+        }
+        let listener = UnixListener::bind(&path)?;
+        let socket = Self { listener, path };
+        fs::set_permissions(&socket.path, Permissions::from_mode(0o777))?;
+        Ok(socket)
+    }
+}
+
+impl Drop for UnixSocket {
+    fn drop(&mut self) {
+        let _already_removed = fs::remove_file(&self.path);
+    }
+}
+
+/// A connection that belongs to no runtime yet.
+enum Accepted {
+    Tcp(std::net::TcpStream),
+    Unix(std::os::unix::net::UnixStream),
+}
+
+impl Accepted {
+    fn register(self) -> io::Result<Client> {
+        let (stream, owner): (Box<dyn Duplex>, _) = match self {
+            Self::Tcp(stream) => {
+                stream.set_nodelay(true)?;
+                let owner = Owner::OfSocket(stream.peer_addr()?);
+                (Box::new(TcpStream::from_std(stream)?), owner)
+            }
+            Self::Unix(stream) => {
+                let stream = UnixStream::from_std(stream)?;
+                let owner = Owner::User(stream.peer_cred()?.uid());
+                (Box::new(stream), owner)
+            }
+        };
+        Ok(Client { stream, owner })
+    }
+}
+
+/// Never returns. Dropping it closes the sockets.
+///
+/// Further clients wait in the kernel's backlog only until a surplus connection has got its error.
+pub(super) async fn accept(
+    tcp: TcpListener,
+    unix: Option<UnixSocket>,
+    workers: Vec<Arc<Worker>>,
+    limits: Limits,
+) {
+    let permits = Arc::new(Semaphore::new(limits.sessions + limits.surplus));
+    let mut is_failing = false;
+    loop {
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let accepted = next(&tcp, unix.as_ref()).await;
+        match (accepted, workers.iter().min_by_key(|it| it.clients.len())) {
+            (Ok(accepted), Some(worker)) => {
+                is_failing = false;
+                let own = Arc::clone(worker);
+                let is_crowded = permits.available_permits() < limits.surplus;
+                let serve = async move {
+                    let _permit = permit;
+                    login::serve(accepted.register()?, own, is_crowded).await
+                };
+                let task = worker.clients.track_future(async move {
+                    if let Err(error) = serve.await {
+                        tracing::debug!(%error, "a connection has ended before its startup");
+                    }
+                });
+                worker.spawn(task);
+            }
+            (result, _) => {
+                if let (Err(error), false) = (result, std::mem::replace(&mut is_failing, true)) {
+                    tracing::warn!(%error, "failed to accept a connection");
+                }
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn next(tcp: &TcpListener, unix: Option<&UnixSocket>) -> io::Result<Accepted> {
+    let local = async {
+        match unix {
+            Some(socket) => socket.listener.accept().await,
+            None => pending().await,
+        }
+    };
+    Ok(tokio::select! {
+        accepted = tcp.accept() => Accepted::Tcp(accepted?.0.into_std()?),
+        accepted = local => Accepted::Unix(accepted?.0.into_std()?),
+    })
+}

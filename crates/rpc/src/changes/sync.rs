@@ -1,0 +1,93 @@
+//! The messages and the client of `Sync`.
+
+use std::time::Duration;
+
+use super::wire::changes_client::ChangesClient;
+use super::wire::{SyncRequest, SyncResponse};
+use crate::connect::Target;
+use crate::control::renewal;
+use gcache_core::changes::Lsn;
+use gcache_core::changes::tags::SyncPoint;
+use gcache_runtime::net::{Connection, Expiry};
+use gcache_types::ids::GroupId;
+
+/// The merged syncs of one frontend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SyncQuery {
+    pub group: GroupId,
+    /// The oldest of their cursors.
+    pub since: Lsn,
+    /// The digest of the admitted statements, if all cursors have the same.
+    pub admitted: Option<u64>,
+}
+
+impl From<&SyncRequest> for SyncQuery {
+    fn from(request: &SyncRequest) -> Self {
+        Self {
+            group: GroupId(request.group),
+            since: Lsn(request.since),
+            admitted: request.admitted,
+        }
+    }
+}
+
+pub fn to_wire(point: SyncPoint) -> SyncResponse {
+    let (ends, tags) = point.changes.iter().map(|(end, tag)| (end.0, tag)).unzip();
+    SyncResponse {
+        position: Some(point.position.into()),
+        era: point.era,
+        epoch: point.epoch,
+        admitted: point.admitted,
+        statements: point.statements,
+        ends,
+        tags,
+    }
+}
+
+fn from_wire(response: SyncResponse) -> Option<SyncPoint> {
+    let ends = response.ends.into_iter().map(Lsn);
+    Some(SyncPoint {
+        position: response.position?.into(),
+        era: response.era,
+        epoch: response.epoch,
+        admitted: response.admitted,
+        statements: response.statements,
+        changes: ends.zip(response.tags).collect(),
+    })
+}
+
+/// Calls `Sync`, and keeps its connection for the next call.
+#[derive(Default)]
+pub struct SyncClient(Option<((String, u16), Connection, Expiry)>);
+
+impl SyncClient {
+    /// `None` if the node cannot sync the group. Cancel-safe.
+    ///
+    /// # Errors
+    /// The node is unreachable, or too old.
+    pub async fn sync(
+        &mut self,
+        target: &Target,
+        cluster: &str,
+        query: SyncQuery,
+        connect_timeout: Duration,
+    ) -> Result<Option<SyncPoint>, String> {
+        let address = (target.host.clone(), target.port);
+        let (connection, expiry) = match self.0.take() {
+            Some((known, connection, expiry)) if known == address && !expiry.is_due() => {
+                (connection, expiry)
+            }
+            _ => renewal::open(target, connect_timeout).await?,
+        };
+        let request = SyncRequest {
+            cluster: cluster.to_owned(),
+            group: query.group.0,
+            since: query.since.0,
+            admitted: query.admitted,
+        };
+        let response = ChangesClient::new(connection.clone()).sync(request).await;
+        let response = response.map_err(|status| status.message().to_owned())?;
+        self.0 = Some((address, connection, expiry));
+        Ok(from_wire(response.into_inner()))
+    }
+}

@@ -1,6 +1,0 @@
-//! Invalidations: `delete` for a client's request, and `batch` for the keys of the change stream.
-
-mod batch;
-mod delete;
-
-pub(in crate::node) use self::batch::Invalidator;
