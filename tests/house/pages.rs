@@ -163,7 +163,7 @@ fn a_broken_link_is_caught() {
         ("../README.md#the-page", false),
         ("other.md#what", true),
         ("no.md", true),
-        ("../src/lib.rs", false),
+        ("../src/main.rs", false),
         ("../src/no.rs", true),
         ("#here", false),
         ("#there", true),
@@ -181,13 +181,13 @@ fn a_broken_link_is_caught() {
 #[test]
 fn a_nonexistent_path_is_caught() {
     for (text, caught) in [
-        ("`src/lib.rs`", false),
-        ("`src/cache/`", false),
-        ("see `src/cache/no.rs`, and `tests/no/`", true),
+        ("`src/main.rs`", false),
+        ("`src/cli/`", false),
+        ("see `src/cli/no.rs`, and `tests/no/`", true),
         ("| a | `bench/no.rs` |", true),
         ("```\n`src/no.rs`\n```", false),
         ("`src/NAME.rs`", false),
-        ("`no/src/lib.rs`", false),
+        ("`no/src/main.rs`", false),
     ] {
         let found = named_paths_are_there(&[Page::new("docs/a.md", text)]);
         assert_eq!(!found.is_empty(), caught, "{text}: {found:?}");
