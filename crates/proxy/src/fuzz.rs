@@ -12,6 +12,7 @@ use super::protocol::wire::{self, Description};
 use super::session::relay::Relay;
 use gcache_types::property::{Property, take, texts};
 
+/// The properties that the fuzzer checks in this crate.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "relayed stream",

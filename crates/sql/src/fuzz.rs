@@ -13,6 +13,7 @@ use gcache_types::property::{Property, texts};
 
 const LISTED: &str = "SELECT v FROM t WHERE a = $1 AND b = ANY($2)";
 
+/// The properties that the fuzzer checks in this crate.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "statement shape",

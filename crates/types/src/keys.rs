@@ -70,6 +70,7 @@ impl KeyType {
         check_parts(&[self], key)
     }
 
+    /// Whether it is `smallint`, `integer` or `bigint`.
     pub fn is_integer(self) -> bool {
         matches!(self, Self::Smallint | Self::Integer | Self::Bigint)
     }
@@ -86,6 +87,7 @@ impl KeyType {
         self.is_canonical(&canonical).then_some(canonical)
     }
 
+    /// Whether `text` is the one accepted spelling of a value of this type.
     pub fn is_canonical(self, text: &str) -> bool {
         match self {
             Self::Text => !text.contains('\0'),
@@ -97,6 +99,7 @@ impl KeyType {
         }
     }
 
+    /// Describes the accepted format, for error messages.
     pub fn expects(self) -> &'static str {
         match self {
             Self::Text => "UTF-8 text without NUL bytes",

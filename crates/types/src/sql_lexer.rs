@@ -5,6 +5,7 @@
 pub enum Kind {
     /// A keyword, an unquoted identifier or a number.
     Word,
+    /// An identifier in double quotes.
     QuotedIdentifier,
     /// A string constant in any quoting style.
     Literal,
@@ -14,9 +15,12 @@ pub enum Kind {
     Symbol,
 }
 
+/// A lexical unit, borrowed from the SQL text.
 #[derive(Clone, Copy, Debug)]
 pub struct Token<'a> {
+    /// Its lexical class.
     pub kind: Kind,
+    /// As written, including any quotes.
     pub text: &'a str,
     /// The byte offset in the input.
     pub start: usize,
@@ -28,10 +32,12 @@ impl Token<'_> {
         self.text.eq_ignore_ascii_case(text)
     }
 
+    /// Whether [`Self::is`] holds for one of `texts`.
     pub fn is_any(&self, texts: &[&str]) -> bool {
         texts.iter().any(|text| self.is(text))
     }
 
+    /// The byte offset just past the token.
     pub fn end(&self) -> usize {
         self.start + self.text.len()
     }
@@ -102,6 +108,7 @@ fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii()
 }
 
+/// Whether PostgreSQL allows `c` in an operator's name.
 pub fn is_operator_char(c: char) -> bool {
     "+-*/<>=~!@#%^&|`?".contains(c)
 }

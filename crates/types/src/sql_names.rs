@@ -34,6 +34,7 @@ const TRANSLITERATIONS: [(&str, &str); 17] = [
 pub struct TableName {
     /// If `None`, the schema is resolved through the role's `search_path`.
     pub schema: Option<String>,
+    /// The name within the schema.
     pub name: String,
 }
 

@@ -22,6 +22,7 @@ const MAC_DIGITS: usize = 64;
 /// The SHA-256 digest of a token. It is a secret: its holder can pose as the server.
 pub type TokenDigest = [u8; 32];
 
+/// Hashes a token into the key of the proof's MACs.
 pub fn digest(token: &[u8]) -> TokenDigest {
     let digest = ring::digest::digest(&SHA256, token);
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
@@ -51,7 +52,9 @@ fn end_fields(server: SocketAddr, client: SocketAddr) -> Vec<String> {
 /// The two ends of a connection, as its server sees them.
 #[derive(Clone, Copy)]
 pub struct Ends {
+    /// The connection's local address.
     pub server: SocketAddr,
+    /// The peer's address.
     pub client: SocketAddr,
 }
 
@@ -78,6 +81,7 @@ pub struct Challenge<'a> {
     mac: &'a str,
 }
 
+/// A nonce or MAC has the wrong length, or is not lowercase hexadecimal.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "expected a nonce of {NONCE_DIGITS} and a MAC of {MAC_DIGITS} lowercase hexadecimal digits"
@@ -85,6 +89,7 @@ pub struct Challenge<'a> {
 pub struct MalformedChallenge;
 
 impl<'a> Challenge<'a> {
+    /// Checks the format of a client's nonce and MAC. It does not verify the MAC.
     pub fn parse(nonce: &'a [u8], mac: &'a [u8]) -> Result<Self, MalformedChallenge> {
         let digits = |text: &'a [u8], count| {
             let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');

@@ -33,11 +33,15 @@ const WAIT_MARGIN: Duration = Duration::from_millis(20);
 /// Where and how to read a group.
 #[derive(Debug)]
 pub struct CacheOptions {
+    /// The host name or IP address of gcache's RESP listener.
     pub host: String,
+    /// The TCP port of that listener.
     pub port: u16,
+    /// Whether connections to gcache use TLS.
     pub is_tls: bool,
     /// Replaced when the token file is reloaded.
     pub credentials: RwLock<ClientCredentials>,
+    /// The name of the statement group.
     pub group: String,
     /// How long a lookup may take, unless gcache confirms that it is loading the result.
     pub timeout: Duration,

@@ -36,16 +36,23 @@ use gcache_runtime::shutdown::Shutdown;
 
 /// What a proxy is started with.
 pub struct ProxyContext {
+    /// Accepts the application's TCP connections.
     pub listener: TcpListener,
+    /// A Unix socket on which to accept clients as well.
     pub socket: Option<UnixSocket>,
+    /// The PostgreSQL server to which sessions are relayed.
     pub upstream: Upstream,
+    /// Where and how to look up results.
     pub cache: Arc<CacheOptions>,
     /// Replaces the measured time of a hit in the choice of reads to look up.
     pub threshold: Option<Duration>,
     /// Whether to compare results instead of serving them.
     pub is_verifying: bool,
+    /// The threads that run sessions, with one worker on each.
     pub cores: Cores,
+    /// Where the proxy registers its metrics.
     pub registry: Registry,
+    /// Supervises and stops the proxy's tasks.
     pub shutdown: Shutdown,
 }
 

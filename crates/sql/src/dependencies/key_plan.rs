@@ -25,6 +25,7 @@ pub struct KeyColumns {
 }
 
 impl KeyColumns {
+    /// A key without a guard. `names` must be in ascending order.
     pub fn new(names: Vec<String>) -> Self {
         Self { names, guard: None }
     }
@@ -48,6 +49,7 @@ pub enum KeyEvent {
 pub struct KeyDigest(pub u64);
 
 impl KeyDigest {
+    /// Hashes the column names and the guard, before any value.
     pub fn new(columns: &KeyColumns) -> Self {
         let guard = columns.guard.iter().flatten().map(String::as_str);
         let separator = columns.guard.as_ref().map(|_| "\0guard");
@@ -81,13 +83,16 @@ pub struct KeyPlan {
 /// A plan in the form in which the reader sends it to the nodes.
 #[derive(Debug)]
 pub struct SharedPlan {
+    /// The parsed form of `text`.
     pub plan: KeyPlan,
+    /// The plan as JSON.
     pub text: String,
     /// The hash of `text`.
     pub id: u64,
 }
 
 impl SharedPlan {
+    /// Serializes and hashes a plan.
     pub fn new(plan: KeyPlan) -> Self {
         let text = serde_json::to_string(&plan).expect("a plan is serializable");
         let id = xxh3_64(text.as_bytes());
@@ -104,15 +109,19 @@ impl SharedPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OuterJoins {
+    /// The rewritten statement.
     pub sql: String,
     /// For each of those joins, an output column that is NULL in a row without a match.
     pub(crate) key_outputs: Vec<usize>,
 }
 
+/// A key of a table whose changes can affect a result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WatchedKey {
+    /// The columns whose values the reader logs.
     pub columns: KeyColumns,
+    /// Where to find the values on which a result depends.
     pub values: KeyValues,
     /// The events that affect every result.
     pub events: Vec<KeyEvent>,
@@ -121,6 +130,7 @@ pub struct WatchedKey {
 /// Where a result's values of a key are, with one index for each of its columns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyValues {
+    /// The parameters that the key's columns equal.
     Arguments(Vec<usize>),
     /// The output columns that refer to the key, whether or not a row has it.
     References(Vec<usize>),

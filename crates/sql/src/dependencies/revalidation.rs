@@ -39,7 +39,9 @@ const PLAN_RETRY_MS: u64 = 1_000;
 /// A position that a barrier of this term's reader has covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
+    /// The reader's term.
     pub term: u64,
+    /// The WAL position.
     pub lsn: u64,
 }
 
@@ -52,6 +54,7 @@ pub struct Record {
     pub content: u128,
     /// The value reflects all commits up to here.
     pub checkpoint: Checkpoint,
+    /// How long the load took, which bounds the effort to revalidate it.
     pub load_time: Duration,
     /// The ID of the key plan that holds for the value.
     pub key_plan: Option<u64>,
@@ -71,6 +74,7 @@ impl Record {
     }
 }
 
+/// The records of recently loaded results, and each statement's budget for failed revalidations.
 #[derive(Default)]
 pub struct Records {
     recent: HashMap<KeyHash, Record>,
@@ -92,11 +96,13 @@ impl Records {
         record.load_time >= MIN_LOAD_TIME && debt < record.load_time * FAILURE_BURST
     }
 
+    /// Records a load, which repays a fraction of its time from the statement's debt.
     pub fn loaded(&mut self, statement: u64, hash: KeyHash, record: Record) {
         self.repay(statement, record.load_time / FAILURE_DIVISOR);
         self.insert(hash, record);
     }
 
+    /// Records a successful revalidation, which repays the saved load time from the statement's debt.
     pub fn revalidated(&mut self, statement: u64, hash: KeyHash, record: Record) {
         self.repay(statement, record.load_time);
         let sweeps = 0;
@@ -151,6 +157,7 @@ struct KnownPlan {
 }
 
 impl KeyPlans {
+    /// The last fetched plan of the statement with this ID, even if it is due.
     pub fn get(&self, statement: u64) -> Option<Arc<SharedPlan>> {
         self.0.get(&statement)?.plan.clone()
     }
@@ -172,6 +179,7 @@ impl KeyPlans {
         }
     }
 
+    /// The measured costs of a statement's outer joins. `None` for an unknown statement.
     pub fn costs(&mut self, statement: u64) -> Option<&mut OuterJoinCosts> {
         Some(&mut self.0.get_mut(&statement)?.costs)
     }

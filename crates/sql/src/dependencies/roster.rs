@@ -154,6 +154,12 @@ pub struct Roster<A> {
     committed: u64,
 }
 
+impl<A: Analysis> Default for Roster<A> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<A: Analysis> Roster<A> {
     /// An empty roster. Its first revision withdraws whatever it does not restore.
     pub fn new() -> Self {

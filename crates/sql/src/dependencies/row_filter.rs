@@ -13,6 +13,7 @@ pub struct RowFilter {
     pub occurrences: Vec<(String, String)>,
 }
 
+/// The type of a column that a row filter reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FilterColumn {
     /// The SQL for its type and collation.

@@ -14,6 +14,7 @@ const MAX_MULTI_COLUMN: usize = 2;
 /// How well the columns of a dependency distinguish rows.
 #[derive(Clone, Debug, Default)]
 pub struct Selectivity {
+    /// Whether the table has a unique index on exactly these columns.
     pub is_unique: bool,
     /// For each column, the binary logarithm of its estimated number of distinct values.
     pub bits: BTreeMap<String, u32>,

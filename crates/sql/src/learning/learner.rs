@@ -52,6 +52,7 @@ impl Candidate {
 /// Why a statement is not learned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
+    /// The explanation for an operator.
     pub reason: String,
     /// The tables that `learn` lacks, if that is the reason.
     pub missing_tables: Vec<String>,
@@ -238,6 +239,7 @@ impl Learner {
         self.paused_until = now + now.saturating_sub(began_at).min(BATCH_INTERVAL_MS);
     }
 
+    /// Records why a candidate is not learned. Each refusal doubles its backoff, up to a limit.
     pub fn refuse(&mut self, candidate: &Candidate, violation: Violation, now: u64) {
         let (name, sql) = candidate.0[0].clone();
         let earlier_ms = self.refused.get(&name).map_or(0, |it| it.backoff_ms);

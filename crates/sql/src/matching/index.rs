@@ -20,11 +20,13 @@ const MAX_REMEMBERED_BYTES: usize = 8 << 20;
 /// A client's SQL, with what else determines its result.
 #[derive(Clone, Copy, Debug)]
 pub struct TextRead<'a> {
+    /// The text as the client sent it.
     pub sql: &'a str,
     /// `None` is NULL.
     pub arguments: &'a [Option<&'a str>],
     /// The session's `TimeZone`, unless it is UTC.
     pub zone: Option<&'a str>,
+    /// The session's `IntervalStyle`, unless it is `postgres`.
     pub interval_style: Option<IntervalStyle>,
 }
 

@@ -38,10 +38,12 @@ impl PartialEq for Statements {
 impl Eq for Statements {}
 
 impl Statements {
+    /// Takes the SQL of each statement by name, for a group that does not learn.
     pub fn new(texts: BTreeMap<String, String>) -> Self {
         Self::with_learning(texts, None)
     }
 
+    /// Like [`Self::new`], with the group's learning settings. No statement is learned yet.
     pub fn with_learning(texts: BTreeMap<String, String>, learning: Option<Learning>) -> Self {
         Self {
             texts,
@@ -84,6 +86,7 @@ impl Statements {
         self.learning.as_ref()
     }
 
+    /// Whether the statement was learned from clients instead of listed.
     pub fn is_learned(&self, name: &str) -> bool {
         self.learned.contains(name)
     }
@@ -154,6 +157,7 @@ impl Learning {
         has(Some(schema)) || is_visible && has(None)
     }
 
+    /// Parses the names of the tables that learned statements may read.
     pub fn table_names(&self) -> Vec<TableName> {
         self.tables
             .iter()

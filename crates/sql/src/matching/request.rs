@@ -32,6 +32,7 @@ pub struct VersionKeys {
 /// Why a key does not lead to a result. The messages contain no argument.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RequestError {
+    /// The key is invalid, for this reason.
     BadKey(String),
     /// The reader has refused the statement.
     Refused(String),
@@ -59,12 +60,15 @@ fn is_zone(name: &str) -> bool {
 /// A valid read.
 #[derive(Debug)]
 pub struct Request<'a> {
+    /// The statement's name in its group.
     pub name: &'a str,
+    /// The statement's text, with parameter placeholders.
     pub sql: &'a str,
     /// The name and the canonical arguments, as a composite key.
     pub key: Cow<'a, str>,
     /// The time zone of its session, unless that is UTC. It needs no escaping in SQL.
     pub zone: Option<Cow<'a, str>>,
+    /// The `IntervalStyle` of its session, unless that is `postgres`.
     pub interval_style: Option<IntervalStyle>,
     arguments: Vec<Argument<'a>>,
     /// The derivation, and the statement in it. `None` until the reader has analyzed the statement.
@@ -204,6 +208,7 @@ impl<'a> Request<'a> {
             .map(|argument| argument.text.as_deref())
     }
 
+    /// The statement's analysis. `None` until the reader has analyzed it.
     pub fn derived(&self) -> Option<&'a Derived> {
         Some(self.derived?.1)
     }

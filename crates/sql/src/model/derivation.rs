@@ -20,6 +20,7 @@ pub const SESSION_SETTINGS: [&str; 4] = ["DateStyle", "lc_monetary", "lc_numeric
 pub struct Derivation {
     /// Identifies the derivation in cache keys. With `admissions`, it covers only the settings, and is in no key.
     pub hash: u64,
+    /// Shared by the statements, whose bindings refer to them by index.
     pub dependencies: Vec<Dependency>,
     /// By name. An error is the reason why the statement cannot be served.
     pub statements: BTreeMap<String, Result<Derived, String>>,
@@ -43,7 +44,9 @@ pub struct Dependency {
 /// A statement that can be cached.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Derived {
+    /// The type of each parameter, from `$1` on.
     pub parameters: Vec<ParameterType>,
+    /// The dependencies of a result, each with the parameters that select its version.
     pub bindings: Vec<Binding>,
     /// Whether a text argument may be converted to a date or time.
     pub parses_dates: bool,
@@ -77,26 +80,38 @@ pub struct Binding {
     pub parameters: Vec<usize>,
 }
 
+/// The type of a statement's parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParameterType {
+    /// The type of the value, or of each element of an array.
     pub element: ValueType,
+    /// Whether the parameter is an array of `element`.
     pub is_array: bool,
 }
 
 /// The types that are handled differently. The discriminants are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueType {
+    /// Any other type. It cannot narrow a dependency.
     Other = 0,
+    /// A 16-bit integer.
     Smallint = 1,
+    /// A 32-bit integer.
     Integer = 2,
+    /// A 64-bit integer.
     Bigint = 3,
+    /// A character string.
     Text = 4,
+    /// PostgreSQL's `uuid`.
     Uuid = 5,
+    /// A calendar date without a time.
     Date = 6,
+    /// An arbitrary-precision decimal.
     Numeric = 7,
 }
 
 impl ValueType {
+    /// In the order of their discriminants.
     pub const ALL: [Self; 8] = [
         Self::Other,
         Self::Smallint,
@@ -122,7 +137,8 @@ impl ValueType {
         }
     }
 
-    pub fn is_integer(self) -> bool {
+    /// Whether it is `smallint`, `integer` or `bigint`.
+    pub(crate) fn is_integer(self) -> bool {
         matches!(self, Self::Smallint | Self::Integer | Self::Bigint)
     }
 
@@ -137,6 +153,7 @@ impl ValueType {
 }
 
 impl Derivation {
+    /// Builds a derivation without admissions, and computes its hash.
     pub fn new(
         dependencies: Vec<Dependency>,
         statements: BTreeMap<String, Result<Derived, String>>,
@@ -207,11 +224,13 @@ impl Derivation {
         Self::new(dependencies, statements, self.settings.clone())
     }
 
+    /// Whether an accepted statement compares a text array parameter with a text column.
     pub fn has_text_lists(&self) -> bool {
         let mut accepted = self.statements.values().flatten();
         accepted.any(|it| !it.text_lists.is_empty())
     }
 
+    /// `None` if the statement is not admitted, or the derivation has no admissions.
     pub fn admission(&self, name: &str) -> Option<&Admission> {
         self.admissions.as_ref()?.get(name)
     }

@@ -41,9 +41,12 @@ const SHORTENED: &str = "/~h";
 pub enum DependencyId {
     /// By the hash of a derivation without admissions, and its position there.
     Indexed {
+        /// The derivation's hash.
         derivation: u64,
+        /// The position in its dependencies.
         index: usize,
     },
+    /// By the ID that the reader assigned on admission.
     Admitted(u64),
 }
 
@@ -59,12 +62,16 @@ pub enum Format {
 /// A value of `IntervalStyle` other than `postgres`, which gcache's sessions have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IntervalStyle {
+    /// For example `P1DT2H`.
     Iso8601,
+    /// For example `@ 1 day 2 hours`.
     PostgresVerbose,
+    /// For example `1 2:00:00`.
     SqlStandard,
 }
 
 impl IntervalStyle {
+    /// The setting's value in PostgreSQL.
     pub fn name(self) -> &'static str {
         match self {
             Self::Iso8601 => "iso_8601",
@@ -73,6 +80,7 @@ impl IntervalStyle {
         }
     }
 
+    /// The inverse of [`Self::name`]. `None` for `postgres` and for unknown names.
     pub fn named(name: &str) -> Option<Self> {
         let mut all = [Self::Iso8601, Self::PostgresVerbose, Self::SqlStandard].into_iter();
         all.find(|it| it.name() == name)
@@ -84,12 +92,14 @@ impl IntervalStyle {
 pub struct Stamp {
     /// The ID of the statement's derivation.
     pub derivation: u64,
+    /// The digest of the versions of the request's dependencies.
     pub digest: u128,
 }
 
 /// The key of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResultKey<'a> {
+    /// How the value represents its rows.
     pub format: Format,
     /// `None` for an uncached read.
     pub stamp: Option<Stamp>,
@@ -98,6 +108,7 @@ pub struct ResultKey<'a> {
 }
 
 impl<'a> ResultKey<'a> {
+    /// The cache key, which [`Self::parse`] reads back.
     pub fn encode(&self) -> Bytes {
         let mut key = Vec::with_capacity(RESULT_PREFIX_BYTES + self.request.len());
         let format = match self.format {
@@ -123,6 +134,7 @@ impl<'a> ResultKey<'a> {
         key.into()
     }
 
+    /// `None` unless `key` has the format of a result key.
     pub fn parse(key: &'a [u8]) -> Option<Self> {
         let key = str::from_utf8(key).ok()?;
         let stamped = key.strip_prefix(RESULT_MARKER);
@@ -246,6 +258,7 @@ pub fn redacted(key: &[u8]) -> Vec<u8> {
     [&key[..kept], if kept < key.len() { b"/*" } else { b"" }].concat()
 }
 
+/// The SHA-256 digest as 64 lowercase hexadecimal digits.
 pub fn sha256_hex(bytes: &[u8]) -> String {
     let sum = digest(&SHA256, bytes);
     let words = sum.as_ref().as_chunks::<8>().0.iter();

@@ -18,7 +18,9 @@ const ROWS_FIELD: &[u8] = b"],\"rows\":";
 /// A result column, as PostgreSQL describes it to a driver.
 #[derive(Clone, Debug, Serialize)]
 pub struct Column {
+    /// The output name, which can repeat within a result.
     pub name: String,
+    /// The OID of its type in `pg_type`.
     #[serde(rename = "type")]
     pub type_oid: u32,
 }
@@ -153,7 +155,8 @@ pub fn sorted_rows(format: Format, result: &[u8]) -> Option<Vec<&str>> {
 pub struct Row<'a>(Vec<&'a RawValue>);
 
 impl<'a> Row<'a> {
-    pub fn width(&self) -> usize {
+    /// The number of columns.
+    pub(crate) fn width(&self) -> usize {
         self.0.len()
     }
 

@@ -16,9 +16,12 @@ const MAX_ARGUMENT_CHARS: usize = 128;
 /// The reads that have bypassed gcache for one cause.
 #[derive(Debug, Deserialize)]
 pub struct Bypass {
+    /// Identifies the cause in `bypasses.txt`.
     pub name: String,
+    /// The values of the placeholders in the cause's explanation.
     #[serde(default)]
     pub arguments: Vec<String>,
+    /// The number of reads.
     pub count: u64,
 }
 
@@ -69,6 +72,7 @@ impl Bypasses {
         }
     }
 
+    /// Copies the causes, each with its total count.
     pub fn to_vec(&self) -> Vec<Bypass> {
         let all = self.0.iter().map(|((name, arguments), count)| Bypass {
             name: name.clone(),

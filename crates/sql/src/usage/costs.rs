@@ -24,10 +24,13 @@ const PLANNED_EXECUTIONS: u64 = 5;
 
 /// One execution of a group's statement.
 pub struct Load<'a> {
+    /// The group that has the statement.
     pub group: GroupId,
+    /// The statement's name in that group.
     pub name: &'a str,
     /// Changes with the statement's SQL or schema.
     pub id: Option<u64>,
+    /// Whether it ran as a prepared statement, whose plan PostgreSQL can reuse.
     pub is_prepared: bool,
 }
 
@@ -109,6 +112,7 @@ impl CostEstimator {
         self.minute(now).own_queries += 1;
     }
 
+    /// Records a load that took `micros` microseconds.
     pub fn add_load(&mut self, load: &Load<'_>, micros: u64, now: Millis) {
         self.observe(micros, now);
         if self.loads.len() >= MAX_STATEMENTS {

@@ -6,6 +6,7 @@ use super::bypasses::Bypasses;
 use super::{MAX_SQL_BYTES, MAX_STATEMENTS, OTHER, Outcome, Outcomes, Usage};
 use gcache_types::ids::Millis;
 
+/// How long a ledger keeps reports.
 pub const KEPT_MINUTES: u64 = 60;
 
 /// The recent share of unmatched reads averages about this many minutes of reads, and at least this many reads.
@@ -17,9 +18,11 @@ const MIN_RECENT_READS: u64 = 500;
 pub struct Totals {
     /// For the application's statements, including loads.
     pub spent: u64,
+    /// For the hooks' own token queries.
     pub tokens: u64,
 }
 
+/// The usage reports of the last [`KEPT_MINUTES`] minutes.
 #[derive(Default)]
 pub struct Ledger {
     /// The outcomes by SQL and minute.
@@ -29,6 +32,7 @@ pub struct Ledger {
     bypasses: BTreeMap<u64, Bypasses>,
     /// The minute of the last report.
     minute: u64,
+    /// Unlike the reports, these never expire.
     pub totals: Totals,
     reads: f64,
     unmatched: f64,
@@ -40,6 +44,7 @@ pub(super) fn minute_of(time: Millis) -> u64 {
 }
 
 impl Ledger {
+    /// Adds a report to the current minute, and drops expired minutes.
     pub fn add(&mut self, usage: Usage, now: Millis) {
         self.expire(now);
         self.minute = minute_of(now);

@@ -36,17 +36,25 @@ pub enum Outcome {
     Hit,
     /// In `verify` mode: it would have been a hit, and has the database's time.
     VerifiedHit,
+    /// Loaded, because no result was cached for its arguments.
     Miss,
     /// A miss whose earlier result had been invalidated.
     Invalidated,
+    /// The statement is neither listed nor learned.
     Unmatched,
+    /// gcache declined to serve the read.
     Declined,
+    /// Bypassed gcache because of its arguments.
     Arguments,
+    /// Bypassed gcache because it may call a function with side effects.
     Function,
+    /// Bypassed gcache because of its transaction.
     Transaction,
+    /// Bypassed gcache because of its connection's state, such as its role or settings.
     Session,
     /// The hook has measured the database to be faster.
     Direct,
+    /// Bypassed gcache during an outage or a lag, or after DDL.
     Unavailable,
     /// Any statement of the application that is not a read.
     Write,
@@ -73,18 +81,22 @@ impl Outcome {
         (Self::Token, "token"),
     ];
 
+    /// Its spelling in reports.
     pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 
+    /// The inverse of [`Self::name`].
     pub fn named(name: &str) -> Option<Self> {
         Some(Self::ALL.iter().find(|(_, known)| *known == name)?.0)
     }
 
+    /// Whether the cache answered, or would have outside `verify` mode.
     pub fn is_hit(self) -> bool {
         matches!(self, Self::Hit | Self::VerifiedHit)
     }
 
+    /// Whether the statement is one of the application's reads.
     pub fn is_read(self) -> bool {
         !matches!(self, Self::Write | Self::Token)
     }
@@ -93,7 +105,9 @@ impl Outcome {
 /// A number of statements and their time. Sums saturate, because clients supply the terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
+    /// The number of executions.
     pub count: u64,
+    /// Their total time in microseconds.
     pub micros: u64,
 }
 
@@ -104,6 +118,7 @@ impl AddAssign for Tally {
     }
 }
 
+/// The executions of one statement, by how they were answered.
 pub type Outcomes = BTreeMap<Outcome, Tally>;
 
 /// Outcomes by SQL, which has no arguments.
@@ -151,6 +166,7 @@ impl Usage {
         Ok(usage)
     }
 
+    /// Adds a statement's tallies. A new statement beyond the limits counts as [`OTHER`].
     pub fn add(&mut self, mut sql: String, outcomes: impl IntoIterator<Item = (Outcome, Tally)>) {
         if !self.statements.contains_key(&sql) {
             if self.statements.len() >= MAX_STATEMENTS || self.sql_bytes + sql.len() > MAX_SQL_BYTES
@@ -165,6 +181,7 @@ impl Usage {
         }
     }
 
+    /// Adds all statements and bypasses of `other`.
     pub fn merge(&mut self, other: Self) {
         self.bypasses.add(other.bypasses.to_vec());
         other
@@ -187,6 +204,7 @@ impl Usage {
         usage
     }
 
+    /// The SQL and outcomes of each statement, ordered by SQL.
     pub fn into_statements(self) -> impl Iterator<Item = (String, Outcomes)> {
         self.statements.into_iter()
     }

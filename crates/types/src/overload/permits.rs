@@ -40,6 +40,7 @@ pub struct Shares {
 }
 
 impl Shares {
+    /// Starts with all permits free.
     pub fn new(limits: PermitLimits) -> Self {
         Self {
             limits,
@@ -196,6 +197,7 @@ impl Permits<'_> {
         Some(Self { count, ..*self })
     }
 
+    /// The number of permits that this batch holds.
     pub fn count(&self) -> usize {
         self.count
     }

@@ -43,6 +43,7 @@ const RESERVED_DIVISOR: usize = 4;
 /// A queued item.
 #[derive(Debug)]
 pub struct Queued<T> {
+    /// The value that the caller enqueued.
     pub item: T,
     /// The first caller's deadline. After it, the miss is loaded only if it has other waiters.
     pub deadline: Millis,
@@ -89,6 +90,7 @@ pub struct Queues<T> {
 }
 
 impl<T> Queues<T> {
+    /// Starts with no queued misses.
     pub fn new(limits: QueueLimits) -> Self {
         Self {
             limits,

@@ -17,10 +17,12 @@ pub const MAX_EXECUTION: Duration = Duration::from_mins(1);
 /// The expected speed of a statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Speed {
+    /// Expected to take less than [`FAST`].
     Fast,
     /// Includes a statement that has not run yet.
     #[default]
     Medium,
+    /// Expected to take at least [`SLOW`].
     Slow,
 }
 
@@ -51,6 +53,7 @@ impl Speed {
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     number: u64,
+    /// The speed with which the statement was queued.
     pub speed: Speed,
 }
 
@@ -75,6 +78,7 @@ impl<W> Default for Slots<W> {
 }
 
 impl<W> Slots<W> {
+    /// Sets the number of slots, without revoking any that are held.
     pub fn resize(&mut self, total: usize) {
         self.total = total;
     }

@@ -25,6 +25,7 @@ pub struct Conjunct {
     pub columns: BTreeSet<usize>,
     /// The name with which it qualifies columns, if it does.
     pub qualifier: Option<String>,
+    /// The condition as an SQL expression.
     pub sql: String,
 }
 

@@ -26,7 +26,7 @@ pub use self::conjuncts::Conjunct;
 use self::conjuncts::Reference;
 use self::lookups::{Joins, Lookups};
 use self::narrow::Fact;
-pub use self::narrow::Narrowed;
+pub use self::narrow::{Equality, Narrowed};
 use self::scope::{Operand, Scope};
 pub(crate) use self::select::check_read_only;
 pub use self::types::Symbols;
@@ -55,7 +55,9 @@ pub type Refusal = String;
 /// A table or view.
 #[derive(Clone, Debug, Default)]
 pub struct Relation {
+    /// The unquoted name of its schema.
     pub schema: String,
+    /// Unquoted and unqualified.
     pub name: String,
     /// Whether its unqualified name refers to it.
     pub is_visible: bool,
@@ -80,7 +82,9 @@ pub struct Relation {
 pub struct Analysis {
     /// One for each occurrence of a table.
     pub reads: Vec<Narrowed>,
+    /// The conditions on single occurrences, from which row filters are built.
     pub conjuncts: Vec<Conjunct>,
+    /// How it finds rows by key, from which its key plan is built.
     pub lookups: Lookups,
     /// The indexes of the relation and the column that the first output column has, if it is a plain column.
     pub first_column: Option<(usize, usize)>,

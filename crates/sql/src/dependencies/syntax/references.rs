@@ -21,7 +21,9 @@ pub struct References {
     ranges: BTreeMap<String, BTreeSet<String>>,
     /// The tables or CTEs whose columns get aliases by position.
     renamed: BTreeSet<String>,
+    /// The unqualified names that may denote called functions.
     pub functions: BTreeSet<String>,
+    /// The unqualified names of the types that it mentions.
     pub types: BTreeSet<String>,
     /// Whether it has `*`, `NATURAL JOIN` or an alias of a join.
     has_wildcard: bool,

@@ -31,14 +31,18 @@ const MAX_NODES: usize = 20_000;
 /// The part of the catalog that has the names in some statements.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Schema {
+    /// The relations that the statements may name.
     pub relations: Vec<Relation>,
     /// The names that denote an enum, and no other type in any schema.
     pub enums: BTreeSet<String>,
 }
 
+/// The catalog's facts about a relation that a statement may name.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Relation {
+    /// The unquoted name of its schema.
     pub schema: String,
+    /// Unquoted and unqualified.
     pub name: String,
     /// Whether its unqualified name refers to it.
     pub is_visible: bool,
