@@ -5,8 +5,8 @@
 //!                      (in workers)                              (once a second)   verify, timeline
 //! ```
 //!
-//! Called by `cli`. It is an ordinary HTTP or RESP client that needs only the frontends' URLs. With `GroundTruth`, it also
-//! compares the responses with the origin.
+//! `gcache loadgen` calls this crate. It is an ordinary HTTP or RESP client that needs only the frontends' URLs.
+//! With `GroundTruth`, it also compares the responses with the origin.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
@@ -46,12 +46,9 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use replies::Replies;
 pub(crate) use report::{Latency, Report};
-pub(crate) use timeline::Second;
 pub use timeline::Timeline;
 pub use verify::GroundTruth;
-pub(crate) use verify::{Difference, Verification};
 
 #[cfg(any(test, feature = "testing"))]
 pub use connection::resp::fuzz;
@@ -72,8 +69,6 @@ use gcache_runtime::config::host_port;
 use gcache_runtime::security::ClientCredentials;
 use gcache_runtime::shutdown::Shutdown;
 use gcache_runtime::task::join_all;
-
-pub(crate) use report::RunParameters;
 
 /// The maximum number of worker threads. More would only compete for CPU.
 const MAX_WORKERS: usize = 4;
@@ -98,13 +93,17 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The inputs of a run.
 pub struct Run {
+    /// The targets, keys, pacing and duration.
     pub plan: Plan,
+    /// The credentials for connections to the frontends.
     pub visitor: ClientCredentials,
+    /// How slow and failed requests are handled.
     pub client: Client,
     /// Must have passed [`Workload::check`].
     pub workload: Workload,
     /// The origin to compare responses with afterwards.
     pub truth: Option<GroundTruth>,
+    /// The destination of per-second statistics.
     pub timeline: Option<Timeline>,
     /// Ends the run early.
     pub shutdown: Shutdown,
@@ -207,15 +206,10 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     })
 }
 
-/// Writes a report's JSON to a file atomically.
+/// Writes a report or an [`Outcome`] to a JSON file atomically.
 ///
 /// # Errors
 /// The temporary file, `path` with the suffix `.tmp`, cannot be written or renamed.
-pub(crate) fn save(report: &Report, path: &Path) -> anyhow::Result<()> {
-    save_json(report, path)
-}
-
-/// Like [`save`], for a [`Report`] or an [`Outcome`].
 pub fn save_json(report: &impl serde::Serialize, path: &Path) -> anyhow::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");

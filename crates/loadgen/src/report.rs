@@ -66,14 +66,17 @@ pub struct Report {
 /// A report with its failure counts. Its JSON has the fields of both.
 #[derive(Clone, Debug, Serialize)]
 pub struct Outcome {
+    /// Throughput, latency and response counts.
     #[serde(flatten)]
     pub report: Report,
+    /// The failure counts of the whole run.
     #[serde(flatten)]
     pub failures: Failures,
     /// When the first request was due, including those of the warm-up.
     pub(crate) start_unix_ms: u64,
     /// Responses marked `detail=replica`.
     pub replica_reads: u64,
+    /// Response counts by mark.
     pub marks: MarkCounts,
     /// `--command` and `--pipeline`, each null unless given, and `--delete-ratio`.
     pub workload: Workload,

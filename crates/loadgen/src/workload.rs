@@ -20,6 +20,7 @@ pub enum ReadCommand {
     /// Returns the `Cache-Status` text with the value, as HTTP does.
     #[default]
     GcacheGet,
+    /// Plain `GET`, which returns only the value.
     Get,
     /// `MGET` with this many keys.
     Mget(u64),
@@ -74,6 +75,7 @@ pub(super) enum Request {
 /// The operations of a run. The default reads one key at a time, with its `Cache-Status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Workload {
+    /// The RESP command for reads; `None` for the default.
     pub command: Option<ReadCommand>,
     /// The number of commands that a connection sends at once.
     pub pipeline: Option<usize>,

@@ -14,6 +14,7 @@ use super::pool::credentials;
 use gcache_types::keys::{KeyFormat, KeyType, check_formats, check_parts, date, joined, parts};
 use gcache_types::property::{Property, SECRET, assert_hides_secret, password, take, texts};
 
+/// Fuzz properties of key parsing and query text scanning.
 pub const KEYS: &[Property] = &[
     Property {
         name: "key",
@@ -66,6 +67,7 @@ pub const KEYS: &[Property] = &[
     },
 ];
 
+/// Fuzz properties of database credential parsing.
 pub const CREDENTIALS: &[Property] = &[Property {
     name: "credential",
     check: credential,

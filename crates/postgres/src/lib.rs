@@ -48,9 +48,8 @@ pub use self::keys::redacted;
 pub use self::pg_error::PgError;
 pub use self::pool::dial::upstream::{Duplex, Upstream};
 pub use self::pool::session::OUTPUT_SETTINGS;
-pub(crate) use self::request::MarkedRowCallback;
 pub use self::request::{FallbackRequest, ValueLimit};
-pub use self::request::{Row, RowCallback};
+pub use self::request::{MarkedRowCallback, Row, RowCallback};
 pub use self::setup::role::Reader;
 pub use self::setup::role::{
     Administrator, Progress, ReaderAccess, password, provision_reader, search_path_in,

@@ -4,7 +4,6 @@ pub mod rows;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,7 +55,6 @@ pub(crate) struct Memory {
     faults: Faults,
     /// The indexes, by table name and key columns. Each is built on first use.
     indexes: Mutex<HashMap<(String, Vec<usize>), SharedIndex>>,
-    calls: AtomicU64,
 }
 
 impl std::fmt::Debug for Memory {
@@ -81,14 +79,7 @@ impl Memory {
                 .collect(),
             faults,
             indexes: Mutex::default(),
-            calls: AtomicU64::new(0),
         }
-    }
-
-    /// Returns how many times `load` was called.
-    #[must_use]
-    pub(crate) fn calls(&self) -> u64 {
-        self.calls.load(Ordering::Relaxed)
     }
 
     fn resolve(&self, source: &GroupSource) -> Result<Lookup<'_>, LoadError> {
@@ -262,7 +253,6 @@ impl Loading for Memory {
         on_row: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
-            self.calls.fetch_add(1, Ordering::Relaxed);
             self.inject_faults().await?;
             let lookup = self.resolve(&group.definition.source)?;
             let index = self.index(&lookup).await?;

@@ -9,8 +9,11 @@ use gcache_core::cache::{LoadError, LoadErrorKind};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PgError {
+    /// The class that the failure has as a [`LoadError`].
     pub kind: LoadErrorKind,
+    /// The text that the error displays.
     pub message: String,
+    /// The underlying condition, for callers that handle some specially.
     pub cause: Cause,
 }
 

@@ -14,7 +14,9 @@ pub type Row = Result<Option<Bytes>, LoadError>;
 /// The arguments of `Loading::load_with_fallback`.
 #[derive(Clone, Copy, Debug)]
 pub struct FallbackRequest<'a> {
+    /// The group whose query is run.
     pub group: &'a CacheGroup,
+    /// The keys to load. Rows refer to them by index.
     pub keys: &'a [Bytes],
     /// The freshness requirement of each key, in the order of `keys`.
     pub needs: &'a [ServerRequirement],
@@ -31,6 +33,7 @@ pub type MarkedRowCallback<'a> = dyn FnMut(usize, Row, Fallback) + Send + 'a;
 /// The largest value that is read for a group.
 #[derive(Clone, Copy, Debug)]
 pub struct ValueLimit {
+    /// The maximum size of one value, in bytes.
     pub bytes: u64,
     /// The setting behind the limit, for error messages.
     source: &'static str,

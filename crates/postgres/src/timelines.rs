@@ -102,6 +102,7 @@ impl Timelines {
         self.0.is_held.send_if_modified(std::mem::take)
     }
 
+    /// Returns whether logins may proceed: no [`hold`](Self::hold) is in effect.
     pub fn is_released(&self) -> bool {
         !*self.0.is_held.borrow()
     }

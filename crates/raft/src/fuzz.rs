@@ -7,6 +7,7 @@ use super::snapshot;
 use gcache_core::topology::fixtures::cluster;
 use gcache_types::property::Property;
 
+/// Fuzz properties of snapshot encoding.
 pub const PROPERTIES: &[Property] = &[Property {
     name: "raft-snapshot",
     check: round_trip,

@@ -7,11 +7,12 @@
 //!   log       Raft log, in memory and written through to disk
 //! disk      rows in atomic batches: RocksDB or a simulated disk
 //! transport gRPC streams between nodes
-//! graveyard garbage collection of the directories of removed members
+//! node_directories
+//!           garbage collection of the directories of removed members
 //! recovery  offline recovery after quorum loss
 //! ```
 //!
-//! The types of raft-rs and of its older protobuf version are confined to this module.
+//! The types of raft-rs and of its older protobuf version are confined to this crate.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 

@@ -26,6 +26,7 @@ use gcache_types::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use gcache_types::ids::{Epoch, Generation, GroupId, Millis, Partition, Tenure};
 use gcache_types::property::{Property, take, texts};
 
+/// Fuzz properties of the gRPC wire formats.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "request",

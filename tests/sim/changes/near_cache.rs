@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use gcache_core::changes::{After, PartitionSet, Position};
+use gcache_core::changes::{After, PartitionSet};
 use gcache_core::near_cache::{
     self, Announcements, Covered, Holder, Loan, LookupResult, MAX_TERM_MS, Renewal, Store, Tracker,
     Validity,

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use gcache_core::changes::tags::{Cursor, SyncPoint, digest_of, slot, tag_of};
-use gcache_core::changes::{After, Barrier, Event, Lsn, Position, Work};
-use gcache_types::entry_key::dependency_prefix;
-use gcache_types::ids::{GroupId, Partition};
+use gcache_core::changes::{After, Barrier, Lsn, Position};
+use gcache_types::ids::Partition;
 
 use super::bugs::Bug;
 use super::database::{ROWS, Source};

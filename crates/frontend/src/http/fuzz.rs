@@ -11,6 +11,7 @@ use super::{auth, caching, keys, query, respond};
 use gcache_types::hash::MAX_KEY_BYTES;
 use gcache_types::property::{Property, texts};
 
+/// Fuzz properties of HTTP request parsing.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "path",

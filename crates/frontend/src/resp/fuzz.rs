@@ -11,6 +11,7 @@ const MAX_BYTES: usize = 300;
 const TOKENS: &str = "\r\n \n * $ *1\r\n *2\r\n $3\r\n $0\r\n\r\n -1 0 99999999999999999999 \" ' \\x \\ GET DEL HELLO \
                       AUTH SETNAME CLIENT SETINFO SELECT GCACHE.GET AFTER POST a:1";
 
+/// Fuzz properties of RESP request parsing.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "resp-splits",

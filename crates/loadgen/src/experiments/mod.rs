@@ -18,17 +18,13 @@ pub mod run;
 pub mod scenario;
 
 pub use self::analysis::record::Record;
-pub(crate) use self::analysis::record::{HypothesisOutcome, Verdict};
 pub use self::analysis::repeat::merge_results;
 pub use self::analysis::results::Results;
 pub use self::analysis::sample;
-pub(crate) use self::analysis::windows;
 pub use self::analysis::{ring, totals};
-pub(crate) use self::report::chart;
 pub use self::run::Environment;
 pub use self::run::calm;
 pub use self::run::live::LiveMetrics;
 pub use self::run::load_target::LoadTarget;
 pub use self::run::{WorkerSample, WorkerSampler, run};
 pub use self::scenario::action;
-pub(crate) use self::scenario::measure::Measure;

@@ -40,8 +40,6 @@ use gcache_runtime::shutdown::Shutdown;
 
 pub(super) use self::service::Service;
 
-pub(crate) use super::member::LeaveHandle;
-
 /// Settings and resources for starting a node's control plane.
 pub struct Parts {
     /// This node's name, addresses and other member properties. Its incarnation and nonce come from its directory.

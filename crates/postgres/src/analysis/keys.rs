@@ -10,7 +10,7 @@ use gcache_types::keys::full_date::day_number;
 use gcache_types::keys::{KeyFormat, KeyType, parts};
 
 /// An owned statement parameter.
-pub type Value = Box<dyn ToSql + Sync + Send>;
+pub(crate) type Value = Box<dyn ToSql + Sync + Send>;
 
 /// A date as its [`day_number`]. `time::Date` has no infinities, and fewer years than PostgreSQL.
 #[derive(Debug)]

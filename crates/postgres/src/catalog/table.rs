@@ -9,9 +9,13 @@ use gcache_types::sql_names::{TableName, quote_identifier};
 /// A table or view. Privileges are those of the role that read the catalog.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Table {
+    /// `pg_class.oid`.
     pub oid: u32,
+    /// The schema's name, unquoted.
     pub schema: String,
+    /// The relation's name, unquoted and unqualified.
     pub name: String,
+    /// Whether it is a table, a view or another kind of relation.
     pub kind: Kind,
     /// The root of the partition tree, if this table is a partition.
     pub root: Option<u32>,
@@ -21,13 +25,17 @@ pub struct Table {
     pub is_visible: bool,
     /// The role that read the catalog.
     pub role: String,
+    /// Whether the role has USAGE on the schema.
     pub has_schema_usage: bool,
     /// False for a materialized view that has never been refreshed.
     pub is_populated: bool,
     /// Whether other tables inherit from it, so that its indexes do not cover all of its rows.
     pub is_inherited: bool,
+    /// Whether it belongs to an extension.
     pub is_from_extension: bool,
+    /// How row-level security affects the role's reads.
     pub row_security: RowSecurity,
+    /// Its user columns, including those that the role cannot read.
     pub columns: Vec<Column>,
     /// Valid B-tree and hash indexes.
     pub indexes: Vec<Index>,
@@ -38,13 +46,17 @@ pub struct Table {
 /// `pg_class.relkind`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub enum Kind {
+    /// An ordinary or partitioned table.
     #[default]
     #[serde(rename = "r", alias = "p")]
     Table,
+    /// A view whose rows are stored until the next refresh.
     #[serde(rename = "m")]
     MaterializedView,
+    /// A view that is evaluated by each query.
     #[serde(rename = "v")]
     View,
+    /// A table of a foreign data wrapper.
     #[serde(rename = "f")]
     Foreign,
 }
@@ -53,8 +65,10 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RowSecurity {
+    /// Row-level security is not enabled.
     #[default]
     Off,
+    /// Row-level security is enabled, so policies may hide rows.
     On,
     /// No policy lets the role read any row.
     HidesAll,
@@ -63,17 +77,24 @@ pub enum RowSecurity {
 /// A column. The type of a domain is its base type.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Column {
+    /// `pg_attribute.attnum`, starting at 1.
     pub number: i16,
+    /// The column's name, unquoted.
     pub name: String,
+    /// `pg_type.oid` of its type.
     pub type_oid: u32,
+    /// The schema that contains its type.
     pub type_schema: String,
+    /// The name of its type, without the schema.
     pub type_name: String,
     /// `pg_type.typcategory`, such as `B` for booleans, `D` for dates and times, `E` for enums and `N` for numbers.
     pub(crate) type_category: char,
     pub(crate) typmod: i32,
+    /// Whether it can contain NULL.
     pub is_nullable: bool,
     /// Whether its collation, if any, treats only identical strings as equal.
     pub is_deterministic: bool,
+    /// Whether the role has SELECT on it.
     pub is_readable: bool,
 }
 
@@ -82,8 +103,11 @@ pub struct Column {
 pub struct Index {
     /// The numbers of its key columns; 0 for an expression.
     pub columns: Vec<i16>,
+    /// Whether it backs the primary key.
     pub is_primary: bool,
+    /// Whether it rejects duplicate keys.
     pub is_unique: bool,
+    /// Whether it has a `WHERE` predicate.
     pub is_partial: bool,
     /// Whether `REPLICA IDENTITY USING INDEX` names it.
     pub is_replica_identity: bool,

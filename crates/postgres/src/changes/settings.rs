@@ -63,6 +63,7 @@ pub struct SettingNames {
 
 /// The settings of one session.
 pub struct SessionSettings {
+    /// Digests of the settings' values.
     pub comparison: Comparison,
     /// When the session began; 0 if that is hidden.
     pub started_at_unix_us: i64,

@@ -35,7 +35,7 @@ const NO_IDENTITY: &str = "cannot check that changes.url and origin.url lead to 
 /// The primary of a PostgreSQL origin, as a source of changes. It holds no connection itself.
 #[derive(Clone)]
 pub struct ChangeSource {
-    pub origin: Arc<OriginState>,
+    pub(crate) origin: Arc<OriginState>,
     /// The dialer for `changes.url`, if that is set.
     changes_dialer: Option<Dialer>,
 }

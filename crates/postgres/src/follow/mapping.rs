@@ -34,11 +34,14 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct MappingError {
+    /// The class of the failure.
     pub failure: MappingFailure,
+    /// The text that the error displays.
     pub message: String,
 }
 
 impl MappingError {
+    /// Creates an error of class `failure` that displays `message`.
     pub fn new(failure: MappingFailure, message: impl Into<String>) -> Self {
         let message = message.into();
         Self { failure, message }

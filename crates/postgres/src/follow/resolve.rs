@@ -43,6 +43,7 @@ pub type RuleFilters = Arc<[(usize, Option<RowFilter>)]>;
 /// A group whose publication and replica identity prerequisites are met, unless it has a `problem`.
 #[derive(Clone, Debug)]
 pub struct ResolvedGroup {
+    /// How changes to each table invalidate the group's entries.
     pub rules: Vec<TableRule>,
     /// The hash of the catalog rows that the rules depend on. It is the same on every node and on physical replicas.
     pub fingerprint: u64,
@@ -61,14 +62,17 @@ pub struct ResolvedGroup {
     mappings: Vec<Mapping>,
     /// For each rule, the OIDs of its table with all descendants and ancestors.
     trees: Vec<Vec<u32>>,
-    pub catalog: CatalogState,
+    /// The state of the catalog objects that the group depends on.
+    pub(crate) catalog: CatalogState,
     usage: Usage,
+    /// The name of the publication that the group was resolved against.
     pub publication: String,
 }
 
 /// The result of comparing a [`ResolvedGroup`] with the catalog.
 #[derive(Clone, Debug)]
 pub enum SchemaVerdict {
+    /// The group remains valid as it is.
     Unchanged,
     /// Only the fingerprint has changed. This is the group with the new one.
     Equivalent(Arc<ResolvedGroup>),

@@ -58,6 +58,7 @@ pub struct Writers {
 }
 
 impl Writers {
+    /// Returns whether there is no transaction to wait for.
     pub fn is_empty(&self) -> bool {
         self.virtual_ids.is_empty()
     }

@@ -11,6 +11,7 @@ use gcache_runtime::config::OriginUrl;
 use gcache_runtime::config::connection::{Dialect, strip_scheme};
 use gcache_types::property::{Property, assert_hides_secret, password, texts};
 
+/// Fuzz properties of connection URL parsing and password redaction.
 pub const URL: &[Property] = &[AGREEMENT, REDACTION];
 
 const AGREEMENT: Property = Property {

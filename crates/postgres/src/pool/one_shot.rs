@@ -19,7 +19,7 @@ use crate::pool::catalog_path::{catalog_query, use_catalog_path};
 
 /// A parameter with its type. Result types must be built-in too, because the driver looks up any other type with a
 /// named prepared statement.
-pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+pub(crate) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// The raw bytes of a column of any type.
 pub(crate) struct Raw<'a>(pub(crate) &'a [u8]);
@@ -36,7 +36,7 @@ impl<'a> FromSql<'a> for Raw<'a> {
 
 /// The pending `COMMIT` of a statement's transaction, if it has one. Await it after the rows, and before sending
 /// anything else.
-pub type PendingCommit<'a> = Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>;
+pub(crate) type PendingCommit<'a> = Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>;
 
 /// Waits for the end of a statement's transaction.
 pub(crate) async fn finish(commit: PendingCommit<'_>) {

@@ -11,7 +11,9 @@ use gcache_core::changes::pgoutput::DecodeError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ChangeError {
+    /// Determines how the caller recovers.
     pub kind: ChangeErrorKind,
+    /// The text for the operator.
     pub message: String,
 }
 
@@ -33,6 +35,7 @@ pub enum ChangeErrorKind {
 }
 
 impl ChangeErrorKind {
+    /// Creates an error of this kind that displays `message`.
     pub fn with(self, message: impl Into<String>) -> ChangeError {
         ChangeError {
             kind: self,
@@ -58,6 +61,7 @@ impl ChangeError {
         ChangeErrorKind::Unavailable.with(message.clone())
     }
 
+    /// Returns the error for a connection that passes through a pooler.
     pub fn pooled() -> Self {
         ChangeErrorKind::Prerequisite.with(
             "follow cannot use a connection pooler; set changes.url to the address of the primary itself",

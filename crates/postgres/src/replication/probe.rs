@@ -85,6 +85,7 @@ pub struct ProbeConnection {
 /// The primary's state at a moment after the probe was sent.
 #[derive(Clone, Debug)]
 pub struct Probe {
+    /// Which transactions were visible to the probe.
     pub snapshot: Snapshot,
     /// The end of the last WAL record. Every commit that has returned is at or before it.
     pub position: Position,
@@ -114,9 +115,11 @@ pub struct Health {
 pub struct BlockingTransaction {
     /// `None` for a prepared transaction.
     pub pid: Option<i32>,
+    /// The 32-bit transaction ID, without its epoch.
     pub xid: u32,
     /// `None` for another role's transaction, unless this role has `pg_read_all_stats`.
     pub age: Option<Duration>,
+    /// The `application_name` of its session.
     pub application: String,
 }
 
@@ -140,7 +143,7 @@ impl WalLayout {
 }
 
 impl ProbeConnection {
-    pub async fn new(connection: Dedicated) -> Result<Self, ChangeError> {
+    pub(crate) async fn new(connection: Dedicated) -> Result<Self, ChangeError> {
         let row = connection.configure(&SETTINGS, WAL_LAYOUT).await?;
         let size = |column: usize| {
             let size = row.get(column).and_then(|size| size.parse().ok());

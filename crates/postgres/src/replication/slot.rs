@@ -217,6 +217,7 @@ impl ReplicationConnection {
 }
 
 impl Slot {
+    /// Returns the `slot_name` in `pg_replication_slots`.
     pub fn name(&self) -> &str {
         &self.name
     }

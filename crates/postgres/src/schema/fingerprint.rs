@@ -34,7 +34,7 @@ pub enum Watched {
 }
 
 /// The state of some objects.
-pub type CatalogState = BTreeMap<Watched, ObjectState>;
+pub(crate) type CatalogState = BTreeMap<Watched, ObjectState>;
 
 #[derive(Clone, Debug)]
 pub struct ObjectState {

@@ -158,7 +158,7 @@ pub(crate) struct ColumnType {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Index {
+pub(crate) struct Index {
     pub name: String,
     pub is_primary: bool,
     pub(crate) is_identity: bool,

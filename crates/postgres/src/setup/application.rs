@@ -27,15 +27,18 @@ const SESSION_PATH: &str = "SELECT source, reset_val, boot_val FROM pg_catalog.p
 /// A role that an application may use.
 #[derive(Debug, Deserialize)]
 pub struct ApplicationRole {
+    /// The role that the application logs in as.
     pub login: String,
     /// The `current_user` of its sessions.
     pub name: String,
     is_candidate: bool,
     is_administrator: bool,
     search_path: String,
+    /// The schemas on which it has USAGE.
     pub usable_schemas: BTreeSet<String>,
     /// The OIDs of the relations on which it has SELECT for all present and future columns.
     pub readable: BTreeSet<u32>,
+    /// The OIDs of the relations on which it has INSERT or UPDATE.
     pub writable: BTreeSet<u32>,
 }
 
@@ -114,6 +117,7 @@ impl Roles {
         })
     }
 
+    /// Returns the role that logs in as `login`.
     pub fn get(&self, login: &str) -> Option<&ApplicationRole> {
         self.roles.iter().find(|it| it.login == login)
     }

@@ -14,6 +14,7 @@ pub enum GuardChoice {
     Default,
     /// A guard, even if dumps then include it.
     Required,
+    /// No guard.
     Waived,
 }
 

@@ -30,11 +30,13 @@ use gcache_types::sql_names::TableName;
 /// Options for the setup script.
 #[derive(Clone, Debug, Default)]
 pub struct SetupOptions {
+    /// The name of the publication to create or extend.
     pub publication: String,
     /// The nodes' role; `None` for the session's role.
     pub role: Option<String>,
     /// Whether `role` will be created before the script runs.
     pub is_new_role: bool,
+    /// The replica identity for a table whose primary key lacks a followed column.
     pub identity: IdentityPreference,
     /// `None` if the user grants the role its tables, and runs the script.
     pub access: Option<RoleAccess>,
@@ -42,10 +44,12 @@ pub struct SetupOptions {
     pub applications: BTreeMap<String, Vec<String>>,
     /// Whether the role has no other followed groups, so that what these do not need can be taken back.
     pub has_all_groups: bool,
+    /// Whether the script installs the guard.
     pub guard: GuardChoice,
 }
 
 impl SetupOptions {
+    /// Returns the default options for this publication.
     pub fn new(publication: impl Into<String>) -> Self {
         Self {
             publication: publication.into(),
@@ -69,6 +73,7 @@ pub struct Effects {
     pub added_wal: Option<String>,
     /// The tables that do without it, by reason.
     pub widened: BTreeMap<String, Vec<String>>,
+    /// The number of tables that the script locks exclusively.
     pub exclusive_locks: usize,
     /// The tables whose writes fail until the script has run.
     pub repaired: Vec<String>,
@@ -76,6 +81,7 @@ pub struct Effects {
     pub restored: Vec<String>,
     /// The name of the guard, if the database will have it.
     pub guard: Option<String>,
+    /// Whether the script drops an existing guard.
     pub removes_guard: bool,
     /// The warnings that the other fields do not cover, the most important first.
     pub warnings: Vec<String>,
@@ -90,9 +96,11 @@ pub struct Setup {
     pub groups: Vec<Readiness>,
     /// SQL for psql that prepares the supported groups; empty if nothing is missing.
     pub script: String,
+    /// Messages to show before the script runs.
     pub warnings: Vec<String>,
     /// The tables where `REPLICA IDENTITY FULL` has a high cost, whether the script pays or avoids it.
     pub wal_warnings: Vec<String>,
+    /// A summary of what the script changes.
     pub effects: Effects,
 }
 

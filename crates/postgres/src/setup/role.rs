@@ -49,6 +49,7 @@ pub struct ReaderAccess {
     pub tables: usize,
     /// The tables and views that the role cannot read.
     pub unreadable: Vec<String>,
+    /// Messages for the operator about the role's access.
     pub warnings: Vec<String>,
 }
 

@@ -24,6 +24,7 @@ use gcache_types::sql_names::TableName;
 /// Whether a group's tables and the role are prepared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
+    /// The group can be followed without further setup.
     Ready,
     /// The group is ready once the setup script has run.
     NeedsScript,

@@ -22,7 +22,7 @@ fn as_micros(elapsed: Duration) -> u64 {
 }
 
 impl Meter {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             estimator: Arc::default(),
             clock: Clock::start(),

@@ -40,7 +40,7 @@ use gcache_runtime::metrics::Registry;
 use gcache_types::ids::{Incarnation, NodeId};
 
 pub(super) use self::open::decode_state;
-pub(crate) use self::settings::{CHECKPOINT_EVERY, HEARTBEAT_TICKS, MAX_INFLIGHT_MESSAGES};
+pub(crate) use self::settings::CHECKPOINT_EVERY;
 pub use self::settings::{ELECTION_TICKS, Settings};
 
 /// An error that stops the driver permanently. The node must send no further Raft messages.

@@ -7,6 +7,7 @@ use super::rows::{self, BadRow};
 use crate::disk::{Batch, Column, Write};
 use gcache_types::property::Property;
 
+/// Fuzz properties of the log's on-disk rows.
 pub const PROPERTIES: &[Property] = &[Property {
     name: "log-row",
     check: row,

@@ -28,7 +28,6 @@ use load::Loaded;
 
 pub(crate) use invariants::Position;
 pub use load::OpenError;
-pub(crate) use rows::FORMAT;
 
 /// Lazily encodes the state machine as of a fixed applied index.
 pub(crate) type EncodeState = Box<dyn Fn() -> Vec<u8> + Send>;

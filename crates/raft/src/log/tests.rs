@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use raft::{GetEntriesContext, Storage, StorageError};
 
 use super::conformance::{self, Machine};
+use super::rows::FORMAT;
 use super::*;
 use crate::disk::{Column, Row, Write};
 use gcache_types::ids::{ClusterId, NodeId};

@@ -3,6 +3,7 @@
 use super::tail::{checksum, corruption_offset};
 use gcache_types::property::{Property, take};
 
+/// Fuzz properties of corruption detection in the RocksDB WAL.
 pub const PROPERTIES: &[Property] = &[Property {
     name: "wal",
     check: wal,

@@ -33,7 +33,6 @@ use gcache_core::topology::state::State;
 use gcache_runtime::metrics::Registry;
 
 pub use self::handle::{Handle, Inbox};
-pub(crate) use self::watchdog::STALL_NOTICED;
 pub use super::event::DriverStatus;
 
 /// Time between two ticks of the driver.

@@ -8,6 +8,7 @@ use crate::envelope::Envelope;
 use gcache_types::ids::{ClusterId, Incarnation, NodeId};
 use gcache_types::property::{Property, texts};
 
+/// Fuzz properties of the transport's wire format.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "envelope",

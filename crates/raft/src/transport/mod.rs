@@ -20,7 +20,7 @@
 //! **Connections** are opened on demand within `OPEN_TIMEOUT`, and retried with a backoff from `RECONNECT_MIN` to
 //! `RECONNECT_MAX`. Keepalive pings detect an unresponsive peer within three seconds.
 //!
-//! **Limits.** Both sides enforce [`max_bytes`] and `SNAPSHOT_DEADLINE`. `server` limits incoming connections, streams
+//! **Limits.** Both sides enforce `max_bytes` and `SNAPSHOT_DEADLINE`. `server` limits incoming connections, streams
 //! per connection, concurrent snapshots and buffered bytes. Messages that do not fit in the inbox are dropped and
 //! counted.
 
@@ -58,10 +58,8 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use self::address_book::{Address, AddressEntry};
-pub(crate) use self::limits::max_bytes;
 use self::metrics::Metrics;
-pub(crate) use self::report::Inbox;
-pub use self::report::{Full, Report, Reporter};
+pub use self::report::{Full, Inbox, Report, Reporter};
 use self::state::TransportState;
 pub use self::wire::Refusal;
 use super::envelope::{Envelope, Lane, Sender};

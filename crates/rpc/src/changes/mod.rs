@@ -37,7 +37,9 @@ pub const MAX_BATCH_KEYS: usize = 1_024;
 /// A key whose row has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedKey {
+    /// The group that caches the row.
     pub group: GroupId,
+    /// The key to invalidate in that group.
     pub key: Bytes,
 }
 
@@ -46,17 +48,25 @@ pub struct ChangedKey {
 pub enum NodeMessage {
     /// The node has opened a stream. `highest` is the highest barrier position that the node has recorded.
     Connected {
+        /// `None` if the node has recorded no barrier.
         highest: Option<Position>,
     },
     /// The node's stream has ended, which cancels its requests and unacknowledged batches.
     Disconnected,
+    /// The outcome of an `Invalidate` batch.
     Acknowledge(Acknowledge),
+    /// Requests a barrier that covers all commits so far.
     BarrierRequest {
+        /// Increases with each request of a process.
         request: u64,
+        /// Whether the reader must compare the tables' fingerprints before it responds.
         is_periodic: bool,
+        /// In an immediate request: whether the barrier must reach the WAL insert position.
         needs_position: bool,
+        /// In a periodic request: the starts that have repeatedly left wrong entries on this node.
         distrusted: Vec<Distrust>,
     },
+    /// The spare's report on its copy of the replication slot.
     SpareStatus(SpareStatus),
 }
 
@@ -65,24 +75,39 @@ pub enum NodeMessage {
 pub enum ReaderMessage {
     /// At most [`MAX_BATCH_KEYS`] keys that the node owns.
     Invalidate {
+        /// The ID that the acknowledgment repeats.
         batch: u64,
+        /// The acknowledgment refers to these by index.
         keys: Vec<ChangedKey>,
     },
+    /// The response to a `BarrierRequest`.
     Barrier(Barrier),
 }
 
 /// Whether the spare can take over without a gap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum SpareStatus {
+    /// The spare has no copy of the slot yet.
     #[default]
     Waiting,
     /// The spare has a copy of this stream's replication slot. With `will_catch_up`, a leaving reader should wait for
     /// another report.
-    Ready { stream: u64, will_catch_up: bool },
+    Ready {
+        /// The ID of the stream whose slot was copied.
+        stream: u64,
+        /// Whether another report is expected.
+        will_catch_up: bool,
+    },
     /// The last attempt to copy the slot failed.
-    Failed { reason: String },
+    Failed {
+        /// The error message of that attempt.
+        reason: String,
+    },
     /// The server does not allow copying a slot.
-    Refused { reason: String },
+    Refused {
+        /// The explanation for the operator.
+        reason: String,
+    },
 }
 
 /// A message that violates the protocol. Its stream is closed.

@@ -14,6 +14,7 @@ use gcache_types::ids::GroupId;
 /// The merged syncs of one frontend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncQuery {
+    /// The group whose changes are requested.
     pub group: GroupId,
     /// The oldest of their cursors.
     pub since: Lsn,
@@ -31,6 +32,7 @@ impl From<&SyncRequest> for SyncQuery {
     }
 }
 
+/// Encodes a sync point as its gRPC response.
 pub fn to_wire(point: SyncPoint) -> SyncResponse {
     let (ends, tags) = point.changes.iter().map(|(end, tag)| (end.0, tag)).unzip();
     SyncResponse {

@@ -12,6 +12,7 @@ use gcache_types::ids::GroupId;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Encodes a group's usage as its protobuf message.
 pub fn to_wire(group: GroupId, usage: Usage) -> GroupUsage {
     let outcome = |(outcome, tally): (Outcome, Tally)| group_usage::Outcome {
         name: outcome.name().to_owned(),
@@ -38,6 +39,7 @@ pub fn to_wire(group: GroupId, usage: Usage) -> GroupUsage {
     }
 }
 
+/// Decodes the usage that [`to_wire`] encodes.
 pub fn from_wire(wire: GroupUsage) -> Usage {
     let mut usage = Usage::default();
     let bypasses = wire.bypasses.into_iter().map(|it| Bypass {

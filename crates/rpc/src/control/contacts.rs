@@ -21,9 +21,11 @@ const MAX_HEADER_BYTES: usize = 4 << 10;
 
 /// A node's status, and the addresses that came with it.
 pub struct Exchange {
+    /// The body of the `Status` response.
     pub status: StatusReply,
     /// The node's advertised host, or else the target's.
     pub host: String,
+    /// The contacts in the response's header.
     pub contacts: Vec<Contact>,
 }
 
@@ -50,6 +52,7 @@ pub fn write(contacts: &[Contact], headers: &mut MetadataMap) {
     }
 }
 
+/// Parses the contacts header, skipping malformed items.
 pub fn read(headers: &MetadataMap) -> Vec<Contact> {
     let text = headers.get(HEADER).and_then(|value| value.to_str().ok());
     let items = text.unwrap_or_default().split(',');

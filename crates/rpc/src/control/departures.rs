@@ -36,6 +36,7 @@ impl StopNotice {
         headers.insert(STOP_HEADER, MetadataValue::from_static(self.as_str()));
     }
 
+    /// Parses the stop header; `None` if it is absent or unknown.
     pub fn read(headers: &MetadataMap) -> Option<Self> {
         let value = headers.get(STOP_HEADER)?.to_str().ok()?;
         [Self::Promised, Self::Stopping]
@@ -47,6 +48,7 @@ impl StopNotice {
 /// The current and recently departed followers of one or more nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FollowerList {
+    /// Currently watching the topology.
     pub followers: Vec<Process>,
     /// Disconnected without announcing a shutdown. They may have moved to another node.
     pub lost: Vec<Process>,

@@ -24,9 +24,8 @@ use super::connect::Target;
 use super::control_proto::control_client::ControlClient;
 use super::control_proto::{
     CheckGroupsReply, CheckGroupsRequest, CommitReply, CommitRequest, EnterReply, EnterRequest,
-    FollowersReply, FollowersRequest, Process, ReachReply, ReachRequest, RemoveReply,
-    RemoveRequest, SettleReply, SettleRequest, StatusReply, StatusRequest, Topology, TransferReply,
-    TransferRequest, WatchRequest,
+    Process, ReachReply, ReachRequest, RemoveReply, RemoveRequest, SettleReply, SettleRequest,
+    StatusReply, StatusRequest, Topology, TransferReply, TransferRequest, WatchRequest,
 };
 use gcache_runtime::task::boxed;
 
@@ -194,22 +193,10 @@ pub async fn reach(
     .await
 }
 
-/// Lists the processes that watch the topology through the node at `target`.
+/// Lists the processes that watch the topology through the node at `target`, and those that recently departed.
 ///
 /// # Errors
 /// The request fails or times out.
-pub(crate) async fn followers(
-    target: &Target,
-    timeout: Duration,
-) -> Result<Vec<Process>, RequestFailure> {
-    let reply: FollowersReply = call_control(target, timeout, async move |mut client| {
-        client.followers(FollowersRequest {}).await
-    })
-    .await?;
-    Ok(reply.followers)
-}
-
-/// Like [`followers`], but includes recently departed followers.
 pub async fn list_followers(
     target: &Target,
     timeout: Duration,

@@ -37,9 +37,11 @@ const CONFIRMED_ROUND_INTERVAL: usize = 2;
 
 /// The inputs of one polling round.
 pub struct Round {
+    /// The seed addresses to poll.
     pub seeds: Vec<Target>,
     /// The cluster that the process belongs to or watches.
     pub own: Option<ClusterId>,
+    /// The process's current topology view.
     pub view: Arc<View>,
 }
 

@@ -37,6 +37,7 @@ const MAX_AGE_HEADER: &str = "gcache-lease-max-age-ms";
 pub struct LeaseId(u128);
 
 impl LeaseId {
+    /// Generates an ID from a version 4 UUID.
     pub fn random() -> Self {
         Self(uuid::Uuid::new_v4().as_u128())
     }
@@ -47,6 +48,7 @@ impl LeaseId {
         metadata.insert(ID_HEADER, value.expect("hex digits are valid metadata"));
     }
 
+    /// Parses the ID header; `None` if it is absent or malformed.
     pub fn read(metadata: &MetadataMap) -> Option<Self> {
         let value = metadata.get(ID_HEADER)?.to_str().ok()?;
         u128::from_str_radix(value, 16).ok().map(Self)
@@ -56,12 +58,14 @@ impl LeaseId {
 /// The pipeline response metadata by which a node advertises stream leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
+    /// Identifies the stream's lease.
     pub id: LeaseId,
     /// The node's `hot.max_age`. If it is 0, the node lends only groups with `near_cache`.
     pub max_age_ms: u64,
 }
 
 impl Offer {
+    /// Adds the offer's headers to `metadata`.
     pub fn write(self, metadata: &mut MetadataMap) {
         self.id.write(metadata);
         metadata.insert(MAX_AGE_HEADER, self.max_age_ms.into());
@@ -97,6 +101,7 @@ impl wire::LeaseRequest {
         Self { hot_keys, ..self }
     }
 
+    /// Returns the renewal that the message requests; `None` if its term is 0.
     pub fn renewal(&self) -> Option<Renewal> {
         (self.term_ms != 0).then_some(Renewal {
             sent_at: Millis(self.sent_at_ms),

@@ -17,10 +17,13 @@ const SUFFIX_BYTES: usize = 12;
 /// An invalid or unsupported `Gcache-After` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AfterError {
+    /// The value cannot be parsed.
     #[error("invalid Gcache-After: {0}")]
     Malformed(gcache_core::changes::PositionError),
+    /// The request has more than one value.
     #[error("invalid Gcache-After: the header is repeated; send only the newest token")]
     Repeated,
+    /// The group does not follow the database.
     #[error(
         "the header Gcache-After requires a group that follows the database; set follow in its definition"
     )]

@@ -25,6 +25,7 @@ pub enum CallError {
 pub struct Delivery {
     /// The caller's identifier for the call.
     pub tag: u64,
+    /// The node's reply, or why the call failed.
     pub result: Result<Reply, CallError>,
 }
 

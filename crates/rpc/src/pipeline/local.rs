@@ -48,11 +48,15 @@ pub trait LocalService: Send + Sync {
 /// The read of a statement group's version or result.
 #[derive(Clone, Copy)]
 pub struct StatementEntry<'a> {
-    /// The cluster and epoch of the caller's view.
+    /// The cluster ID of the caller's view.
     pub cluster: &'a str,
+    /// The epoch of the caller's view.
     pub epoch: Epoch,
+    /// The statement group to read from.
     pub group: GroupId,
+    /// The entry's key within the group.
     pub key: &'a [u8],
+    /// The read's `Gcache-After` requirement.
     pub after: Option<After>,
 }
 
@@ -61,6 +65,7 @@ pub struct StatementEntry<'a> {
 pub struct LocalNode {
     /// The advertised host and gRPC port, which identify the node in a view.
     pub address: (Arc<str>, u16),
+    /// Serves calls without a network round trip.
     pub service: Arc<dyn LocalService>,
 }
 
@@ -69,8 +74,11 @@ pub struct LocalNode {
 pub struct LocalReads<'a> {
     /// The ID of the cluster that `call` refers to.
     pub cluster: &'a str,
+    /// The parameters that all reads share.
     pub call: &'a Call,
+    /// The keys of all reads, concatenated.
     pub keys: &'a [u8],
+    /// One element for each key.
     pub reads: &'a [LocalRead],
 }
 
@@ -78,6 +86,7 @@ pub struct LocalReads<'a> {
 pub struct LocalRead {
     /// The caller's identifier for the read.
     pub tag: usize,
+    /// The key's hash, which determines its partition.
     pub hash: KeyHash,
     /// The key's range in [`LocalReads::keys`].
     pub key: Range<usize>,

@@ -47,6 +47,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    /// Reads the request's connection, and whether the request has the replacement header.
     pub fn from_request<T>(request: &Request<T>) -> Self {
         Self {
             connection: request.extensions().get().cloned(),

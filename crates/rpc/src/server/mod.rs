@@ -98,6 +98,7 @@ pub struct SharedServices<K> {
 }
 
 impl<K> SharedServices<K> {
+    /// Bundles the services that all cores share. Without `control`, that service is not served.
     pub fn new(control: Option<K>, changes: impl Changes, near_cache: impl NearCache) -> Self {
         let near_cache =
             NearCacheServer::new(near_cache).max_decoding_message_size(MAX_LEASE_REQUEST_BYTES);
@@ -191,25 +192,11 @@ fn capacity(max_connections: usize) -> Capacity {
     capacity
 }
 
-/// Serves a per-core cache service and the optional `control` service until `stop` resolves, then drains open calls.
+/// Serves a per-core cache service and the shared services until `stop` resolves, then drains open calls.
 /// The services authorize their own callers. The health status mirrors `serving`.
 ///
 /// # Errors
 /// The server as a whole fails. Errors on individual connections are not returned.
-pub(crate) async fn serve<C: Cache, K: Control + Clone>(
-    port: (TcpListener, Cores),
-    cache: impl Fn(&Core) -> C,
-    control: Option<K>,
-    limits: (Limits, &Registry, Security),
-    serving: watch::Receiver<bool>,
-    stop: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    let internal = Routes::default();
-    let optional = SharedServices { control, internal };
-    serve_with(port, cache, optional, limits, serving, stop).await
-}
-
-/// Like [`serve`], with the `Changes` and `NearCache` services too.
 pub async fn serve_with<C: Cache, K: Control + Clone>(
     (listener, cores): (TcpListener, Cores),
     cache: impl Fn(&Core) -> C,

@@ -27,6 +27,7 @@ pub(crate) fn offer(headers: &mut MetadataMap) {
 /// Requests the stored hash of a large value, or makes a read conditional on it. Has no effect for a small value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Validator {
+    /// An unconditional read that does not request the hash.
     #[default]
     None,
     /// The response includes the hash.

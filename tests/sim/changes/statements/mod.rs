@@ -8,7 +8,7 @@ mod frontend;
 
 use std::collections::BTreeSet;
 
-use gcache_types::ids::{Generation, GroupId};
+use gcache_types::ids::GroupId;
 
 use self::entries::Entries;
 use self::frontend::StatementRead;

@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::decoder::{Decoder, Shape};
 use gcache_types::property::{Property, texts};
 
+/// Fuzz properties of the RESP reply decoder.
 pub const PROPERTIES: &[Property] = &[Property {
     name: "loadgen-reply",
     check: reply,

@@ -11,6 +11,7 @@ use super::record::{HypothesisOutcome, Record, Step};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Results {
+    /// The measurements and verdicts, serialized at the top level.
     #[serde(flatten)]
     pub record: Record,
     /// The details of each verdict in the record, in the same order.

@@ -58,7 +58,7 @@ struct Launch {
 
 /// The processes that actions have targeted.
 #[derive(Debug, Default)]
-pub struct Processes {
+pub(crate) struct Processes {
     launches: Mutex<BTreeMap<String, Launch>>,
     /// Pending restarts.
     restarts: TaskTracker,

@@ -9,4 +9,4 @@ pub(crate) mod run_measure;
 pub mod spec;
 
 pub(crate) use self::parts::HypothesisKind;
-pub(crate) use self::parts::{Keys, Price, Stage, Wave, Workload};
+pub(crate) use self::parts::{Keys, Stage, Wave, Workload};

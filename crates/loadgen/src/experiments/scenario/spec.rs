@@ -39,6 +39,7 @@ pub struct Scenario {
     pub load: Option<Load>,
     #[serde(default, rename = "phase")]
     pub(crate) phases: Vec<Phase>,
+    /// The bursts of concurrent requests, one per `[[wave]]` table.
     #[serde(default, rename = "wave")]
     pub waves: Vec<Wave>,
     /// The cluster sizes to measure after the phases or waves.
@@ -69,7 +70,9 @@ pub struct Scenario {
 pub struct Load {
     /// Requests per second.
     pub rate: f64,
+    /// The number of distinct keys.
     pub keys: u64,
+    /// How slow and failed requests are handled.
     #[serde(default)]
     pub client: Client,
     /// Whether the warm-up runs until the caches evict, instead of requesting each key once.
@@ -208,6 +211,7 @@ impl Scenario {
         BUILT_IN.iter().map(|(name, _)| *name).collect()
     }
 
+    /// Returns the built-in scenario with this name, if there is one.
     pub fn built_in(name: &str) -> Option<Self> {
         let (_, text) = BUILT_IN.iter().find(|(other, _)| *other == name)?;
         Some(Self::read(text).expect("a test parses every built-in scenario"))

@@ -5,6 +5,7 @@ use super::table::Table;
 use super::{delimited, json_lines};
 use gcache_types::property::{Property, texts};
 
+/// Fuzz properties of the embedded origin's file parsers.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "an accepted CSV file has a cell for every row and column",

@@ -34,7 +34,7 @@ const NO_WAL_SENDER: &str = "PostgreSQL has no free WAL sender (53300); raise ma
     which requires a restart, so that 4 are free";
 
 /// A connection's byte stream, above TLS if it is encrypted.
-pub type Transport = Box<dyn TlsStream + Send + Unpin>;
+pub(crate) type Transport = Box<dyn TlsStream + Send + Unpin>;
 
 #[cfg(test)]
 pub(crate) async fn mock_transport(stream: tokio::io::DuplexStream) -> Transport {

@@ -45,7 +45,12 @@ const MISSING_GRANTS: &str = "SELECT format('GRANT CONNECT ON DATABASE %I TO %I;
 /// An event while a script runs.
 pub enum Progress<'a> {
     /// So many of the transactions on tables have committed. A table can have several.
-    Steps { done: usize, total: usize },
+    Steps {
+        /// The transactions that have committed.
+        done: usize,
+        /// All of the script's transactions on tables.
+        total: usize,
+    },
     /// A table is busy, and will be tried again. The text names the blocker.
     Blocked(&'a str),
 }
@@ -54,6 +59,7 @@ pub enum Progress<'a> {
 pub struct Administrator {
     session: Connected,
     url: config::PostgresUrl,
+    /// The name of the connected database.
     pub database: String,
 }
 
@@ -114,6 +120,7 @@ impl Administrator {
         }
     }
 
+    /// Ends the session.
     pub async fn close(self) {
         self.session.close().await;
     }
@@ -158,6 +165,7 @@ impl Administrator {
         Ok(!rows.is_empty())
     }
 
+    /// Returns whether a role with this name exists.
     pub async fn has_role(&self, name: &str) -> Result<bool, String> {
         check_name("role", name)?;
         let query = "SELECT FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) $1";

@@ -64,6 +64,7 @@ impl Stored {
 
 /// A response from the near cache. A large value shares the entry's memory.
 pub struct LocalHit {
+    /// The cached response, in the form of a node's reply.
     pub reply: Reply,
     /// The [`content_hash`] of a large value.
     pub content_hash: Option<ContentHash>,
@@ -82,6 +83,7 @@ pub struct NearCache {
 }
 
 impl NearCache {
+    /// Creates an empty cache with the memory budget in `settings`.
     pub fn new(settings: &config::HotConfig, clock: Clock, registry: &Registry) -> Self {
         Self {
             store: Store::new(settings.memory.0, fastrand::u64(..)),

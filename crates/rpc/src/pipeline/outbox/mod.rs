@@ -28,7 +28,6 @@ pub use self::sending::OutboxStream;
 use super::unsent::Unsent;
 use crate::wire::{ControlFields, Frame};
 use gcache_runtime::metrics::Histogram;
-use gcache_runtime::metrics::catalogue::Kind;
 
 /// Limits of one message.
 #[derive(Clone, Copy, Debug)]
@@ -139,12 +138,13 @@ pub struct SendMetrics {
     pub bytes: Counter,
 }
 
+#[cfg(test)]
 impl SendMetrics {
     /// Returns metrics that are not exported.
     #[must_use]
     pub(crate) fn unseen() -> Self {
         Self {
-            items: Histogram::new(Kind::Batch),
+            items: Histogram::new(gcache_runtime::metrics::catalogue::Kind::Batch),
             bytes: Counter::noop(),
         }
     }
@@ -281,12 +281,6 @@ impl<F: Frame> Outbox<F> {
     /// This backpressure keeps a stalled receiver from exhausting memory.
     pub async fn room(&self) {
         self.wait_until(|state| self.has_capacity(state)).await;
-    }
-
-    /// Returns the number of queued bytes.
-    #[must_use]
-    pub(crate) fn waiting_bytes(&self) -> usize {
-        self.state.lock().waiting_bytes
     }
 
     async fn wait_until(&self, is_met: impl Fn(&State<F::Item>) -> bool) {

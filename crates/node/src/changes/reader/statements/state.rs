@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use gcache_core::changes::rules::{DependencyId, RuleAction, TableRule};
 use gcache_postgres::follow::{ResolvedGroup, SchemaVerdict};
 use gcache_sql::dependencies::key_plan::KeyColumns;
-use gcache_sql::dependencies::roster::{Analysis, ColumnSet, Roster};
+use gcache_sql::dependencies::roster::{ColumnSet, Roster};
 use gcache_sql::dependencies::sharing::Budget;
 use gcache_sql::{Derivation, Statements};
 use gcache_types::ids::Millis;
