@@ -11,10 +11,15 @@ pub struct Malformed;
 
 /// A scalar, or the header of an array.
 pub enum Token<'a> {
+    /// A simple string (`+`), without its text.
     Simple,
+    /// The text of an error (`-`).
     Error(&'a [u8]),
+    /// An integer (`:`), without its value.
     Integer,
+    /// A bulk string (`$`); `None` for null.
     Value(Option<&'a [u8]>),
+    /// The number of elements that follow an array header (`*`).
     Array(usize),
 }
 

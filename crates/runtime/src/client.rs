@@ -224,6 +224,7 @@ async fn send(
     })
 }
 
+/// Any error of an HTTP exchange.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A server that does not know the token gets the request without it, because it may need none.

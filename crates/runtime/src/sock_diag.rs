@@ -46,13 +46,16 @@ pub static IS_SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
 /// The two addresses of a TCP socket.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketId {
+    /// The address that the socket is bound to.
     pub local: SocketAddr,
+    /// The address of its peer.
     pub remote: SocketAddr,
 }
 
 /// What the kernel reports about a TCP socket.
 #[derive(Clone, Debug, Default)]
 pub struct SocketInfo {
+    /// `None` if the kernel reports an unknown state.
     pub state: Option<TcpState>,
     /// `None` if no process has it open: it has been closed, or not been accepted yet.
     pub owner: Option<u32>,

@@ -53,7 +53,9 @@ pub struct LoadOutcome {
 /// An outcome, and whether an unreachable primary affected it.
 #[derive(Clone, Debug)]
 pub struct CompletedLoad {
+    /// What every waiter of the flight receives.
     pub outcome: LoadOutcome,
+    /// The outcome may be stored only with [`Fallback::None`].
     pub fallback: Fallback,
     /// Whether the value is that of an earlier entry, which was shown to be current without a load.
     pub is_revalidated: bool,
@@ -250,6 +252,7 @@ impl Waiter {
         self.completed().await.outcome
     }
 
+    /// Whether the outcome is available without waiting.
     pub fn is_completed(&self) -> bool {
         self.flight.outcome.get().is_some()
     }

@@ -22,12 +22,14 @@ const NO_SLOT: usize = usize::MAX;
 /// A key that is about to be looked up.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe {
+    /// Selects the shard and the table position to prefetch.
     pub hash: KeyHash,
     /// The slot found by the prefetch. Only a hint: it can belong to another key, and entries move.
     pub(super) slot: usize,
 }
 
 impl Probe {
+    /// Creates a probe whose slot is not known yet.
     pub const fn new(hash: KeyHash) -> Self {
         Self {
             hash,

@@ -30,6 +30,7 @@ impl Scan {
         }
     }
 
+    /// Whether every shard has been visited.
     pub fn is_finished(&self) -> bool {
         self.finished_shards == SHARDS
     }

@@ -22,6 +22,7 @@ const MAX_BACKOFF: Duration = Duration::from_mins(5);
 /// A start that has left wrong entries repeatedly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Distrust {
+    /// The start whose entries were found to be wrong.
     pub start: GroupStart,
     /// The number of starts before it that left wrong entries too.
     pub earlier_starts: u32,

@@ -3,6 +3,7 @@
 use super::{After, Snapshot};
 use gcache_types::property::{Property, texts};
 
+/// Fuzz properties of the parsers for read tokens and snapshots.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "Gcache-After",

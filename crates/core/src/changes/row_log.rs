@@ -119,11 +119,13 @@ impl<C: Clone + Ord, const MAX_LOG_BYTES: usize> Logs<C, MAX_LOG_BYTES> {
         }
     }
 
-    pub fn abort(&mut self, xid: u32) {
+    /// Discards the rows of an open transaction.
+    pub(crate) fn abort(&mut self, xid: u32) {
         self.finish(xid);
     }
 
-    pub fn commit(&mut self, xid: u32, end: Lsn) {
+    /// Appends a transaction's rows to their logs at `end`, and discards old commits beyond the size limits.
+    pub(crate) fn commit(&mut self, xid: u32, end: Lsn) {
         let transaction = self.finish(xid);
         for (id, rows) in transaction.rows {
             let Some(log) = self.logs.get_mut(&id) else {

@@ -12,6 +12,7 @@ use gcache_types::keys::KeyFormat;
 pub struct TableRule {
     /// The OIDs of the table and of all its partitions or child tables.
     pub relations: Vec<u32>,
+    /// What a changed row of these relations invalidates.
     pub action: RuleAction,
     /// Set for a partitioned table, which can gain partitions that are not in `relations`.
     pub partition_shape: Option<Shape>,
@@ -20,6 +21,7 @@ pub struct TableRule {
 /// The names of the columns that every partition of a table has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shape {
+    /// The columns that are not generated.
     pub ordinary: BTreeSet<Box<[u8]>>,
     /// The generated columns, which the stream may omit.
     pub generated: BTreeSet<Box<[u8]>>,
@@ -42,10 +44,15 @@ impl Shape {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RuleAction {
     /// Invalidates the key that these columns form.
-    Key { columns: Vec<KeyColumn> },
+    Key {
+        /// One column per key part, in order.
+        columns: Vec<KeyColumn>,
+    },
     /// Invalidates the version key of a statement group's dependency, which may have no columns.
     Version {
+        /// The dependency whose version changes.
         of: DependencyId,
+        /// The columns that form the version key, in order.
         columns: Vec<KeyColumn>,
         /// The columns that its statements read, or `None` for all. An update of only others invalidates nothing.
         read: Option<BTreeSet<String>>,
@@ -57,7 +64,9 @@ pub enum RuleAction {
     /// Runs the group's mapping with this index. The input is encoded like a key: several columns are escaped and
     /// joined.
     Map {
+        /// The index among the group's mappings.
         mapping: u16,
+        /// The columns that form the mapping's input, in order.
         columns: Vec<KeyColumn>,
     },
     /// Resets the group.
@@ -104,7 +113,9 @@ impl RuleAction {
 /// A column of a key. It is looked up by name, because partitions can order their columns differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyColumn {
+    /// The name in the catalog, unquoted.
     pub name: String,
+    /// How the column's text in the stream becomes a key part.
     pub spelling: KeyConversion,
     /// Whether NULL in an old row may stand for the column's default, because of a bug of the server.
     pub may_lose_default: bool,
@@ -130,7 +141,9 @@ pub enum KeyConversion {
     Char,
     /// `numeric`, with this scale, or else without trailing zeros.
     Numeric(Option<u16>),
+    /// `timestamp without time zone`.
     Timestamp,
+    /// `timestamp with time zone`.
     Timestamptz,
 }
 

@@ -24,12 +24,19 @@ const MAX_CONTACTS: usize = 2 * MAX_MEMBERS;
 /// The addresses of one incarnation of a member. It is displayed with spaces between its fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
+    /// The cluster that the member belongs to.
     pub cluster: ClusterId,
+    /// The member's ID in that cluster.
     pub node: NodeId,
+    /// The run of the process that has these addresses.
     pub incarnation: Incarnation,
+    /// The node's name, for messages.
     pub name: String,
+    /// The advertised host name or IP address, without a port.
     pub host: String,
+    /// The port for requests from other processes.
     pub grpc_port: u16,
+    /// The port for consensus traffic.
     pub raft_port: u16,
 }
 
@@ -110,8 +117,11 @@ impl Contacts {
 /// What determines whether a member reports to its seeds.
 #[derive(Clone, Copy, Debug)]
 pub struct Reporter {
+    /// The member's own ID.
     pub node: NodeId,
+    /// Whether the member knows a current leader.
     pub has_leader: bool,
+    /// Whether the member is itself one of the seeds.
     pub is_seed: bool,
     /// The number of seed addresses.
     pub seeds: usize,

@@ -19,6 +19,7 @@ pub enum Verdict {
     /// The first attempt to use the database has not ended.
     #[default]
     Pending,
+    /// The node may take partitions.
     Open,
     /// The reason, for the operator.
     Closed(String),
@@ -27,8 +28,11 @@ pub enum Verdict {
 /// A process that has shown that it can use the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
+    /// The member that the process runs as.
     pub node: NodeId,
+    /// The evidence is void once this incarnation has ended.
     pub incarnation: Incarnation,
+    /// The node's name, for messages.
     pub name: String,
 }
 
@@ -45,6 +49,7 @@ impl Witness {
 pub struct Failure {
     /// The group that cannot be loaded; `None` if the login failed.
     pub group: Option<String>,
+    /// The error text, for the operator.
     pub cause: String,
 }
 
@@ -57,6 +62,7 @@ pub enum Step {
     Retry,
     /// Have other members do what failed here, and pass the outcome to [`OriginGate::on_peers`].
     AskPeers(Failure),
+    /// The gate is open, and no further attempt is needed.
     Finish,
 }
 
@@ -73,6 +79,7 @@ pub struct OriginGate {
 }
 
 impl OriginGate {
+    /// Creates a gate whose verdict is pending.
     pub fn new() -> Self {
         Self::default()
     }
@@ -82,10 +89,12 @@ impl OriginGate {
         self.excused.iter().any(|name| name == group)
     }
 
+    /// Whether the node may take partitions, as of the last step.
     pub fn verdict(&self) -> &Verdict {
         &self.verdict
     }
 
+    /// Records the outcome of this node's attempt to use the database, and returns the next step.
     pub fn on_attempt(&mut self, outcome: Result<(), Failure>, state: &State) -> Step {
         let Err(failure) = outcome else {
             self.verdict = Verdict::Open;
@@ -111,6 +120,7 @@ impl OriginGate {
         Step::Retry
     }
 
+    /// Records which peer, if any, succeeded where this node failed, and returns the next step.
     pub fn on_peers(&mut self, witness: Option<Witness>) -> Step {
         self.witness = witness;
         if self.witness.is_some() {

@@ -21,25 +21,33 @@ const MAX_LISTED: usize = 8;
 pub struct Report {
     /// The node's name.
     pub node: String,
+    /// The cluster that the node belongs to.
     pub cluster: ClusterId,
+    /// The epoch of the node's topology.
     pub epoch: Epoch,
 }
 
 /// The result of querying a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
+    /// The node belongs to a cluster.
     Member(Report),
     /// The node has not joined a cluster.
     NoCluster,
+    /// The query produced no usable response.
     Failed,
 }
 
 /// The parts of a cluster's state that distinguish it from another cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
+    /// The epoch of the summarized state.
     pub epoch: Epoch,
+    /// The earlier clusters that this one replaces.
     pub supersedes: Vec<ClusterId>,
+    /// The number of members.
     pub members: usize,
+    /// The number of cache groups.
     pub groups: usize,
 }
 
@@ -59,7 +67,9 @@ impl From<&State> for Summary {
 pub enum Selection {
     /// No seed is known to belong to a cluster.
     Unknown,
+    /// The seeds lead to this cluster only.
     One(ClusterId),
+    /// The seeds belong to several clusters, and none can be preferred.
     Ambiguous(Split),
 }
 

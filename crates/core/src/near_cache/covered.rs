@@ -53,6 +53,7 @@ impl Announcements {
         self.latest.clear();
     }
 
+    /// Whether a position is waiting to be announced.
     pub fn is_due(&self) -> bool {
         !self.unsent.is_empty()
     }

@@ -12,7 +12,12 @@ pub enum Change {
     /// The primary in use is on a lower timeline than another observed server.
     Superseded(FormerPrimary),
     /// This node has reached a server with another system identifier.
-    Replaced { before: i64, after: i64 },
+    Replaced {
+        /// The previous system identifier.
+        before: i64,
+        /// The new system identifier.
+        after: i64,
+    },
     /// Another node has reached a server with this new system identifier.
     ReplacedElsewhere(i64),
     /// An operator has accepted a restore.
@@ -22,7 +27,9 @@ pub enum Change {
 /// Why a server is not the current primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerPrimary {
+    /// The timeline that the server is on.
     pub timeline: u32,
+    /// The highest timeline known for the same database.
     pub highest: u32,
     /// The server on the highest timeline, if this node has observed it.
     pub seen_on: Option<String>,

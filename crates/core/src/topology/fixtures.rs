@@ -174,6 +174,7 @@ impl GroupSource {
 }
 
 impl GroupDefinition {
+    /// Replaces the group's settings for following changes.
     pub fn with_follow(self, follow: Option<&Follow>) -> Self {
         Self {
             follow: follow.cloned(),
@@ -181,6 +182,7 @@ impl GroupDefinition {
         }
     }
 
+    /// Sets whether frontends may cache the group's entries.
     pub fn with_near_cache(self, near_cache: bool) -> Self {
         Self { near_cache, ..self }
     }

@@ -43,23 +43,18 @@ pub mod losses;
 #[expect(clippy::unwrap_used, reason = "test code")]
 pub mod fixtures;
 
-pub(crate) use commands::Change;
 #[cfg(any(test, feature = "testing"))]
 pub use commands::SharedSettings;
 pub use commands::refusal::Refusal;
 pub use commands::{COMMAND_VERSION, Command, Joiner};
 pub use gcache_types::keys::KeyType;
 pub use model::group::CacheGroup;
-pub(crate) use model::member::{MAX_MEMBERS, MAX_WEIGHT, MemberRecord, Tombstone};
 pub use model::member::{Member, MemberStatus, Zone};
+pub(crate) use model::partitions::Assignment;
 pub use model::partitions::moves;
-pub(crate) use model::partitions::{Assignment, Move, PartitionTable, PendingMove, WrongLength};
-pub(crate) use model::quorum::{Quorum, QuorumChange, QuorumRole};
 pub use placement::place;
 #[cfg(any(test, feature = "testing"))]
 pub use state::BootstrapParams;
 pub use state::State;
 pub use state::codec::DecodeError;
-pub(crate) use view::PartitionRole;
-pub(crate) use view::{MemberIndex, PartitionRule, Route, Stamps, ViewError};
 pub use view::{Role, View};

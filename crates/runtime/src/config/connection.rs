@@ -34,7 +34,9 @@ pub fn parameter(name: &str) -> Option<&'static str> {
 pub enum Dialect {
     /// Also the scheme of Prisma and node-postgres.
     Libpq,
+    /// `jdbc:postgresql:`.
     Jdbc,
+    /// A scheme with a driver, such as `postgresql+psycopg:`.
     SqlAlchemy,
 }
 
@@ -57,6 +59,7 @@ fn is_name(text: &str) -> bool {
 
 /// One `name=value` of a keyword/value string.
 pub struct Keyword<'a> {
+    /// The text before the `=`.
     pub name: &'a str,
     /// The unquoted value. `None` if the `=` or a closing quote is missing, which ends the list.
     pub value: Option<String>,

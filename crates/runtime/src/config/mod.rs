@@ -35,7 +35,6 @@ pub use sections::names::{
 };
 pub use sections::pooler::Pooler;
 pub use sections::replicas::Replica;
-pub(crate) use sections::secret::Secret;
 pub use sections::secret::secret_region;
 pub(crate) use sections::seeds::CloudMapService;
 pub use sections::seeds::{NodeAddress, SEED_PORT, Seed, read_seeds};
@@ -47,6 +46,8 @@ pub use syntax::value::{ByteSize, parse_duration, show_duration};
 pub use loader::document::{MAX_CONFIG_BYTES, MAX_GROUPS_BYTES, from_toml};
 pub use loader::variables::Environment;
 pub use redact::{HIDDEN, redact, redact_path, redact_rejected, redact_variable};
+#[cfg(test)]
+pub(crate) use sections::TraceConfig;
 pub use sections::addresses::{
     AdvertisedHost, BindHost, is_loopback_host, is_same_host, is_unicast, parse_host_name,
 };
@@ -57,9 +58,7 @@ pub use sections::{
     ChangesConfig, FrontendConfig, HotConfig, OriginConfig, PipelineConfig, RuntimeConfig,
     TlsConfig,
 };
-pub(crate) use sections::{
-    ClusterConfig, NodeConfig, ProcessConfig, RaftConfig, TraceConfig, TransferConfig,
-};
+pub(crate) use sections::{ProcessConfig, RaftConfig};
 pub use syntax::units::read_duration;
 pub use syntax::value::without_line_ending;
 pub use token_file::{TokenList, TokenWarning};
@@ -67,13 +66,10 @@ pub use token_file::{TokenList, TokenWarning};
 pub use gcache_core::topology::model::rules::is_name;
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::LazyLock;
 
 use loader::report::ErrorList;
 use loader::settings::Settings;
 use sections::SCHEMA;
-
-pub(crate) use loader::report::Diagnostic;
 
 impl ProcessConfig {
     /// The bind address of listeners, and the source address of outgoing connections.
@@ -147,10 +143,3 @@ pub fn load_layers(layers: &Layers<'_>) -> Result<LoadedConfig, ConfigError> {
             .is_some_and(|row| row.location == Location::Default),
     })
 }
-
-/// The values of `config/default.toml`.
-pub(crate) static DEFAULTS: LazyLock<RuntimeConfig> = LazyLock::new(|| {
-    load_layers(&Layers::default())
-        .expect("the defaults are valid")
-        .config
-});

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::loader::layers::DEFAULTS;
-use super::sections::SCHEMA;
+use super::sections::{ClusterConfig, SCHEMA};
 use super::*;
 
 mod golden;

@@ -12,6 +12,7 @@ use super::parse_errors::ParseErrorStream;
 use super::timeouts::{TimeoutStream, Timeouts};
 use gcache_types::property::{Property, take};
 
+/// Fuzz properties of the stream wrappers for timeouts and parse errors.
 pub const PROPERTIES: &[Property] = &[Property {
     name: "stream",
     check: stream,

@@ -141,6 +141,7 @@ pub type Admit =
 
 /// How a port distinguishes its clients.
 pub struct Admission<S> {
+    /// `None` admits every connection.
     pub admit: Option<Admit>,
     /// One service per worker for local connections of root and the user of this process, if that matters.
     pub own_user_services: Option<Vec<S>>,

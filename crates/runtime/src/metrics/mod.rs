@@ -12,7 +12,8 @@
 mod by_group;
 pub mod catalogue;
 mod histogram;
-pub(crate) mod page;
+#[cfg(test)]
+mod page;
 mod removed_groups;
 pub mod sample;
 mod text;

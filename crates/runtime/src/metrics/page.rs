@@ -4,7 +4,7 @@ use super::catalogue::{self, Values};
 
 /// Renders the metric tables of docs/reference/metrics.md.
 #[must_use]
-pub(crate) fn page() -> String {
+fn page() -> String {
     let mut page = String::new();
     for part in catalogue::parts() {
         page.push_str(&format!("\n## {}\n\n", part.title));

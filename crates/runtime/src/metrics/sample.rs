@@ -6,9 +6,11 @@
 /// One series and its value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
+    /// The metric name, without labels.
     pub name: String,
     /// Names and unescaped values, in the order of the line.
     pub labels: Vec<(String, String)>,
+    /// The number after the name and labels.
     pub value: f64,
 }
 

@@ -219,7 +219,8 @@ pub struct MobileStream {
 }
 
 impl MobileStream {
-    pub fn new(stream: Stream, affinity: Affinity, load_guard: ConnectionGuard) -> Self {
+    /// Wraps a stream, which counts toward its worker's load through `load_guard`.
+    pub(crate) fn new(stream: Stream, affinity: Affinity, load_guard: ConnectionGuard) -> Self {
         Self {
             stream,
             affinity,
@@ -227,6 +228,7 @@ impl MobileStream {
         }
     }
 
+    /// The other end of the connection.
     pub fn peer(&self) -> &Peer {
         self.stream.peer()
     }

@@ -109,10 +109,12 @@ impl Cores {
         })
     }
 
+    /// The set of active workers; `None` if all are always active.
     pub fn placement(&self) -> Option<&Placement> {
         self.placement.as_deref()
     }
 
+    /// The number of worker threads, including inactive ones.
     pub fn count(&self) -> usize {
         self.cores.len()
     }

@@ -41,12 +41,9 @@ pub use grpc::PerConnection;
 pub use handshake::PendingHandshakes;
 pub use handshake::secured;
 pub use pings::PING;
-pub(crate) use pings::answering_pings;
 pub use pings::serve_pings_with_limits;
 pub use race::race;
 pub use resolve::resolve;
-
-pub(crate) use cores::ConnectionGuard;
 
 /// The default listen backlog. The kernel caps it at `net.core.somaxconn`.
 pub const BACKLOG: u32 = 1024;

@@ -29,18 +29,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Capacity of the connection queue to the ping thread.
 const QUEUE_CAPACITY: usize = 64;
 
-/// Returns the gRPC connections of `incoming`, and serves up to `max` ping connections on a dedicated thread.
+/// Returns the gRPC connections of `incoming`, and serves up to `peers` ping connections on a dedicated thread.
+/// Up to `max` connections may wait for their first byte.
 ///
 /// The thread exits once the stream is dropped and its connections have closed. If it cannot be started, ping
 /// connections are closed.
-pub(crate) fn answering_pings(
-    incoming: impl Stream<Item = io::Result<Accepted>> + Send,
-    max: usize,
-) -> impl Stream<Item = io::Result<Accepted>> + Send {
-    serve_pings_with_limits(incoming, max, max)
-}
-
-/// As [`answering_pings`], for at most `peers` ping connections. Up to `max` connections may wait for their first byte.
 pub fn serve_pings_with_limits(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
     peers: usize,
@@ -132,7 +125,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let accepted = incoming(listener, 4, ::metrics::Gauge::noop());
-        let mut accepted = Box::pin(answering_pings(accepted, 4));
+        let mut accepted = Box::pin(serve_pings_with_limits(accepted, 4, 4));
         let from = std::net::Ipv4Addr::LOCALHOST.into();
         let mut ping_stream = open("127.0.0.1", port, from).await.unwrap();
         let mut grpc_stream = open("127.0.0.1", port, from).await.unwrap();

@@ -39,6 +39,7 @@ impl DatabaseCa {
 }
 
 impl DatabaseRoots {
+    /// Builds a store that trusts only `cas` for server certificates.
     pub fn new(cas: Vec<DatabaseCa>) -> Self {
         let build = || -> Result<X509Store, ErrorStack> {
             let (mut store, mut parameters) = (X509StoreBuilder::new()?, X509VerifyParam::new()?);

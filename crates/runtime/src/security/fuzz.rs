@@ -7,6 +7,7 @@ use super::identity::Scope;
 use super::{Identity, Role, new_bundles};
 use gcache_types::property::{Property, SECRET, assert_hides_secret, texts};
 
+/// Fuzz properties of the identity names in certificates.
 pub const NAMES: &[Property] = &[Property {
     name: "identity",
     check: identity,
@@ -20,6 +21,7 @@ pub const NAMES: &[Property] = &[Property {
     tokens: "gcache:// / * . - node frontend operator A",
 }];
 
+/// Fuzz properties of the bundle parser.
 pub const BUNDLES: &[Property] = &[Property {
     name: "bundle",
     check: bundle,

@@ -63,8 +63,6 @@ pub(crate) use self::trust::Refusal;
 use crate::clock::calendar;
 use crate::config::{TlsConfig, TlsMode};
 
-pub(crate) use self::bundle::ClientPemFiles;
-
 /// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -21,10 +21,12 @@ pub enum ProofError {
     /// What gcache replies to a wrong token. The connection remains usable.
     #[error("the server does not know the token")]
     UnknownToken,
+    /// The server gave no valid proof, for this reason.
     #[error(
         "the server has not proved that it knows the token ({0}); check its address, and upgrade gcache before its clients"
     )]
     Unproved(String),
+    /// The proof is for another connection, as when something forwards this one.
     #[error(
         "the server on this host has proved another connection than this client's; if a published port, tunnel or load balancer forwards to gcache, use TLS or pass --forwarded"
     )]

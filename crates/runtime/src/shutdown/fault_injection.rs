@@ -10,7 +10,9 @@ use super::Shutdown;
 /// How the targeted task exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitMode {
+    /// It ends without a panic.
     Return,
+    /// It unwinds with a panic.
     Panic,
 }
 

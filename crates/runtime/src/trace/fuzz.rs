@@ -6,6 +6,7 @@ use super::parent::Parent;
 use gcache_types::ids::SpanContext;
 use gcache_types::property::{Property, texts};
 
+/// Fuzz properties of the `traceparent` parser.
 pub const PROPERTIES: &[Property] = &[Property {
     name: "traceparent",
     check: |input| assert_eq!(Parent::read(input), reference_parse(input)),

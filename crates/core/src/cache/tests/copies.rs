@@ -1,9 +1,8 @@
 //! Standby copies: validity, retention and access reports.
 
 use super::*;
-use crate::cache::{
-    EntryParts, Feed, Invalidation, InvalidationKind, Item, REPORTED_EVERY_MS, StreamId, Usage,
-};
+use crate::cache::entry::REPORTED_EVERY_MS;
+use crate::cache::{EntryParts, Feed, Invalidation, InvalidationKind, Item, StreamId, Usage};
 use gcache_types::ids::Partition;
 
 /// The stamp of the standby's current assignment.

@@ -1,6 +1,7 @@
 //! Delete, expire, reset and ownership changes, with and without a load in progress.
 
 use super::*;
+use crate::cache::invalidate::Reset;
 
 /// Runs `during_load` during a load of `k`. Asserts that existing waiters receive the result, that it is not stored,
 /// and that later callers start a new load.

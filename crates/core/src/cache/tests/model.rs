@@ -8,6 +8,9 @@ use proptest::prelude::*;
 
 use self::steps::{Reply, Step, step};
 use super::*;
+use crate::cache::flight::Token;
+use crate::cache::request::STANDBY_MS;
+use crate::cache::stats::GroupStats;
 
 const KEYS: u8 = 10;
 const SMALL_BUDGET: u64 = 6_000;

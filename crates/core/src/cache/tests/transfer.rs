@@ -1,6 +1,7 @@
 //! Partition transfers: feed contents and ordering, and acceptance of incoming entries.
 
 use super::*;
+use crate::cache::incoming::ARRIVAL_VOIDS_MAX;
 use gcache_types::ids::Partition;
 
 const NEXT: Tenure = Tenure(20);

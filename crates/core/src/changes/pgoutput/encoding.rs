@@ -8,6 +8,7 @@ use std::borrow::Cow;
 /// The encoding of the text in a stream.
 #[derive(Clone, Debug, Default)]
 pub enum Encoding {
+    /// Needs no conversion.
     #[default]
     Utf8,
     /// The characters of the bytes from 128 on; `None` for a byte without one.

@@ -12,6 +12,7 @@ use gcache_types::ids::GroupId;
 use gcache_types::keys::{KeyFormat, check_formats, parts};
 use gcache_types::property::{Property, take, texts};
 
+/// Fuzz properties of replication stream decoding.
 pub const PROPERTIES: &[Property] = &[
     Property {
         name: "splitting a replication stream changes nothing",

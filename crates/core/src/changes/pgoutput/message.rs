@@ -12,8 +12,9 @@ pub(super) const TRUNCATED: DecodeError = DecodeError::Malformed("a message is t
 /// The prefix of the logical decoding message with which the guard announces a migration.
 pub const MIGRATION_PREFIX: &str = "gcache.guard";
 
-/// In that message, the OID that stands for every object, and the most OIDs in each list.
+/// In that message, the OID that stands for every object.
 pub const ALL_OBJECTS: u32 = u32::MAX;
+/// The most OIDs in each list of a [`MIGRATION_PREFIX`] message.
 pub const MAX_ANNOUNCED_OBJECTS: usize = 256;
 
 /// The largest size of that message: its flags, LSN, terminated prefix and length, and two lists of decimal OIDs.

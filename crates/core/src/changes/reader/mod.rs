@@ -37,6 +37,7 @@ pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
 use self::mappings::Mappings;
 use self::migrations::Migrations;
 use self::overload::Backlog;
+pub use self::pending_work::DependencyTables;
 use self::pending_work::{Key, PendingWork};
 use self::requests::RequestQueue;
 use self::transactions::{CommittedTransaction, Transactions};

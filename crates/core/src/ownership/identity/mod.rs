@@ -14,6 +14,7 @@ use gcache_types::ids::ClusterId;
 /// Why a process may use an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
+    /// The cluster has recorded it in the replicated state.
     Adopted,
     /// The cluster is expected to adopt it.
     Provisional,
@@ -50,10 +51,12 @@ pub struct IdentityTracker {
 }
 
 impl IdentityTracker {
+    /// The adoption round that this process last saw.
     pub fn round(&self) -> u64 {
         self.round
     }
 
+    /// The identity that this process loads from, whether adopted or provisional.
     pub fn in_use(&self) -> Option<&DatabaseIdentity> {
         self.in_use.as_ref().map(|(identity, _)| identity)
     }
@@ -63,6 +66,7 @@ impl IdentityTracker {
         self.in_use().or(self.adopted.as_ref())
     }
 
+    /// Whether the identity in use is adopted rather than provisional.
     pub fn is_using_adopted(&self) -> bool {
         matches!(self.in_use, Some((_, Basis::Adopted)))
     }
@@ -174,6 +178,7 @@ impl IdentityTracker {
         (recorded > reported).then_some(recorded)
     }
 
+    /// Records that the reset with this number from [`pending_reset`](Self::pending_reset) is done.
     pub fn confirm_reset(&mut self, number: u64) {
         self.foreign_loads.1 = number.max(self.foreign_loads.1);
     }

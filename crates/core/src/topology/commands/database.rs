@@ -18,7 +18,9 @@ pub enum DatabaseCommand {
 /// The highest timeline that a member has seen for the database that it loads from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
+    /// The member that has seen the timeline.
     pub reporter: NodeId,
+    /// The system identifier and timeline that it has seen.
     pub history: History,
     /// The number of accepted restores in the reporter's state.
     pub restores: u64,

@@ -12,9 +12,11 @@ use gcache_types::ids::{Epoch, GroupId, NodeId};
 /// Records a schema change that cannot have affected the group's values, so that a successor continues the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpdateFingerprint {
+    /// Identifies the reader and the group.
     pub header: ReaderHeader,
     /// The ID of the group's start. The command is refused for any other.
     pub start: u64,
+    /// The schema fingerprint after the change.
     pub fingerprint: u64,
 }
 
@@ -23,26 +25,31 @@ pub struct UpdateFingerprint {
 pub struct StartStatements {
     /// Must be a [`FollowCommand::StartFollowing`].
     pub start: FollowCommand,
+    /// The dependencies and parameter types that the group starts with.
     pub derivation: Arc<Derivation>,
 }
 
 /// Admits and withdraws statements of a started group, and keeps its generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReviseStatements {
+    /// Identifies the reader and the group.
     pub header: ReaderHeader,
     /// The ID of the group's start. The command is refused for any other.
     pub start: u64,
     /// The epoch of the definition that lists the statements. The command is refused for any other.
     pub definition: Epoch,
+    /// The dependencies and parameter types after the revision.
     pub derivation: Arc<Derivation>,
 }
 
 /// Adds and removes learned statements. Revisions then admit and withdraw them, as after an edit of listed ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LearnStatements {
+    /// Identifies the reader and the group.
     pub header: ReaderHeader,
     /// The epoch of the definition that allows the statements. The command is refused for any other.
     pub definition: Epoch,
+    /// The statements to add and to remove.
     pub update: Update,
 }
 

@@ -22,10 +22,13 @@ pub enum IdentityCommand {
 /// Sets or withdraws a member's finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportIdentity {
+    /// The member whose finding this is.
     pub reporter: NodeId,
+    /// The finding is void once this incarnation has ended.
     pub incarnation: Incarnation,
     /// The finding is ignored unless this is the current round.
     pub round: u64,
+    /// `None` withdraws the member's earlier finding.
     pub finding: Option<Finding>,
     /// Resets all groups, because the member has loaded rows from a database that it no longer uses.
     pub resets_groups: bool,
@@ -38,6 +41,7 @@ pub struct AdoptIdentity {
     pub reporter: NodeId,
     /// The command is refused unless this is the current round.
     pub round: u64,
+    /// The database that all members are to load from.
     pub identity: DatabaseIdentity,
     /// Whether cached rows may differ from the database's, as opposed to a restart or a promotion.
     pub resets_groups: bool,

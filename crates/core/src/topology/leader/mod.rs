@@ -30,7 +30,6 @@ mod voters;
 pub use self::interface::{Caller, Effect, Event};
 use self::interface::{CheckPurpose, LeadershipCheck, Outcome, Removal, RenewalResponse, Settled};
 pub use self::interface::{EventContext, RaftStatus};
-pub(crate) use self::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 pub use self::settings::Settings;
 pub use self::slow_member::LoadReport;
 pub use self::successor::heir;

@@ -6,6 +6,7 @@ mod slow_member;
 mod timing;
 
 use super::autopilot::Step;
+use super::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 use super::*;
 use crate::topology::commands::Command;
 use crate::topology::connections::Connections;

@@ -47,13 +47,11 @@ use std::collections::VecDeque;
 use thiserror::Error;
 
 pub(crate) use self::grants::LeaseTable;
-pub(crate) use self::grants::{FROZEN_MS, Round};
+pub(crate) use self::grants::Round;
 use crate::topology::connections::Connections;
-pub(crate) use crate::topology::model::timing::{DOWN_MS, LEASE_MS};
+pub(crate) use crate::topology::model::timing::LEASE_MS;
 use crate::topology::moves::MoveReport;
 use gcache_types::ids::{Epoch, Incarnation, Millis, NodeId};
-
-pub(crate) use self::grants::RenewalResults;
 
 /// The renewal interval. Reduced for short leases, so that each spans [`RENEWALS`] renewals.
 pub(crate) const RENEW_EVERY_MS: u64 = 500;

@@ -2,6 +2,7 @@
 
 mod timing;
 
+use super::grants::FROZEN_MS;
 use super::*;
 use crate::topology::commands::Command;
 use crate::topology::connections::Connections;

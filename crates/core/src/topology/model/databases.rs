@@ -9,13 +9,16 @@ pub(crate) const MAX_DATABASES: usize = 16;
 /// The WAL history that a server writes or replays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct History {
+    /// PostgreSQL's system identifier, which a primary shares with its physical replicas.
     pub system_id: i64,
+    /// PostgreSQL's timeline ID, which increases with each promotion.
     pub timeline: u32,
 }
 
 /// The recorded timelines of one system identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Database {
+    /// PostgreSQL's system identifier.
     pub system_id: i64,
     /// The highest timeline seen since the last accepted restore; 0 if none.
     pub timeline: u32,
@@ -35,6 +38,7 @@ pub struct Databases {
 }
 
 impl Databases {
+    /// The record for this system identifier, if there is one.
     pub fn get(&self, system_id: i64) -> Option<&Database> {
         self.known.iter().find(|known| known.system_id == system_id)
     }

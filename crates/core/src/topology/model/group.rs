@@ -11,7 +11,6 @@ use gcache_sql::{Derivation, Learning, Statements};
 use gcache_types::entry_key::EntryKind;
 use gcache_types::ids::{Epoch, Generation, GroupId};
 use gcache_types::keys::KeyType;
-pub(crate) use gcache_types::keys::MAX_KEY_COLUMNS;
 use gcache_types::keys::uuid_case::lowercase_uuids;
 
 /// A group in the topology: its definition and its assigned identity.
@@ -346,7 +345,8 @@ pub enum GroupSource {
     Table {
         /// `table` or `schema.table`. A part that is not a plain ASCII identifier is in double quotes, as in SQL.
         table: String,
-        /// The key columns: 1 to [`MAX_KEY_COLUMNS`]. A composite key has one part per column; see
+        /// The key columns: 1 to [`MAX_KEY_COLUMNS`](gcache_types::keys::MAX_KEY_COLUMNS).
+        /// A composite key has one part per column; see
         /// [`parts`](gcache_types::keys::parts).
         key_columns: Vec<String>,
         /// The columns that form the value.

@@ -13,6 +13,7 @@ pub const MAX_TEXT_BYTES: usize = 256;
 pub struct DatabaseIdentity {
     /// PostgreSQL's system identifier; 0 if the role may not read it.
     pub system_id: i64,
+    /// The database's OID in `pg_database`.
     pub oid: u32,
     /// Only for messages: a renamed database keeps its identity.
     pub name: Arc<str>,
@@ -25,7 +26,9 @@ pub struct DatabaseIdentity {
 /// One run of a primary, from its start to its shutdown. A restored disk snapshot differs from its source only in this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerRun {
+    /// The WAL timeline that the primary writes.
     pub timeline: u32,
+    /// The server's start time, in microseconds since the Unix epoch.
     pub started_at_unix_us: i64,
 }
 
@@ -35,10 +38,12 @@ impl DatabaseIdentity {
         self.has_same_database(other) && self.schemas == other.schemas
     }
 
+    /// Whether the system identifier and the database OID are equal.
     pub fn has_same_database(&self, other: &Self) -> bool {
         (self.system_id, self.oid) == (other.system_id, other.oid)
     }
 
+    /// Whether the database, the schemas and the server run are equal. The name is ignored.
     pub fn is_same(&self, other: &Self) -> bool {
         self.has_same_tables(other) && self.server == other.server
     }
@@ -75,6 +80,7 @@ impl DatabaseIdentity {
         }
     }
 
+    /// Whether the texts are within their size limit, and the timeline, if known, is not 0.
     pub fn is_valid(&self) -> bool {
         self.name.len() <= MAX_TEXT_BYTES
             && self.schemas.len() <= MAX_TEXT_BYTES
@@ -98,13 +104,16 @@ pub enum Continuity {
 pub enum Finding {
     /// The member cannot tell, usually because it cannot log in.
     Abstains,
+    /// The member's logins reach this identity instead.
     Other(DatabaseIdentity, Continuity),
 }
 
 /// A finding, which is void once its member has restarted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
+    /// The run of the member that made the report.
     pub incarnation: Incarnation,
+    /// What the member's logins reach.
     pub finding: Finding,
 }
 
@@ -128,7 +137,8 @@ impl IdentityState {
         (report.incarnation == incarnation).then_some(&report.finding)
     }
 
-    pub fn begin_round(&mut self, adopted: Option<DatabaseIdentity>) {
+    /// Sets or clears the adopted identity, and voids all reports.
+    pub(crate) fn begin_round(&mut self, adopted: Option<DatabaseIdentity>) {
         self.adopted = adopted;
         self.round += 1;
         self.reports.clear();

@@ -25,8 +25,6 @@ pub(crate) use check::{PartitionRule, ViewError};
 pub use stamps::PartitionRole;
 pub use stamps::Stamps;
 
-pub(crate) use check::ViewViolation;
-
 /// The topology at one epoch.
 #[derive(Debug)]
 pub struct View {

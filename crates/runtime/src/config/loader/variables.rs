@@ -49,6 +49,7 @@ const TOOL_VARIABLES: [&str; 23] = [
 
 /// The environment of a process, and the other input that may refer to its variables.
 pub struct Environment<'a> {
+    /// Names and values, which need not be UTF-8.
     pub variables: &'a [(OsString, OsString)],
     /// The command-line arguments and configuration files. A variable that they mention, as in `env:NAME`, is in use.
     pub texts: &'a [String],

@@ -19,12 +19,15 @@ pub(in crate::config) const RESOLVE_TIMEOUT: DurationRange = DurationRange {
 /// A value of `process.host`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BindHost {
+    /// An IP address, or a keyword that selects one.
     Address(Host),
     /// A host name, in lowercase.
     Name(String),
     /// A host name with its address on this machine, which `cli` resolves before a role starts.
     Resolved {
+        /// The configured host name.
         name: String,
+        /// The local address that it resolves to.
         address: IpAddr,
     },
 }
@@ -57,7 +60,9 @@ pub(in crate::config) const BIND_HOST: Text<BindHost> = Text {
 pub enum AdvertisedHost {
     /// The same as `process.host`.
     Unset,
+    /// The machine's host name.
     FromHostname,
+    /// A unicast IP address.
     Address(IpAddr),
     /// A host name, in lowercase.
     Name(String),

@@ -95,6 +95,7 @@ pub struct Token {
 /// An entry of `frontend.tokens`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenConfig {
+    /// The credential that a client presents.
     pub token: Token,
     /// The limit on the token's connections to one frontend.
     pub max_connections: Option<NonZeroUsize>,

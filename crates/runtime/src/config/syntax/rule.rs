@@ -247,7 +247,7 @@ pub(in crate::config) fn explain_or_auto(rule: &impl Rule, raw: &RawValue) -> St
 }
 
 /// A string with a custom parser, such as a name, an address, a URL or a keyword.
-pub struct Text<T> {
+pub(crate) struct Text<T> {
     /// A description of the valid values.
     pub(in crate::config) expects: &'static str,
     /// Parses the string; `None` if it is invalid.

@@ -1,8 +1,6 @@
 //! Tests of the `[near_cache]` section.
 
-use crate::config::{
-    ByteSize, ConfigError, DEFAULTS, Layers, load_layers, sections::NearCacheConfig,
-};
+use crate::config::{ByteSize, ConfigError, Layers, load_layers, sections::NearCacheConfig};
 
 fn load_with(set: &str) -> Result<NearCacheConfig, ConfigError> {
     let layers = Layers {
@@ -14,7 +12,8 @@ fn load_with(set: &str) -> Result<NearCacheConfig, ConfigError> {
 
 #[test]
 fn the_tracking_budget_has_a_default_and_can_be_set() {
-    assert_eq!(DEFAULTS.near_cache.tracking_memory, ByteSize::mib(32));
+    let defaults = load_layers(&Layers::default()).unwrap().config;
+    assert_eq!(defaults.near_cache.tracking_memory, ByteSize::mib(32));
     let smallest = load_with("near_cache.tracking_memory=1KiB").unwrap();
     assert_eq!(smallest.tracking_memory, ByteSize::kib(1));
 }

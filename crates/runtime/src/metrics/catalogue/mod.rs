@@ -70,8 +70,16 @@ pub enum Values {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
     /// The section title in the documentation.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "a test generates the documentation")
+    )]
     pub title: &'static str,
     /// The section's introduction; may be empty.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "a test generates the documentation")
+    )]
     pub about: &'static str,
     /// The metric definitions.
     pub metrics: &'static [Metric],
