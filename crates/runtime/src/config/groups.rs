@@ -26,9 +26,10 @@ pub use self::statements::statement_text;
 use super::ConfigError;
 use super::loader::document::{Document, Fields, MAX_GROUPS_BYTES, describe};
 use super::loader::location::SourceFile;
-use super::loader::report::{ErrorList, quote};
+use super::loader::report::ErrorList;
 use super::syntax::rule::{Choice, Count, DurationRange, FloatRange, Rule, Size, Text};
 use super::syntax::value::{ByteSize, RawValue};
+use crate::config::redact::quote;
 use gcache_core::topology::model::group::{
     Admission, DEFAULT_NEGATIVE_TTL, GroupDefinition, GroupSource, GroupValue, MAX_COPIES,
     MIN_MEMORY_SHARE, OnIsolated, OnOversize, OnPrimaryDown,

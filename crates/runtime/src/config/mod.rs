@@ -35,7 +35,6 @@ pub use sections::names::{
 };
 pub use sections::pooler::Pooler;
 pub use sections::replicas::Replica;
-pub use sections::secret::secret_region;
 pub(crate) use sections::seeds::CloudMapService;
 pub use sections::seeds::{NodeAddress, SEED_PORT, Seed, read_seeds};
 pub use sections::tls::{TextSource, TlsMode};
@@ -45,7 +44,7 @@ pub use syntax::value::{ByteSize, parse_duration, show_duration};
 
 pub use loader::document::{MAX_CONFIG_BYTES, MAX_GROUPS_BYTES, from_toml};
 pub use loader::variables::Environment;
-pub use redact::{HIDDEN, redact, redact_path, redact_rejected, redact_variable};
+pub use redact::{HIDDEN, redact, redact_path, redact_rejected, redact_variable, secret_region};
 #[cfg(test)]
 pub(crate) use sections::TraceConfig;
 pub use sections::addresses::{

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::loader::report::{lookalike, quote};
+use super::loader::report::lookalike;
+use crate::config::redact::quote;
 
 /// The built-in price file.
 const BUILT_IN: &str = include_str!("../../../../grafana/prometheus/prices.yml");

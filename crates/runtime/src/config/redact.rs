@@ -9,10 +9,12 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::connection::{is_keywords, keywords, parameter};
-use super::sections::secret::secret_region;
 
 /// Replaces a credential.
 pub const HIDDEN: &str = "***";
+
+/// The maximum length of input that a message quotes.
+const MAX_QUOTED_CHARS: usize = 80;
 
 /// Endings of names whose values are credentials, so that `sslpassword` and `PGPASSWORD` match too.
 const SECRET_NAMES: [&str; 6] = ["password", "passwd", "pwd", "secret", "token", "sha256"];
@@ -246,4 +248,40 @@ fn named_secrets(text: &str) -> Vec<Range<usize>> {
         }
     }
     secrets
+}
+
+/// Returns the region if `text` is the ARN of a secret in AWS Secrets Manager.
+pub fn secret_region(text: &str) -> Option<&str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ":/_+=.@!-".contains(c);
+    match text.split(':').collect::<Vec<_>>()[..] {
+        [
+            "arn",
+            _partition,
+            "secretsmanager",
+            region,
+            _account,
+            "secret",
+            name,
+        ] if text.chars().all(is_plain) && !region.is_empty() && !name.is_empty() => Some(region),
+        _ => None,
+    }
+}
+
+/// Quotes user input for a message: escaped to one line, truncated and redacted.
+pub(super) fn quote(text: &str) -> String {
+    let text = redact_rejected(text);
+    let mut truncated: String = text.chars().take(MAX_QUOTED_CHARS).collect();
+    if truncated.len() < text.len() {
+        truncated.push('…');
+    }
+    format!("{truncated:?}")
+}
+
+/// Quotes `part` of the value `whole`. A part cannot be redacted alone, so it is hidden if `whole` has a credential.
+pub(super) fn quote_part(whole: &str, part: &str) -> String {
+    quote(if redact_rejected(whole) == whole {
+        part
+    } else {
+        HIDDEN
+    })
 }

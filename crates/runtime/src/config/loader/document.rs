@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::location::{Lines, Location, SourceFile};
-use super::report::{ErrorList, expected_one_of, lookalike, quote};
+use super::report::{ErrorList, expected_one_of, lookalike};
+use crate::config::redact::quote;
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 

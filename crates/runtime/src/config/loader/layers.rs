@@ -1,6 +1,6 @@
 //! Merges the configuration layers in order of increasing precedence.
 //!
-//! Pure: the caller has read the file and the environment. Called by [`load_layers`](crate::config::load_layers).
+//! Pure: the caller has read the file and the environment.
 
 use std::ffi::{OsStr, OsString};
 
@@ -8,10 +8,10 @@ use toml::de::DeValue;
 
 use super::document::{Document, MAX_CONFIG_BYTES, describe};
 use super::location::{Location, SourceFile};
-use super::report::{ErrorList, quote};
+use super::report::ErrorList;
+use super::schema::Schema;
 use super::settings::Settings;
-use crate::config::redact::HIDDEN;
-use crate::config::sections::SCHEMA;
+use crate::config::redact::{HIDDEN, quote};
 use crate::config::syntax::value::{RawValue, without_line_ending};
 
 /// The prefix of environment variables for settings, and the separator between section and key.
@@ -102,7 +102,9 @@ fn apply_document(
     for (section, value) in &document.root {
         let offset = section.span().start;
         let name = section.get_ref().as_ref();
-        if let (Some(_), DeValue::Table(table)) = (SCHEMA.section_named(name), value.get_ref()) {
+        if let (Some(_), DeValue::Table(table)) =
+            (settings.schema.section_named(name), value.get_ref())
+        {
             for (key, value) in table {
                 let is_known = settings.row(name, key.get_ref()).is_some();
                 // An unknown setting is reported at its key, and any other error at the value.
@@ -123,7 +125,7 @@ fn apply_document(
             }
         } else if !document.has_syntax_error_at(offset) {
             errors.push_with(|| {
-                let (problem, remedy) = section_error(name, value.get_ref());
+                let (problem, remedy) = section_error(&settings.schema, name, value.get_ref());
                 (document.location(offset), problem, remedy)
             });
         }
@@ -131,11 +133,11 @@ fn apply_document(
 }
 
 /// Returns the problem and the remedy for a top-level key that is not a known section.
-fn section_error(name: &str, value: &DeValue<'_>) -> (String, String) {
+fn section_error(schema: &Schema, name: &str, value: &DeValue<'_>) -> (String, String) {
     if value.is_table() {
-        return SCHEMA.unknown(name, "");
+        return schema.unknown(name, "");
     }
-    if SCHEMA.section_named(name).is_some() {
+    if schema.section_named(name).is_some() {
         let problem = format!("{name} is {}", describe(value));
         return (problem, format!("expected a section [{name}]"));
     }

@@ -5,13 +5,9 @@
 use std::fmt;
 
 use super::location::Location;
-use crate::config::redact::{HIDDEN, redact_rejected};
 
 /// The maximum number of errors that a report lists. Further errors are only counted.
 const MAX_LISTED: usize = 100;
-
-/// The maximum length of input that a message quotes.
-const MAX_QUOTED_CHARS: usize = 80;
 
 /// One configuration error, with its location and remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,16 +108,6 @@ impl ErrorList {
     }
 }
 
-/// Quotes user input for a message: escaped to one line, truncated and redacted.
-pub(in crate::config) fn quote(text: &str) -> String {
-    let text = redact_rejected(text);
-    let mut truncated: String = text.chars().take(MAX_QUOTED_CHARS).collect();
-    if truncated.len() < text.len() {
-        truncated.push('…');
-    }
-    format!("{truncated:?}")
-}
-
 /// The remedy for an unknown name.
 pub(in crate::config) fn expected_one_of<'k>(known: impl Iterator<Item = &'k str>) -> String {
     format!("expected one of {}", known.collect::<Vec<_>>().join(", "))
@@ -145,15 +131,6 @@ pub(in crate::config) fn lookalike(line: &str) -> Option<(&'static str, &'static
     } else {
         None
     }
-}
-
-/// Quotes `part` of the value `whole`. A part cannot be redacted alone, so it is hidden if `whole` has a credential.
-pub(in crate::config) fn quote_part(whole: &str, part: &str) -> String {
-    quote(if redact_rejected(whole) == whole {
-        part
-    } else {
-        HIDDEN
-    })
 }
 
 #[cfg(test)]
@@ -190,12 +167,5 @@ mod tests {
         let error = Prices::read("groups:\n  - name:\u{a0}a\n    rules: []\n").unwrap_err();
         assert!(error.contains("line 2 has a no-break space"), "{error}");
         assert_eq!(lookalike("a = \"“b”\u{a0}\" c"), None);
-    }
-
-    #[test]
-    fn a_quotation_is_one_bounded_line_without_credentials() {
-        assert_eq!(quote("a\nb"), r#""a\nb""#);
-        assert!(quote(&"x".repeat(10_000)).chars().count() <= MAX_QUOTED_CHARS + 3);
-        assert!(!quote("mysql://u:secret@h").contains("secret"));
     }
 }

@@ -1,6 +1,7 @@
 //! Schema types, and errors for unknown setting names. `sections` declares the schema itself.
 
-use super::report::{expected_one_of, quote};
+use super::report::expected_one_of;
+use crate::config::redact::quote;
 use crate::config::syntax::rule::AnyRule;
 
 /// Every section, in the order of the declaration.

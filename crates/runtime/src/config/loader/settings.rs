@@ -10,7 +10,7 @@ use crate::config::syntax::value::RawValue;
 
 /// Every setting of the schema with its current value.
 pub(in crate::config) struct Settings {
-    schema: Schema,
+    pub(super) schema: Schema,
     rows: Vec<Row>,
 }
 

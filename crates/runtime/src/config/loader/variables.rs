@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use super::layers::{NAME_VARIABLE, PREFIX, SEEDS_VARIABLE};
-use super::report::quote;
+use crate::config::redact::quote;
 
 const PRODUCT: &str = "GCACHE";
 

@@ -158,3 +158,10 @@ proptest! {
         redact_path(Path::new(&text));
     }
 }
+
+#[test]
+fn a_quotation_is_one_bounded_line_without_credentials() {
+    assert_eq!(quote("a\nb"), r#""a\nb""#);
+    assert!(quote(&"x".repeat(10_000)).chars().count() <= MAX_QUOTED_CHARS + 3);
+    assert!(!quote("mysql://u:secret@h").contains("secret"));
+}

@@ -3,7 +3,7 @@
 //! `tracing-subscriber` treats any word that is not a level as a module name, and logs nothing from other modules. A
 //! misspelled level would therefore turn logging off.
 
-use crate::config::loader::report::quote_part;
+use crate::config::redact::quote_part;
 use crate::config::syntax::rule::Rule;
 use crate::config::syntax::value::RawValue;
 

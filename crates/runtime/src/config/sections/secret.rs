@@ -50,20 +50,3 @@ impl Rule for OptionalSecret {
         format!("{text:?}")
     }
 }
-
-/// Returns the region if `text` is the ARN of a secret in AWS Secrets Manager.
-pub fn secret_region(text: &str) -> Option<&str> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || ":/_+=.@!-".contains(c);
-    match text.split(':').collect::<Vec<_>>()[..] {
-        [
-            "arn",
-            _partition,
-            "secretsmanager",
-            region,
-            _account,
-            "secret",
-            name,
-        ] if text.chars().all(is_plain) && !region.is_empty() && !name.is_empty() => Some(region),
-        _ => None,
-    }
-}

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::config::loader::report::quote_part;
+use crate::config::redact::quote_part;
 use crate::config::syntax::rule::{Count, Rule};
 use crate::config::syntax::value::{RawValue, without_line_ending};
 

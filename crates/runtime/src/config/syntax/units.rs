@@ -9,7 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::config::loader::report::quote;
+use crate::config::redact::quote;
 
 const NANOS_PER_MILLI: u128 = 1_000_000;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use super::units::read_duration;
-use crate::config::loader::report::quote;
+use crate::config::redact::quote;
 
 /// A number of bytes.
 ///
