@@ -81,7 +81,7 @@ pub(crate) fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let as_json = wants_json(&matches);
-    match dispatch(args.command) {
+    match dispatch(args.command, as_json) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report_failure(failure, as_json),
     }
@@ -103,7 +103,23 @@ fn wants_json(matches: &ArgMatches) -> bool {
 }
 
 /// Reads the configuration of long-running commands, and runs the command.
-fn dispatch(command: Command) -> Result<(), Failure> {
+fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
+    // For commands that load settings, `configure` prints the warnings about environment variables.
+    let has_settings = matches!(
+        command,
+        Command::Serve(_)
+            | Command::Node(_)
+            | Command::Frontend(_)
+            | Command::Dev(_)
+            | Command::DatabaseRole(_)
+            | Command::Setup(_)
+            | Command::Group(group::GroupCommand::Init(_))
+            | Command::Changes(changes::ChangesCommand::Sql(_))
+    );
+    // With --json, scripts parse stderr as one JSON error.
+    if !has_settings && !as_json {
+        warnings::print_misspelled_variables();
+    }
     match command {
         Command::Serve(args) => match configure(&args.common, args.flags(), None)? {
             Some(configured) => serve(Role::Node, configured, |configured, cores| {

@@ -1,4 +1,4 @@
-//! Warnings about input that is accepted but probably unintended, such as an environment variable without effect.
+//! Warnings about input that is accepted but probably unintended, such as a misspelled environment variable.
 
 use super::redact::arguments;
 use gcache_runtime::config::{Environment, Layers};
@@ -13,6 +13,15 @@ pub(super) fn ignored_variables(layers: &Layers<'_>) -> Vec<String> {
         texts: &texts,
     };
     environment.warnings()
+}
+
+/// Warns about misspelled environment variables, for a command that loads no settings.
+pub(super) fn print_misspelled_variables() {
+    let environment = Environment {
+        variables: &std::env::vars_os().collect::<Vec<_>>(),
+        texts: &arguments(),
+    };
+    print(&environment.command_warnings());
 }
 
 /// Prints warnings to stderr, for use before logging has started.

@@ -145,7 +145,8 @@ async fn a_misspelled_variable_causes_a_warning() {
 
     let env = [("GCACHE_SEED", "a"), ("GCACHE_URL", "of the application")];
     let ended = run_in(files.path(), &env, "metrics").await;
-    assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
+    assert_eq!((ended.code, ended.stderr.lines().count()), (Some(0), 1));
+    assert!(ended.stderr.contains("did you mean GCACHE_SEEDS?"));
 }
 
 #[tokio::test]

@@ -67,6 +67,20 @@ impl Environment<'_> {
         self.unused().into_iter().map(warn).collect()
     }
 
+    /// Returns the warnings for a command that loads no settings. It may share its environment with an application, so
+    /// only near misses of its own variables are reported.
+    pub fn command_warnings(&self) -> Vec<String> {
+        let warn = |name: String| {
+            let distance = |known: &&str| strsim::damerau_levenshtein(&name.to_uppercase(), known);
+            let nearest = COMMAND_VARIABLES.into_iter().min_by_key(distance);
+            let (intended, name) = (nearest.filter(|it| distance(it) <= 2)?, quote(&name));
+            Some(format!(
+                "unknown environment variable {name} is ignored; did you mean {intended}?"
+            ))
+        };
+        self.unused().into_iter().filter_map(warn).collect()
+    }
+
     /// Returns the sorted names of the unused variables that start with `GCACHE`, ignoring case.
     fn unused(&self) -> Vec<String> {
         let prefixed: Vec<_> = self
