@@ -27,9 +27,9 @@ const REFUSAL: &str = "the cluster is at version 2, but this release requires ve
     d935b66a and run gcache cluster finalize, or stop all its processes";
 
 /// Starts `count` nodes that pass for an old release, and waits until each knows the voters.
-async fn old_cluster(count: usize) -> Processes {
+async fn old_cluster(count: usize, version: (&'static str, &'static str)) -> Processes {
     let mut grown = Builder::new(count).build();
-    grown.env = vec![OLD];
+    grown.env = vec![version];
     grown.run_all();
     grown.env.clear();
     for node in 0..count {
@@ -58,7 +58,7 @@ async fn until_finalized(grown: &Processes, nodes: usize) {
 
 #[tokio::test]
 async fn an_older_cluster_is_refused_until_all_its_nodes_have_restarted_with_this_release() {
-    let mut grown = old_cluster(NODES).await;
+    let mut grown = old_cluster(NODES, OLD).await;
     grown.write("scores.toml", &group("scores", "ttl = '60s'"));
     let refused = grown.operate(&["group", "apply", "scores.toml"]).await;
     assert_eq!(refused.code, Some(1), "{refused:?}");
@@ -95,7 +95,7 @@ async fn an_older_cluster_is_refused_until_all_its_nodes_have_restarted_with_thi
 
 #[tokio::test]
 async fn a_member_that_is_not_upgraded_is_named_and_refused_and_can_be_removed() {
-    let mut grown = old_cluster(NODES + 1).await;
+    let mut grown = old_cluster(NODES + 1, OLD).await;
     grown.kill(&[0, 1, 2, 3]);
     (0..NODES).for_each(|node| grown.run(node));
     grown.tells(0, "not upgraded yet: n4 (").await;
@@ -111,6 +111,23 @@ async fn a_member_that_is_not_upgraded_is_named_and_refused_and_can_be_removed()
 
     until("the member is removed", async || {
         let ended = grown.operate(&["cluster", "remove", "n4"]).await;
+        (ended.code == Some(0)).then_some(()).ok_or(ended)
+    })
+    .await;
+    until_finalized(&grown, NODES).await;
+}
+
+#[tokio::test]
+async fn a_lost_voter_of_an_older_cluster_can_be_replaced_before_it_is_finalized() {
+    // At this version, a member is up only once it has had a lease and reported its connections.
+    let mut grown = old_cluster(NODES, ("GCACHE_SIMULATED_VERSION", "21")).await;
+    grown.kill(&[0, 1, 2]);
+    let replacement = grown.another();
+    [0, 1, replacement]
+        .into_iter()
+        .for_each(|node| grown.run(node));
+    until("the lost voter is removed", async || {
+        let ended = grown.operate(&["cluster", "remove", "n3"]).await;
         (ended.code == Some(0)).then_some(()).ok_or(ended)
     })
     .await;

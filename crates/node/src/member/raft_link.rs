@@ -123,6 +123,11 @@ pub(super) async fn publish_views(
             }
             tracing::info!("this node is up in the cluster");
         }
+        if !can_serve && !is_delayed {
+            // There is no view to apply. Without a lease, the member would stay down, and could not replace a lost voter.
+            let since = state.table().latest_since(ident.node);
+            shared.renewer.record_applied(state.epoch(), since);
+        }
         if can_serve && state.epoch() > published {
             match state.view() {
                 Ok(view) => {
