@@ -21,7 +21,7 @@ use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
 
-pub(crate) use check::{PartitionRule, ViewError};
+pub(crate) use check::ViewError;
 pub use stamps::PartitionRole;
 pub use stamps::Stamps;
 

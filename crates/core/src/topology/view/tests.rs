@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::check::PartitionRule;
 use super::check::ViewViolation;
 use super::*;
 use crate::topology::model::group::{GroupDefinition, GroupSource, OnIsolated};
