@@ -35,7 +35,7 @@ pub(crate) enum Verdict {
     Refused(Refusal),
     /// A hit would omit a notice, or have other types than an execution.
     Unsupported,
-    /// A relation has been renamed, dropped, hidden or redefined.
+    /// A relation has been renamed, dropped, hidden or redefined. Its objects are still known.
     Outdated,
 }
 
@@ -134,6 +134,12 @@ impl Checker<'_> {
             });
         }
         candidate.objects.is_some()
+    }
+
+    /// Forgets outdated objects. The shape must already be paused, because a check of the new ones would pass.
+    pub(crate) fn forget_objects(&self) {
+        let (user, catalog) = (&self.session.login.user, self.catalog.load());
+        (self.candidate.permissions).update(user, &catalog, |it| it.objects = None);
     }
 
     /// Decides by the replies to a check.
@@ -283,7 +289,7 @@ impl Checker<'_> {
                 }
                 permission.denials = 0;
             }
-            Access::Outdated => permission.objects = None,
+            Access::Outdated => {}
             Access::Denied => {
                 permission.denials = permission.denials.saturating_add(1);
                 permission.role.clone_from(&self.session.role);

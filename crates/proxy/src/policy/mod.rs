@@ -123,6 +123,14 @@ impl Context<'_> {
         }
     }
 
+    /// Whether a read may still be looked up. A pause or a new session can begin during its check.
+    pub(crate) fn is_available(&self, read: &Read, expected: &Expected) -> bool {
+        let current = self.shared.availability.load().expected(self.now);
+        let status = self.shared.shapes.status(&read.shape);
+        current.is_some_and(|it| it.id == expected.id)
+            && status.is_some_and(|it| self.now >= it.paused_until)
+    }
+
     /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
     pub(crate) fn record_execution(&mut self, read: &Read, time: Duration) -> bool {
         let is_new = self.shape(read).route.record_execution(time);

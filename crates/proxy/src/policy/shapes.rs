@@ -97,7 +97,7 @@ impl Shape {
 pub(crate) struct Shapes(pub(super) Snapshot<ShapeMap<Arc<Shape>>>);
 
 impl Shapes {
-    fn status(&self, shape: &str) -> Option<Status> {
+    pub(super) fn status(&self, shape: &str) -> Option<Status> {
         self.0.load().get(shape).map(|it| **it.status.load())
     }
 

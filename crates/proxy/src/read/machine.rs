@@ -431,6 +431,11 @@ fn after_check(
         (cx.local.short_checks).add(cx.now.saturating_sub(checker.candidate.sent_at));
     }
     match verdict {
+        Verdict::Passed(_)
+            if !cx.is_available(&checker.candidate.read, &checker.candidate.expected) =>
+        {
+            Next::Release(Outcome::Unavailable)
+        }
         Verdict::Passed(permit) => look_up(&checker, permit, cx.shared.is_verifying)
             .unwrap_or_else(|| decline(checker.candidate, key, Outcome::Arguments, cx)),
         Verdict::Changed => Next::ask(Phase::Check, |it| checker.request_check(it)),
@@ -441,7 +446,10 @@ fn after_check(
         Verdict::Unsupported => decline(checker.candidate, key, Outcome::Arguments, cx),
         Verdict::Outdated => {
             let until = cx.now + checker.candidate.expected.max_staleness;
-            (cx.shared.shapes).update(&checker.candidate.read, |it| it.paused_until = until);
+            (cx.shared.shapes).update(&checker.candidate.read, |it| {
+                it.paused_until = it.paused_until.max(until);
+            });
+            checker.forget_objects();
             Next::Release(Outcome::Unavailable)
         }
     }

@@ -188,6 +188,11 @@ impl<'a> Connection<'a> {
 
     /// Runs a simple query to its end, and returns its phases and its last step.
     fn read(&mut self) -> String {
+        self.read_during("", || {})
+    }
+
+    /// Like [`Self::read`], and runs `event` while the read waits in the phase `at`.
+    fn read_during(&mut self, at: &str, mut event: impl FnMut()) -> String {
         let (mut query, mut trace) = (Vec::new(), Vec::new());
         wire::write(&mut query, b'Q', &[SQL, b"\0"]);
         let mut step = self.event(|machine, relay, cx| {
@@ -229,6 +234,9 @@ impl<'a> Connection<'a> {
                 (Phase::Result { .. }, _) => "lookup",
             };
             trace.push(phase);
+            if phase == at {
+                event();
+            }
             let cancelled = (phase == self.cancels_at).then(|| self.event(Machine::cancel));
             step = cancelled.flatten().unwrap_or_else(|| self.respond(to));
         };
@@ -301,6 +309,36 @@ fn a_replaced_relation_pauses_its_shape_on_every_worker() {
     assert_eq!(second.read(), "forward Unavailable");
     second.now = Expected::example().max_staleness;
     assert_eq!(second.read(), "check, objects, check, lookup, answer TDC");
+}
+
+fn start_session(shared: &Shared) {
+    let mut expected = Expected::example();
+    expected.id = expected.id.wrapping_add(1);
+    shared.set_expected(Some(expected));
+}
+
+fn run_ddl(shared: &Shared) {
+    shared.note_ddl(b"", Duration::ZERO);
+}
+
+#[test]
+fn a_pause_or_a_new_session_ends_a_read_that_is_being_checked() {
+    let find_replaced_relation = |shared: &Shared| {
+        let mut other = Connection::new(shared);
+        other.version = b"{former}";
+        assert_eq!(other.read(), "identity, check, forward Unavailable");
+    };
+    let events: [fn(&Shared); 3] = [find_replaced_relation, run_ddl, start_session];
+    for event in events {
+        let shared = proxy();
+        Connection::warm(&shared);
+        let mut connection = Connection::new(&shared);
+        connection.version = b"{former}";
+        assert_eq!(
+            connection.read_during("identity", || event(&shared)),
+            "identity, check, objects, check, forward Unavailable"
+        );
+    }
 }
 
 #[test]
