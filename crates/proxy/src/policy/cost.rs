@@ -73,6 +73,12 @@ impl Samples {
         values.iter().for_each(|it| self.push(*it));
     }
 
+    /// The last two samples, oldest first. Two are enough for an estimate.
+    pub(super) fn last_two(&self) -> Vec<Duration> {
+        let indexes = self.count.saturating_sub(2)..self.count;
+        indexes.map(|it| self.values[it % RECENT_SAMPLES]).collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }

@@ -76,12 +76,18 @@ impl Local {
 }
 
 /// Gives each worker the others' new samples, for the shapes that it has seen. It locks one worker at a time.
-pub(crate) fn merge_costs(workers: &[Arc<Mutex<Local>>]) {
+///
+/// A worker that sees a shape later starts from the execution times that this leaves in `shared`.
+pub(crate) fn merge_costs(workers: &[Arc<Mutex<Local>>], shared: &Shapes) {
     for worker in workers {
         let mut local = worker.lock();
         let (hits, short_checks) = (local.hits.take_new(), local.short_checks.take_new());
+        let mut latest = Vec::new();
         let routes = local.shapes.iter_mut().filter_map(|(shape, it)| {
             let (executions, hits) = (it.route.executions.take_new(), it.route.hits.take_new());
+            if !executions.is_empty() {
+                latest.push((Arc::clone(shape), it.route.executions.last_two()));
+            }
             (executions.len() + hits.len() > 0).then(|| (Arc::clone(shape), executions, hits))
         });
         let routes = Vec::from_iter(routes);
@@ -98,6 +104,10 @@ pub(crate) fn merge_costs(workers: &[Arc<Mutex<Local>>]) {
                     known.route.hits.merge(hits);
                 }
             }
+        }
+        // This comes last, so that no route is seeded with samples that it then receives again.
+        for (shape, times) in &latest {
+            shared.refresh_executions(shape, times);
         }
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::availability::Availability;
-use self::cost::{FIRST_HIT_TIME, Price};
+use self::cost::{FIRST_HIT_TIME, Price, Route};
 use self::local::{Local, LocalShape};
 use self::shapes::Shapes;
 use super::check::expected::Expected;
@@ -85,6 +85,16 @@ impl Context<'_> {
         self.local.shape(read, &self.shared.shapes)
     }
 
+    /// A route without executions starts from those of the other workers.
+    fn seeded_route(&mut self, read: &Read) -> &mut Route {
+        let shapes = &self.shared.shapes;
+        let route = &mut self.local.shape(read, shapes).route;
+        if route.executions.is_empty() {
+            route.executions.merge(&shapes.executions(&read.shape));
+        }
+        route
+    }
+
     /// Whether a read is worth a lookup or an offer.
     pub(crate) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
         let (shared, local) = (self.shared, &*self.local);
@@ -94,11 +104,7 @@ impl Context<'_> {
             setup: SETUP_TIME * u32::from(is_new_connection),
         };
         let price = shared.threshold.map_or_else(measured, Price::Fixed);
-        let route = &mut self.shape(read).route;
-        if route.executions.is_empty() {
-            (route.executions).merge(shared.shapes.slow_execution(read).as_slice());
-        }
-        route.pays(price)
+        self.seeded_route(read).pays(price)
     }
 
     /// Decides for a read that [pays](Self::pays). `key` computes the hash of its arguments.
@@ -133,10 +139,10 @@ impl Context<'_> {
 
     /// Takes the time of an execution. Returns whether it is the first, and shows that the statement is slow.
     pub(crate) fn record_execution(&mut self, read: &Read, time: Duration) -> bool {
-        let is_new = self.shape(read).route.record_execution(time);
+        let is_new = self.seeded_route(read).record_execution(time);
         if is_new {
             // No other worker repeats a slow execution only to measure it.
-            (self.shared.shapes).update(read, |it| it.slow_execution = Some(time));
+            (self.shared.shapes).update(read, |it| it.add_executions(&[time]));
         }
         is_new
     }

@@ -72,9 +72,17 @@ pub(crate) struct Status {
     pub(crate) is_matched: bool,
     pub(crate) paused_until: Duration,
     pub(crate) has_logged_mismatch: bool,
-    /// The time of a first execution that was slow.
-    pub(super) slow_execution: Option<Duration>,
+    /// The last two execution times, oldest first, for a worker that has none.
+    executions: [Option<Duration>; 2],
     offered_at: Option<Duration>,
+}
+
+impl Status {
+    pub(super) fn add_executions(&mut self, times: &[Duration]) {
+        for time in times {
+            self.executions = [self.executions[1], Some(*time)];
+        }
+    }
 }
 
 #[derive(Default)]
@@ -105,8 +113,16 @@ impl Shapes {
         self.status(shape).is_some_and(|it| it.is_matched)
     }
 
-    pub(super) fn slow_execution(&self, read: &Read) -> Option<Duration> {
-        self.status(&read.shape)?.slow_execution
+    pub(super) fn executions(&self, shape: &str) -> Vec<Duration> {
+        let status = self.status(shape).unwrap_or_default();
+        status.executions.into_iter().flatten().collect()
+    }
+
+    /// Has no effect on a shape that is not in the map.
+    pub(super) fn refresh_executions(&self, shape: &str, times: &[Duration]) {
+        if let Some(known) = self.0.load().get(shape) {
+            known.status.update(|it| it.add_executions(times));
+        }
     }
 
     pub(super) fn get_or_add(&self, read: &Read) -> Arc<Shape> {

@@ -25,6 +25,10 @@ struct Proxy {
 }
 
 impl Proxy {
+    fn merge(&self) {
+        merge_costs(&self.workers, &self.shared.shapes);
+    }
+
     fn on<T>(&self, worker: usize, handle: impl FnOnce(&mut Context<'_>) -> T) -> T {
         handle(&mut Context {
             shared: &self.shared,
@@ -137,6 +141,38 @@ fn a_slow_first_execution_reaches_other_workers_without_a_merge() {
 }
 
 #[test]
+fn a_merge_retracts_a_slow_first_execution() {
+    let (proxy, read) = (Proxy::default(), read("SELECT a FROM t"));
+    for time in [60 * MS, MS / 5] {
+        proxy.on(0, |cx| cx.record_execution(&read, time));
+    }
+    proxy.merge();
+    assert!(!proxy.on(1, |cx| cx.pays(&read, false)));
+}
+
+#[test]
+fn one_slow_execution_on_a_late_worker_does_not_make_a_cheap_shape_slow() {
+    let (proxy, read) = (Proxy::default(), read("SELECT a FROM t"));
+    (proxy.shared.shapes).update(&read, |it| it.is_matched = true);
+    proxy.on(0, |cx| cx.record_execution(&read, MS / 5));
+    proxy.merge();
+    assert!(!proxy.on(1, |cx| cx.record_execution(&read, 60 * MS)));
+    assert!(!proxy.on(1, |cx| cx.pays(&read, false)));
+}
+
+#[test]
+fn a_late_worker_starts_from_the_last_two_executions() {
+    let (proxy, read) = (Proxy::default(), read("SELECT a FROM t"));
+    proxy.on(0, |cx| cx.record_execution(&read, 30 * MS));
+    proxy.merge();
+    assert!(proxy.shared.shapes.status(&read.shape).is_none());
+    proxy.on(0, |cx| cx.record_execution(&read, 30 * MS));
+    (proxy.shared.shapes).update(&read, |it| it.is_matched = true);
+    proxy.merge();
+    assert!(proxy.on(1, |cx| cx.pays(&read, true)));
+}
+
+#[test]
 fn a_merge_passes_each_sample_on_once() {
     let (proxy, read) = (Proxy::default(), read("SELECT a FROM t"));
     let pays = || [0, 1].map(|worker| proxy.on(worker, |cx| cx.pays(&read, true)));
@@ -145,8 +181,8 @@ fn a_merge_passes_each_sample_on_once() {
     for expected in [false, true] {
         proxy.on(0, |cx| cx.record_execution(&read, 10 * MS));
         assert_eq!(pays(), [expected, false]);
-        merge_costs(&proxy.workers);
-        merge_costs(&proxy.workers);
+        proxy.merge();
+        proxy.merge();
         assert_eq!(pays(), [expected; 2]);
     }
 }

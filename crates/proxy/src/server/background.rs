@@ -40,7 +40,7 @@ pub(super) async fn watch(worker: Arc<Worker>) {
         let shared = &worker.state.shared;
         shared.set_expected(expected.ok());
         shared.texts.sweep();
-        merge_costs(&worker.state.locals);
+        merge_costs(&worker.state.locals, &shared.shapes);
         if let Some(pause) = shared.availability.update(|it| it.ddl_pause.take()) {
             tracing::info!(
                 ?pause,
