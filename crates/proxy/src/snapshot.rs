@@ -1,8 +1,10 @@
 //! Shares a value that rarely changes between threads, without a lock.
 
+use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
+use foldhash::fast::RandomState;
 
 /// A value that is replaced by a changed copy. No reader or writer waits for another.
 #[derive(Debug, Default)]
@@ -23,5 +25,33 @@ impl<T: Clone> Snapshot<T> {
             value
         });
         result.expect("the change has run")
+    }
+}
+
+/// A collection that is split by hash into `N` snapshots, so that an update copies only one of them.
+pub(super) struct Buckets<T, const N: usize> {
+    buckets: Vec<Snapshot<T>>,
+    hasher: RandomState,
+}
+
+impl<T: Default, const N: usize> Default for Buckets<T, N> {
+    fn default() -> Self {
+        Self {
+            buckets: (0..N).map(|_| Snapshot::default()).collect(),
+            hasher: RandomState::default(),
+        }
+    }
+}
+
+impl<T, const N: usize> Buckets<T, N> {
+    /// The hash of a key, and its bucket.
+    pub(super) fn locate(&self, key: impl Hash) -> (u64, &Snapshot<T>) {
+        let hash = self.hasher.hash_one(key);
+        (hash, &self.buckets[hash as usize % N])
+    }
+
+    /// Every bucket.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Snapshot<T>> {
+        self.buckets.iter()
     }
 }

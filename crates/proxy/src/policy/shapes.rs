@@ -8,23 +8,27 @@ use foldhash::fast::RandomState;
 
 use crate::check::privileges::Permissions;
 use crate::protocol::statement::Read;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Buckets, Snapshot};
 
 /// Beyond these limits, a map forgets the shapes that gcache does not have.
 const MAX_SHAPES: usize = 4_096;
 const MAX_BYTES: usize = 32 << 20;
 
+/// A new shared shape copies its bucket. More buckets would be so small that some overflow with matched shapes.
+const BUCKETS: usize = 32;
+
 /// The interval between offers of a statement that gcache does not have.
 pub(crate) const OFFER_INTERVAL: Duration = Duration::from_secs(8);
 
+/// One of `PARTS` maps, which divide the limits equally.
 #[derive(Clone, Default)]
-pub(super) struct ShapeMap<T> {
+pub(super) struct ShapeMap<T, const PARTS: usize = 1> {
     /// With the size of each.
     entries: HashMap<Arc<str>, (T, usize), RandomState>,
     bytes: usize,
 }
 
-impl<T> ShapeMap<T> {
+impl<T, const PARTS: usize> ShapeMap<T, PARTS> {
     fn get(&self, shape: &str) -> Option<&T> {
         self.entries.get(shape).map(|(it, _)| it)
     }
@@ -45,11 +49,12 @@ impl<T> ShapeMap<T> {
         new: impl FnOnce() -> (T, usize),
     ) -> &mut T {
         if !self.entries.contains_key(shape) {
-            if self.entries.len() >= MAX_SHAPES || self.bytes >= MAX_BYTES {
+            let (max_shapes, max_bytes) = (MAX_SHAPES / PARTS, MAX_BYTES / PARTS);
+            if self.entries.len() >= max_shapes || self.bytes >= max_bytes {
                 let (mut count, mut bytes) = (0, 0);
                 self.entries.retain(|shape, (_, size)| {
                     let is_kept =
-                        count < MAX_SHAPES / 2 && bytes < MAX_BYTES / 2 && shared.is_matched(shape);
+                        count < max_shapes / 2 && bytes < max_bytes / 2 && shared.is_matched(shape);
                     if is_kept {
                         (count, bytes) = (count + 1, bytes + *size);
                     }
@@ -100,13 +105,22 @@ impl Shape {
     }
 }
 
-/// A new shape copies the map, so the shapes of cheap reads are never added.
+pub(super) type Bucket = ShapeMap<Arc<Shape>, BUCKETS>;
+
+/// A new shape copies its bucket, so the shapes of cheap reads are never added.
 #[derive(Default)]
-pub(crate) struct Shapes(pub(super) Snapshot<ShapeMap<Arc<Shape>>>);
+pub(crate) struct Shapes(Buckets<Bucket, BUCKETS>);
 
 impl Shapes {
+    pub(super) fn bucket(&self, shape: &str) -> &Snapshot<Bucket> {
+        self.0.locate(shape).1
+    }
+
     pub(super) fn status(&self, shape: &str) -> Option<Status> {
-        self.0.load().get(shape).map(|it| **it.status.load())
+        self.bucket(shape)
+            .load()
+            .get(shape)
+            .map(|it| **it.status.load())
     }
 
     pub(crate) fn is_matched(&self, shape: &str) -> bool {
@@ -120,15 +134,16 @@ impl Shapes {
 
     /// Has no effect on a shape that is not in the map.
     pub(super) fn refresh_executions(&self, shape: &str, times: &[Duration]) {
-        if let Some(known) = self.0.load().get(shape) {
+        if let Some(known) = self.bucket(shape).load().get(shape) {
             known.status.update(|it| it.add_executions(times));
         }
     }
 
     pub(super) fn get_or_add(&self, read: &Read) -> Arc<Shape> {
-        let known = self.0.load().get(&read.shape).cloned();
+        let bucket = self.bucket(&read.shape);
+        let known = bucket.load().get(&read.shape).cloned();
         known.unwrap_or_else(|| {
-            (self.0).update(|map| Arc::clone(map.get_or_add(&read.shape, self, Default::default)))
+            bucket.update(|map| Arc::clone(map.get_or_add(&read.shape, self, Default::default)))
         })
     }
 

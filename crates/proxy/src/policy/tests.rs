@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::local::{Local, merge_costs};
+use super::shapes::Bucket;
 use super::usage::Usage;
 use super::{Context, Shared};
 use crate::check::expected::Expected;
@@ -110,10 +111,11 @@ fn statements_are_relayed_while_another_worker_is_stalled_in_the_shared_state() 
     std::thread::scope(|scope| {
         scope.spawn(move || {
             let (_own, shared) = (proxy.workers[1].lock(), &proxy.shared);
+            let shape = Arc::clone(&read("SELECT a FROM t").shape);
             (shared.availability).update(|_| {
                 shared
                     .catalog
-                    .update(|_| shared.shapes.0.update(|_| stall()))
+                    .update(|_| shared.shapes.bucket(&shape).update(|_| stall()))
             });
         });
         stalled.recv().unwrap();
@@ -216,4 +218,16 @@ fn a_full_map_keeps_the_shapes_that_gcache_has() {
         assert!(cx.local.shapes.iter_mut().count() < 1_000);
         assert!(cx.local.shapes.get_mut(&matched.shape).is_some());
     });
+}
+
+#[test]
+fn a_new_shared_shape_copies_few_others_and_keeps_those_that_gcache_has() {
+    let shapes = Shared::default().shapes;
+    let reads = Vec::from_iter((0..6_000).map(|it| read(&format!("SELECT a FROM t{it}"))));
+    for (index, read) in reads.iter().enumerate() {
+        shapes.update(read, |it| it.is_matched = index < 500);
+        let mut copy = Bucket::clone(&shapes.bucket(&read.shape).load());
+        assert!(copy.iter_mut().count() <= 128);
+    }
+    assert!(reads[..500].iter().all(|it| shapes.is_matched(&it.shape)));
 }

@@ -1,15 +1,12 @@
 //! Keeps one copy of each read that connections have prepared by name, within one limit for all of them. Pure.
 
-use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
-
 use crate::protocol::statement::{ENTRY_BYTES, Read, Source, Statement};
-use crate::snapshot::Snapshot;
+use crate::snapshot::Buckets;
 
 /// Further statements are only relayed.
 const MAX_BYTES: usize = 128 << 20;
@@ -30,28 +27,17 @@ impl Entry {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Texts {
-    buckets: Vec<Snapshot<Vec<Arc<Entry>>>>,
-    hasher: RandomState,
+    buckets: Buckets<Vec<Arc<Entry>>, BUCKETS>,
     /// Includes the statements that have been closed since the last sweep.
     bytes: AtomicUsize,
-}
-
-impl Default for Texts {
-    fn default() -> Self {
-        Self {
-            buckets: (0..BUCKETS).map(|_| Snapshot::default()).collect(),
-            hasher: RandomState::default(),
-            bytes: AtomicUsize::default(),
-        }
-    }
 }
 
 impl Texts {
     /// Like [`Statement::classify`], for a statement that stays prepared. `None` at the limit.
     pub(crate) fn classify(&self, sql: &[u8], types: &[u32], now: Duration) -> Option<Statement> {
-        let hash = self.hasher.hash_one((sql, types));
-        let bucket = &self.buckets[hash as usize % BUCKETS];
+        let (hash, bucket) = self.buckets.locate((sql, types));
         let find = |entries: &[Arc<Entry>]| {
             let entry = (entries.iter()).find(|it| it.hash == hash && it.source.is(sql, types));
             entry.map(|it| Arc::clone(&it.source))
@@ -85,7 +71,7 @@ impl Texts {
     /// Frees the texts that no connection has any longer. Only one task may call this.
     pub(crate) fn sweep(&self) {
         let (before, mut bytes) = (self.bytes.load(Relaxed), 0);
-        for bucket in &self.buckets {
+        for bucket in self.buckets.iter() {
             if bucket.load().iter().any(|it| it.uses() == 0) {
                 bucket.update(|entries| entries.retain(|it| it.uses() > 0));
             }
