@@ -105,6 +105,8 @@ pub(crate) struct Candidate {
     /// Those of its shape.
     pub(crate) permissions: Arc<Permissions>,
     pub(crate) objects: Option<Arc<Objects>>,
+    /// The catalog at the time of the request for its objects, until the reply.
+    pub(crate) catalog: Option<Arc<Catalog>>,
     /// When the last round of requests was sent.
     pub(crate) sent_at: Duration,
     /// Whether its time is that of a usual hit.

@@ -1,5 +1,7 @@
 //! Writes the requests with which the server checks a read. Pure.
 
+use std::sync::Arc;
+
 use super::Checker;
 use super::exchange::{Purpose, Requests};
 use super::queries::{Access, Check, IDENTITY, Objects, PREPARED, RESTRICTED, ShortCheck};
@@ -38,7 +40,8 @@ impl Checker<'_> {
     }
 
     /// Requests the objects of a new shape.
-    pub(crate) fn request_objects(&self, description: &Description, requests: &mut Requests) {
+    pub(crate) fn request_objects(&mut self, description: &Description, requests: &mut Requests) {
+        self.candidate.catalog = Some(Arc::clone(&self.catalog.load()));
         let (read, expected) = (&self.candidate.read, &self.candidate.expected);
         let (query, arguments) = Objects::query(&read.sql, description, expected);
         requests.protected(self.is_in_transaction, |requests| {

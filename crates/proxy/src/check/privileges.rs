@@ -17,6 +17,8 @@ const MAX_USERS: usize = 64;
 pub(crate) struct Catalog {
     /// Only a [`Permission`] of this generation is valid.
     generation: u64,
+    /// The ID of gcache's session in this generation.
+    pub(super) expected_id: u64,
     /// The result of [`RESTRICTED`](super::queries::RESTRICTED), and until when it is used.
     pub(super) restricted: Vec<u32>,
     pub(super) restricted_until: Duration,
@@ -28,6 +30,12 @@ impl Catalog {
     /// Invalidates all permissions, including one that another thread is still deriving from this catalog.
     pub(crate) fn forget_permissions(&mut self) {
         self.generation += 1;
+    }
+
+    /// Takes the ID of gcache's new session, and invalidates all permissions.
+    pub(crate) fn start_session(&mut self, expected_id: u64) {
+        self.expected_id = expected_id;
+        self.forget_permissions();
     }
 
     /// Returns whether the functions have changed, so that the known objects lack some.

@@ -119,7 +119,10 @@ impl Checker<'_> {
 
     /// Takes the objects of a new shape. Returns whether a check can test them.
     pub(crate) fn resolve(&mut self, replies: &Replies) -> bool {
-        let (candidate, catalog) = (&mut *self.candidate, self.catalog.load());
+        let candidate = &mut *self.candidate;
+        let Some(catalog) = candidate.catalog.take() else {
+            return false;
+        };
         let row = replies.row(Purpose::Resolve).unwrap_or_default();
         let objects = Objects::parse(
             row,
@@ -128,7 +131,8 @@ impl Checker<'_> {
             candidate.sent_at,
         );
         candidate.objects = objects.map(Arc::new);
-        if candidate.objects.is_some() {
+        // A read that began in an earlier session has searched that session's schemas.
+        if candidate.objects.is_some() && catalog.expected_id == candidate.expected.id {
             (candidate.permissions).update(&self.session.login.user, &catalog, |it| {
                 (it.objects, it.verified_until) = (candidate.objects.clone(), Duration::ZERO);
             });

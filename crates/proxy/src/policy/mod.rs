@@ -48,8 +48,8 @@ impl Shared {
     pub(crate) fn set_expected(&self, expected: Option<Expected>) {
         let expected = expected.map(Arc::new);
         // This comes first, so that no read combines the new session with the old objects.
-        if (expected.as_ref()).is_some_and(|it| self.availability.load().is_new(it)) {
-            self.catalog.update(Catalog::forget_permissions);
+        if let Some(new) = (expected.as_ref()).filter(|it| self.availability.load().is_new(it)) {
+            self.catalog.update(|it| it.start_session(new.id));
         }
         self.availability
             .update(|it| it.set_expected(expected.clone()));

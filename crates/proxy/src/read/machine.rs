@@ -199,6 +199,7 @@ impl Machine {
                 expected,
                 permissions,
                 objects: None,
+                catalog: None,
                 sent_at: cx.now,
                 is_sample: true,
             },

@@ -342,6 +342,25 @@ fn a_pause_or_a_new_session_ends_a_read_that_is_being_checked() {
 }
 
 #[test]
+fn objects_from_before_ddl_or_a_new_session_are_not_reused() {
+    for (phase, event) in [
+        ("objects", run_ddl as fn(&Shared)),
+        ("objects", start_session),
+        ("identity", start_session),
+    ] {
+        let shared = proxy();
+        let (mut first, mut second) = (Connection::new(&shared), Connection::new(&shared));
+        first.read();
+        first.read_during(phase, || event(&shared));
+        second.now = Expected::example().max_staleness;
+        assert_eq!(
+            second.read(),
+            "identity, check, objects, check, lookup, answer TDC"
+        );
+    }
+}
+
+#[test]
 fn ddl_and_an_outage_end_the_lookups_of_every_worker() {
     let shared = proxy();
     let (mut first, mut second) = (Connection::warm(&shared), Connection::warm(&shared));
