@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import psycopg
-from testkit import HOST, ROOT, Postgres, Supervisor
+from testkit import HOST, Postgres, Supervisor
 
 from .trace import Request, Zipf
 
@@ -30,8 +30,6 @@ class Setup:
     uses_psycopg2: bool = False
     # The hook's options, under their names in Django.
     hook: dict[str, object] | None = None
-    # The directory with the hooks' sources.
-    hooks: Path = ROOT / "clients"
     # django-cachalot's server.
     valkey_url: str | None = None
     # Reads bypass every cache. Writes still notify django-cachalot, which does not observe the database.

@@ -16,7 +16,7 @@ from django.apps import apps
 from django.conf import settings
 from django.db import connection, transaction
 from django.test import Client
-from testkit import HOST
+from testkit import HOST, ROOT
 
 from .application import Response, Session, Setup
 from .trace import Request
@@ -56,7 +56,7 @@ def start(package: str, setup: Setup) -> None:
     if setup.is_prepared:
         database["OPTIONS"] |= {"server_side_binding": True, "prepare_threshold": PREPARE_THRESHOLD}
     if setup.hook:
-        sys.path.insert(0, str(setup.hooks / "django"))
+        sys.path.insert(0, str(ROOT / "clients/django"))
         site["INSTALLED_APPS"] = ["gcache_django", *site["INSTALLED_APPS"]]
         site["MIDDLEWARE"] = ["gcache_django.middleware", *site["MIDDLEWARE"]]
         site["GCACHE"] = setup.hook

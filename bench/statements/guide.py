@@ -4,10 +4,9 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from testkit import HOST, ROOT, Gcache, Postgres, Proxy, Supervisor
+from testkit import HOST, Gcache, Postgres, Proxy, Supervisor
 
 from .network import Network
-from .options import RELEASE
 from .servers import start_hosts
 
 GROUP = "app"
@@ -21,14 +20,6 @@ def record_options(file: Path, with_literals: bool) -> dict[str, object]:
 def hook_options(gcache: Gcache, mode: str, share_tokens: bool) -> dict[str, object]:
     url, sharing = f"redis://:{TOKEN}@{HOST}:{gcache.resp_port}", {"share_tokens": True} if share_tokens else {}
     return {"mode": mode, "group": GROUP, "roles": ["app"], "url": url, **sharing}
-
-
-def released_hooks(supervisor: Supervisor) -> Path:
-    """Extracts them from the Git history."""
-    archive = supervisor.directory / "released.tar"
-    supervisor.run("git", "-C", ROOT, "archive", f"--output={archive}", RELEASE, "clients")
-    supervisor.run("tar", "-xf", archive)
-    return supervisor.directory / "clients"
 
 
 def start_proxy(supervisor: Supervisor, gcache: Gcache, network: Network, *flags: str) -> Proxy:
@@ -61,10 +52,8 @@ def list_statements(supervisor: Supervisor, executable: Path, database: Postgres
 
 def set_up(supervisor: Supervisor, executable: Path, database: Postgres, *more: str) -> None:
     """The statements are counted by role, so gcache then runs as the dataset's `cache`, and not as the new one."""
-    flags = [*more, "--yes"]
-    # `cache` can read the tables too. A release that is measured for comparison may lack the flag.
-    if "--app-role" in supervisor.run(executable, "setup", "--help").stdout:
-        flags.append("--app-role=app")
+    # `cache` can read the tables too, so the application's role must be named.
+    flags = [*more, "--yes", "--app-role=app"]
     done = supervisor.run(executable, "setup", f"--origin={database.url}", *flags)
     supervisor.log("setup").write_text(done.stdout + done.stderr)
     database.sql("ALTER ROLE cache REPLICATION")

@@ -8,8 +8,6 @@ from typing import Literal, NamedTuple
 
 from testkit import ROOT
 
-RELEASE = "e528cefc"
-
 
 class Side(NamedTuple):
     title: str
@@ -20,8 +18,6 @@ class Side(NamedTuple):
     # Whether the application has no hook. Django then uses psycopg2.
     is_unhooked: bool = False
     proxy_flags: tuple[str, ...] = ()
-    # Whether the hook is that of RELEASE.
-    is_released: bool = False
 
     @property
     def has_gcache(self) -> bool:
@@ -41,8 +37,6 @@ SIDES = {
     "learn": Side("`serve`, learning", "serve", learns=True),
     "cluster": Side("Three nodes", "cluster"),
     "learn-cluster": Side("Three nodes, learning", "cluster", learns=True),
-    "released": Side(f"`serve`, hook of {RELEASE}", "serve", learns=True, is_released=True),
-    "released-cluster": Side(f"Three nodes, hook of {RELEASE}", "cluster", learns=True, is_released=True),
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
     "psycopg2": Side("No cache, psycopg2", is_unhooked=True),
@@ -150,8 +144,6 @@ def parse(default_parts: list[str]) -> Options:
         parser.error("--workers must be positive, and needs --clients 1")
     if options.restart is not None and (options.restart < 1 or not options.workers):
         parser.error("--restart must be positive, and needs --workers")
-    if not options.share_tokens and any(SIDES[name].is_released for name in options.sides):
-        parser.error(f"the hook of {RELEASE} makes every GET a scope, so its sides need --share-tokens")
     if not 0 <= options.round_trip <= 100:
         parser.error("--round-trip must be from 0 to 100")
     if options.round_trip and "cachalot" in options.sides:

@@ -153,8 +153,6 @@ def run(
                 read_counters = partial(guide.proxy_counters, own)
             else:
                 setup = replace(plain, hook=guide.hook_options(gcache, side.hook_mode, options.share_tokens))
-                if side.is_released:
-                    setup = replace(setup, hooks=guide.released_hooks(supervisor))
         elif side.cache == "cachalot":
             url, pid = start_valkey(supervisor)
             setup = plain = replace(plain, valkey_url=url)

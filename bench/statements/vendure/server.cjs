@@ -9,8 +9,7 @@ const setup = JSON.parse(process.argv[2]);
 process.env.VENDURE_DISABLE_TELEMETRY = "true";
 const load = createRequire(`${setup.packages}/`);
 const pg = load("pg");
-/** @type {typeof import("../../../clients/node-postgres/index.cjs")} */
-const gcache = require(`${setup.hooks}/node-postgres/index.cjs`);
+const gcache = require("../../../clients/node-postgres/index.cjs");
 if (setup.hook) gcache.install(pg, setup.hook);
 if (setup.isPrepared) nameStatements();
 let sqlSeconds = 0;

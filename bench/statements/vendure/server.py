@@ -56,7 +56,6 @@ class VendureServer:
             "port": self._port,
             "databasePort": setup.database_port,
             "hook": setup.hook and {camel_case(name): value for name, value in setup.hook.items()},
-            "hooks": str(setup.hooks),
             "isPrepared": setup.is_prepared,
             "isReference": setup.is_reference,
             "createsSchema": creates_schema,
