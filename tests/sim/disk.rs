@@ -3,21 +3,15 @@
 //! Each start of a node gets a [`Handle`]. A handle fails once its node has crashed or the fuse, a countdown of writes
 //! and sends, reaches zero. A crash can therefore fall between any two writes or sends of a turn.
 
-mod handle;
-#[cfg(test)]
-mod tests;
-
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use gcache_raft::disk::{Batch, Column, DiskError, Write};
+use gcache_raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::dice::Dice;
 use crate::queue::Micros;
-
-pub(crate) use self::handle::Handle;
 
 /// The rows of a disk, in key order.
 pub(crate) type Rows = BTreeMap<(Column, Vec<u8>), Vec<u8>>;
@@ -315,4 +309,167 @@ fn hash(batch: &Batch, is_synced: bool, seed: u64) -> u64 {
         hash = xxh3_64_with_seed(value, hash);
     }
     hash
+}
+
+/// The disk handle of one start of a node.
+pub(crate) struct Handle {
+    disk: SimDisk,
+    start: u64,
+    keeps_suffixes: bool,
+}
+
+impl Handle {
+    /// Injects `SuffixNotTruncated`: writing entries keeps the old entries after them. It is injected here, below all
+    /// of the log's own checks.
+    pub(crate) fn keep_suffixes(mut self) -> Self {
+        self.keeps_suffixes = true;
+        self
+    }
+
+    /// `batch` as altered by the injected bug, if that applies.
+    fn mistaken(&self, batch: &Batch) -> Option<Batch> {
+        let puts_entries = |write: &Write| {
+            matches!(
+                write,
+                Write::Put {
+                    column: Column::Log,
+                    ..
+                }
+            )
+        };
+        if !self.keeps_suffixes || !batch.writes().iter().any(puts_entries) {
+            return None;
+        }
+        let mut left = Batch::new();
+        for write in batch.writes() {
+            if let Write::Put { column, key, value } = write {
+                left.put(*column, key.clone(), value.clone());
+            }
+        }
+        Some(left)
+    }
+}
+
+impl Disk for Handle {
+    fn rows(&self, column: Column) -> Result<Vec<Row>, DiskError> {
+        let inner = self.disk.0.lock();
+        if inner.start != self.start {
+            return Err(DiskError::new("the node has crashed"));
+        }
+        if inner.is_torn {
+            return Err(DiskError::new("Corruption: a block's checksum is wrong"));
+        }
+        let mut rows = inner.synced.clone();
+        for batch in &inner.unsynced {
+            apply(&mut rows, batch);
+        }
+        let own = rows.into_iter().filter(|((of, _), _)| *of == column);
+        Ok(own.map(|((_, key), value)| (key, value)).collect())
+    }
+
+    fn write(&mut self, batch: &Batch, is_synced: bool) -> Result<(), DiskError> {
+        let mut inner = self.disk.0.lock();
+        if inner.start != self.start {
+            return Err(DiskError::new("the node has crashed"));
+        }
+        let mistaken = self.mistaken(batch);
+        inner.write(mistaken.as_ref().unwrap_or(batch), is_synced)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! The simulated disk is as durable as a real one, and no more.
+
+    use super::*;
+
+    fn put(key: &str) -> Batch {
+        let mut batch = Batch::new();
+        batch.put(Column::Meta, key, "value");
+        batch
+    }
+
+    fn keys(disk: &SimDisk) -> Vec<String> {
+        let rows = disk.open().rows(Column::Meta).unwrap();
+        let text = |(key, _)| String::from_utf8(key).unwrap();
+        rows.into_iter().map(text).collect()
+    }
+
+    #[test]
+    fn a_crash_keeps_what_was_synced_and_a_prefix_of_the_rest() {
+        let mut seen = [false; 3];
+        for seed in 0..50 {
+            let disk = SimDisk::default();
+            let mut handle = disk.open();
+            handle.write(&put("a"), false).unwrap();
+            handle.write(&put("b"), true).unwrap();
+            handle.write(&put("c"), false).unwrap();
+            handle.write(&put("d"), false).unwrap();
+            let lost = disk.crash(&mut Dice::new(seed));
+            assert!(handle.write(&put("e"), true).is_err());
+            assert_eq!(keys(&disk), ["a", "b", "c", "d"][..4 - lost]);
+            seen[lost] = true;
+        }
+        assert_eq!(seen, [true; 3]);
+    }
+
+    #[test]
+    fn a_failed_disk_rejects_further_writes() {
+        for trouble in [Trouble::SyncFails, Trouble::Full] {
+            let disk = SimDisk::default();
+            let mut handle = disk.open();
+            disk.trouble(trouble);
+            assert!(handle.write(&put("a"), true).is_err());
+            disk.trouble(Trouble::None);
+            assert!(handle.write(&put("b"), true).is_err());
+            assert!(disk.has_failed());
+        }
+    }
+
+    #[test]
+    fn writes_fail_when_the_crash_countdown_reaches_zero() {
+        let disk = SimDisk::default();
+        let mut handle = disk.open();
+        disk.light(2);
+        assert!(disk.step());
+        assert!(handle.write(&put("a"), true).is_err());
+        assert!(disk.is_burnt() && !disk.step());
+    }
+
+    #[test]
+    fn a_range_is_deleted_up_to_its_end() {
+        let disk = SimDisk::default();
+        let mut handle = disk.open();
+        for key in ["a", "b", "c"] {
+            handle.write(&put(key), false).unwrap();
+        }
+        let mut batch = Batch::new();
+        batch.delete_range(Column::Meta, "a", "c");
+        batch.delete_range(Column::Log, "a", "z");
+        handle.write(&batch, true).unwrap();
+        assert_eq!(disk.synced(|rows| rows.len()), 1);
+        assert_eq!(keys(&disk), ["c"]);
+    }
+
+    #[cfg(feature = "simulation")]
+    impl gcache_raft::log::conformance::Machine for SimDisk {
+        type Disk = Handle;
+
+        fn start(&mut self) -> Handle {
+            self.open()
+        }
+
+        fn cut_power(&mut self, draws: &mut fastrand::Rng) -> usize {
+            self.crash(&mut Dice::new(draws.u64(..)))
+        }
+    }
+
+    /// The log behaves on this disk as it does on RocksDB.
+    #[cfg(feature = "simulation")]
+    #[test]
+    fn the_raft_log_passes_conformance_on_the_simulated_disk() {
+        for seed in 0..100 {
+            gcache_raft::log::conformance::check(&mut SimDisk::default(), seed, 60);
+        }
+    }
 }
