@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::harness::control::{Absent, assert_kept, logs};
+use crate::harness::control::{Absent, assert_kept, copy_dir, logs};
 use crate::testkit::builder::Builder;
 use crate::testkit::processes::Processes;
 
@@ -110,7 +110,7 @@ async fn the_log_of_another_cluster_is_quarantined() {
     assert_ne!(ours.cluster, theirs.cluster);
     controlled.kill(&[VICTIM]);
     std::fs::remove_dir_all(controlled.own_directory(VICTIM)).unwrap();
-    copy(
+    copy_dir(
         &stranger.own_directory(0),
         &controlled.own_directory(VICTIM),
     );
@@ -122,19 +122,6 @@ async fn the_log_of_another_cluster_is_quarantined() {
         "{reason}"
     );
     assert_left_out(&mut controlled, ours.node, &mut absent).await;
-}
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("the test's folder is writable");
-    for entry in std::fs::read_dir(from).expect("the test's folder is readable") {
-        let entry = entry.expect("the test's folder is readable");
-        let to = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), &to).expect("the test's folder is writable");
-        }
-    }
 }
 
 #[tokio::test]

@@ -1,19 +1,17 @@
 //! Clients that fill a port lock out neither nodes, nor operators, nor health checks.
 
-use std::net::Ipv4Addr;
-
 use futures_util::stream;
 use gcache_rpc::proto::PipelineRequest;
 use gcache_rpc::proto::cache_client::CacheClient;
-use gcache_runtime::net::{Caller, Connection as GrpcConnection, raise_open_files};
+use gcache_runtime::net::raise_open_files;
 use tonic::Code;
-use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::control::moves::{ask_for_all, fill};
 use crate::control::renewal::{serve, with_bundles};
 use crate::harness::control::logs;
+use crate::harness::grpc::connect;
 use crate::harness::metrics::sum;
 use crate::testkit::builder::Builder;
 use crate::testkit::http::{Connection, ask, get, request};
@@ -63,13 +61,6 @@ async fn fail_over(grown: &mut Processes) {
     assert_ne!(grown.leader().await, leader);
 }
 
-async fn connect(grown: &Processes) -> GrpcConnection {
-    let url = format!("http://{}", grown.grpc(0));
-    let endpoint = Channel::from_shared(url).expect("an address is a URL");
-    let channel = endpoint.connect().await.expect("the node listens");
-    Caller::from(Ipv4Addr::LOCALHOST).over(channel)
-}
-
 #[tokio::test]
 async fn surplus_pipelines_are_refused_and_closed_and_the_cluster_fails_over() {
     let mut grown = Builder::new(3).build();
@@ -78,13 +69,13 @@ async fn surplus_pipelines_are_refused_and_closed_and_the_cluster_fails_over() {
     // These clients keep their connections after the refusal.
     let mut kept = Vec::new();
     for _ in 0..50 {
-        let mut client = CacheClient::new(connect(&grown).await);
+        let mut client = CacheClient::new(connect(&grown, 0).await);
         let opening = client.pipeline(stream::pending::<PipelineRequest>());
         let refusal = in_time("the node responds", opening).await.unwrap_err();
         assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
         kept.push(client);
     }
-    let mut health = HealthClient::new(connect(&grown).await);
+    let mut health = HealthClient::new(connect(&grown, 0).await);
     health.check(HealthCheckRequest::default()).await.unwrap();
     until("the node closes refused connections", async || {
         let open = sum(grown.node_admin(0), "gcache_grpc_connections", &[]).await;

@@ -5,7 +5,6 @@ use nix::sys::signal::Signal;
 
 use super::identity::{VARIABLE, endpoint};
 use crate::testkit::builder::Builder;
-use crate::testkit::processes::Processes;
 use crate::testkit::rows::group;
 use crate::testkit::wait::until;
 
@@ -14,17 +13,6 @@ const RESCUER: &str = "0f6c1d7a9b2e4c5d8e3f1a2b3c4d5e6f";
 
 /// The setting that ECS tasks use.
 const LEAVES: &str = "node.leave_on_term=true";
-
-async fn serves(grown: &Processes) {
-    until("Tom is served", async || {
-        let answer = grown.get(0, "/v1/scores/Tom").await;
-        match answer.status {
-            200 => Ok(()),
-            _ => Err(answer),
-        }
-    })
-    .await;
-}
 
 #[tokio::test]
 async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
@@ -35,7 +23,7 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
     grown.front();
     grown.complete(3).await;
     grown.apply(&group("scores", "ttl = '60s'")).await;
-    serves(&grown).await;
+    grown.until_serving(0).await;
 
     grown.kill(&[0, 1, 2]);
     let new: Vec<_> = (0..3).map(|_| grown.another()).collect();
@@ -71,7 +59,7 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
     let command = [&recover[..], &node].concat();
     grown.run_as(rescuer, &[(VARIABLE, &metadata)], &command);
     grown.complete(4).await;
-    serves(&grown).await;
+    grown.until_serving(0).await;
 
     // Like any other task, it leaves the cluster when stopped.
     grown.process(rescuer).signal(Signal::SIGTERM);
@@ -89,7 +77,7 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
         ended.stdout
     );
     grown.complete(3).await;
-    serves(&grown).await;
+    grown.until_serving(0).await;
     let members = grown.json(&["cluster", "members"]).await;
     let removed = members["tombstones"].as_array().expect("a list").iter();
     let mut removed: Vec<_> = removed.filter_map(|it| it["name"].as_str()).collect();

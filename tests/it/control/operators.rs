@@ -29,18 +29,6 @@ async fn apply(grown: &Processes) {
     grown.apply(&group("scores", "ttl = '60s'")).await;
 }
 
-/// Waits until a frontend serves Tom's score.
-async fn serves(grown: &Processes, frontend: usize) {
-    until("Tom is served", async || {
-        let answer = grown.get(frontend, "/v1/scores/Tom").await;
-        match answer.status {
-            200 => Ok(()),
-            _ => Err(answer),
-        }
-    })
-    .await;
-}
-
 /// Runs a command that needs no seeds, and returns its JSON output.
 async fn offline(grown: &Processes, args: &[&str]) -> Value {
     let ended = grown.operate(args).await;
@@ -54,14 +42,6 @@ fn assert_refused(ended: &Ended, code: i32, words: &[&str]) {
     for word in words {
         assert!(ended.stderr.contains(word), "{word:?} in {}", ended.stderr);
     }
-}
-
-/// The status of a member in the leader's state.
-async fn status(grown: &Processes, name: &str) -> Value {
-    let told = grown.json(&["cluster", "members"]).await;
-    let members = told["members"].as_array().expect("members");
-    let member = members.iter().find(|member| member["name"] == name);
-    member.map_or(Value::Null, |member| member["status"].clone())
 }
 
 #[tokio::test]
@@ -139,7 +119,7 @@ async fn a_snapshot_is_written_once_and_reports_its_contents() {
 #[tokio::test]
 async fn a_lost_cluster_is_recovered_and_frontends_follow() {
     let mut grown = serving(1).await;
-    serves(&grown, 0).await;
+    grown.until_serving(0).await;
     let before = grown.json(&["cluster", "status"]).await;
     let dry = ["cluster", "recover", "--data-dir", "data", "--dry-run"];
     let ended = grown.operate(&dry).await;
@@ -189,7 +169,7 @@ async fn a_lost_cluster_is_recovered_and_frontends_follow() {
         }
     })
     .await;
-    serves(&grown, 0).await;
+    grown.until_serving(0).await;
     let aside = std::fs::read_dir(grown.folder().join("data/nodes")).unwrap();
     let aside = aside.filter(|entry| {
         let name = entry.as_ref().unwrap().file_name();
@@ -322,7 +302,7 @@ async fn a_member_that_joined_and_went_down_is_removed() {
     let node: usize = name[1..].parse().expect("nodes are numbered");
     grown.kill(&[node - 1]);
     until("the member is down", async || {
-        match status(&grown, &name).await {
+        match grown.member_named(&name).await["status"].take() {
             down if down == "down" => Ok(()),
             other => Err(other),
         }

@@ -1,17 +1,15 @@
 //! Wiped, copied and full data directories in a serving cluster. No read fails, no acknowledged change is lost, and no
 //! node acts under another's identity.
 
-use std::path::Path;
-
 use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner};
 use gcache_rpc::control::enter;
 use gcache_rpc::control_proto::EnterRequest;
 use gcache_rpc::control_proto::enter_reply::Outcome;
 use gcache_rpc::pipeline::Target;
 use gcache_runtime::net::DEFAULT_CLUSTER;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::harness::control::Absent;
+use crate::harness::control::{Absent, copy_dir};
 use crate::harness::load::Load;
 use crate::testkit::builder::Builder;
 use crate::testkit::disk::Disk;
@@ -40,14 +38,6 @@ async fn serving(data: [&str; 3]) -> Processes {
     grown
 }
 
-/// The members with this name in the leader's state.
-async fn members(grown: &Processes, name: &str) -> Vec<Value> {
-    let told = grown.json(&["cluster", "members"]).await;
-    let members = told["members"].as_array().expect("members");
-    let named = members.iter().filter(|member| member["name"] == name);
-    named.cloned().collect()
-}
-
 async fn says(process: &Process, words: &str) {
     until(
         &format!("{} reports {words:?}", process.name()),
@@ -68,13 +58,13 @@ async fn a_node_whose_directory_is_wiped_rejoins_as_a_new_member_and_fails_no_re
     let mut grown = serving(OWN).await;
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(500).await;
-    let old = members(&grown, "n2").await.remove(0);
+    let old = grown.members_named("n2").await.remove(0);
     grown.kill(&[VICTIM]);
     std::fs::remove_dir_all(grown.folder().join(OWN[VICTIM])).unwrap();
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
     // Its name is free as soon as its previous member is down.
     let new = until("the node is a new member", async || {
-        let named = members(&grown, "n2").await;
+        let named = grown.members_named("n2").await;
         let new = named
             .iter()
             .find(|member| member["id"] != old["id"] && member["status"] == "up");
@@ -89,24 +79,11 @@ async fn a_node_whose_directory_is_wiped_rejoins_as_a_new_member_and_fails_no_re
     assert_eq!(listed["groups"][0]["name"], "scores");
 }
 
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("the test's folder is writable");
-    for entry in std::fs::read_dir(from).expect("the test's folder is readable") {
-        let entry = entry.expect("the test's folder is readable");
-        let to = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            std::fs::copy(entry.path(), &to).expect("the test's folder is writable");
-        }
-    }
-}
-
 /// Starts the victim, and waits until the cluster has recorded this incarnation.
 async fn goes_on(grown: &mut Processes, incarnation: u64) {
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
     until("the incarnation is recorded", async || {
-        let member = members(grown, "n2").await.remove(0);
+        let member = grown.members_named("n2").await.remove(0);
         if member["incarnation"] == incarnation && member["status"] == "up" {
             Ok(())
         } else {
@@ -120,7 +97,7 @@ async fn goes_on(grown: &mut Processes, incarnation: u64) {
 async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_affects_no_other_node() {
     let mut grown = serving(OWN).await;
     grown.kill(&[VICTIM]);
-    copy(
+    copy_dir(
         &grown.folder().join(OWN[VICTIM]),
         &grown.folder().join("copy"),
     );
@@ -128,7 +105,7 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_affects_no_other_
     goes_on(&mut grown, 2).await;
     grown.kill(&[VICTIM]);
     goes_on(&mut grown, 3).await;
-    let before = members(&grown, "n2").await;
+    let before = grown.members_named("n2").await;
     let load = Load::start(&[grown.http(0)]);
     load.go_on_for(500).await;
     let original = grown.nodes[VICTIM].take();
@@ -142,7 +119,7 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_affects_no_other_
     load.go_on_for(2_000).await;
     grown.json(&["group", "reset", "scores"]).await;
     load.stop().await.assert_none_failed();
-    assert_eq!(members(&grown, "n2").await, before);
+    assert_eq!(grown.members_named("n2").await, before);
     grown.complete(3).await;
 }
 
@@ -179,7 +156,7 @@ async fn a_full_disk_fails_no_read_and_loses_no_acknowledged_change() {
     grown.tells(VICTIM, "No space left on device").await;
     // It serves until others own its partitions, and then exits.
     until("the node is failed over", async || {
-        let named = members(&grown, "n2").await;
+        let named = grown.members_named("n2").await;
         if named[0]["status"] == "down" {
             Ok(())
         } else {
@@ -231,7 +208,7 @@ async fn a_member_of_a_newer_version_joins_and_the_others_continue() {
         Err("there is no leader".to_owned())
     })
     .await;
-    let joined = members(&grown, "absent").await.remove(0);
+    let joined = grown.members_named("absent").await.remove(0);
     assert_eq!(joined["command_version"], json!(COMMAND_VERSION + 1));
     // New proposals are still limited to commands that the older members can apply.
     let reset = grown.json(&["group", "reset", "scores"]).await;

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::members::{has_status, owns_partitions};
 use crate::harness::fronted::server;
-use crate::harness::versions::{RESET_GROUP, Versions, rows};
+use crate::harness::versions::{RESET_GROUP, Versions, rows, show};
 use crate::testkit::builder::Builder;
 use crate::testkit::network::HUB;
 use crate::testkit::postgres::Postgres;
@@ -235,12 +235,4 @@ async fn keep_what_was_promised(copies: u8) {
     }
     show(&format!("{told:?}"));
     stage.versions.assert_kept().await;
-}
-
-#[expect(
-    clippy::print_stderr,
-    reason = "shown by the test runner with a failure, and by just histories"
-)]
-fn show(told: &str) {
-    eprintln!("{told}");
 }

@@ -32,14 +32,6 @@ fn load(grown: &Processes) -> Load {
     Load::start(&frontends)
 }
 
-/// The member with this name in the leader's state.
-async fn member(grown: &Processes, name: &str) -> Value {
-    let told = grown.json(&["cluster", "members"]).await;
-    let members = told["members"].as_array().expect("members");
-    let member = members.iter().find(|member| member["name"] == name);
-    member.cloned().unwrap_or_default()
-}
-
 /// The groups and their revision.
 async fn groups(grown: &Processes) -> (Value, Value) {
     let listed = grown.json(&["group", "list"]).await;
@@ -54,18 +46,6 @@ async fn is_down(grown: &Processes, name: &str) {
         let mut members = members["members"].as_array().into_iter().flatten();
         let is_down = members.any(|member| member["name"] == name && member["status"] == "down");
         if is_down { Ok(()) } else { Err(told.stdout) }
-    })
-    .await;
-}
-
-/// Waits until a frontend serves Tom's score.
-async fn serves(grown: &Processes, frontend: usize) {
-    until("Tom is served", async || {
-        let answer = grown.get(frontend, "/v1/scores/Tom").await;
-        match answer.status {
-            200 => Ok(()),
-            _ => Err(answer),
-        }
     })
     .await;
 }
@@ -88,7 +68,7 @@ async fn a_rolling_restart_fails_no_read_and_loses_no_group() {
     for node in 0..3 {
         let name = format!("n{}", node + 1);
         until(&format!("{name} has reported its restart"), async || {
-            let member = member(&grown, &name).await;
+            let member = grown.member_named(&name).await;
             if member["incarnation"] == 2 {
                 Ok(())
             } else {
@@ -136,7 +116,7 @@ async fn nodes_that_are_all_killed_and_restart_elsewhere_remain_the_same_cluster
     grown.more_seeds = elsewhere.clone();
     grown.front();
     grown.ready(0).await;
-    serves(&grown, 0).await;
+    grown.until_serving(0).await;
     for node in 0..3 {
         grown.kill(&[node]);
     }
@@ -148,7 +128,7 @@ async fn nodes_that_are_all_killed_and_restart_elsewhere_remain_the_same_cluster
     for (node, host) in grown.hosts.iter().enumerate() {
         let name = format!("n{}", node + 1);
         until(&format!("{name} reports its new address"), async || {
-            let member = member(&grown, &name).await;
+            let member = grown.member_named(&name).await;
             if member["host"] == json!(host.to_string()) && member["incarnation"] == 2 {
                 Ok(())
             } else {
@@ -161,7 +141,7 @@ async fn nodes_that_are_all_killed_and_restart_elsewhere_remain_the_same_cluster
     assert_eq!(after["cluster_id"], before["cluster_id"]);
     assert_eq!(groups(&grown).await, kept);
     // The frontend was never restarted.
-    serves(&grown, 0).await;
+    grown.until_serving(0).await;
     grown.get(0, "/v1/scores/Tom").await.assert_value("630");
 }
 

@@ -3,7 +3,7 @@
 //! By default, all share one data directory. No frontend is started: the control plane is observed through its own
 //! service, `/readyz`, `/metrics` and the process log.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
 use gcache_core::topology::model::member::Zone;
@@ -318,5 +318,19 @@ impl Absent {
             Command::Resume(Resume { id, node })
         };
         command.encode().to_vec()
+    }
+}
+
+/// Copies a directory recursively.
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("the test's folder is writable");
+    for entry in std::fs::read_dir(from).expect("the test's folder is readable") {
+        let entry = entry.expect("the test's folder is readable");
+        let to = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_dir(&entry.path(), &to);
+        } else {
+            std::fs::copy(entry.path(), &to).expect("the test's folder is writable");
+        }
     }
 }

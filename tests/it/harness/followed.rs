@@ -19,6 +19,10 @@ use crate::testkit::wait::{until, until_every, until_in};
 /// The interval between two runs of `gcache changes status`, each of which starts a process.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Selects a `Gcache-After` token for everything committed so far.
+pub(crate) const TOKEN_SQL: &str =
+    "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
+
 /// Creates the nodes' role, which is not a superuser. It exists before the test's SQL runs.
 const ROLE: &str = "create role cache login replication password 'sesame'; \
     alter default privileges grant select on tables to cache; \
@@ -223,9 +227,7 @@ impl Followed {
 
     /// A `Gcache-After` token for everything committed so far.
     pub(crate) fn token(&self) -> String {
-        self.sql(
-            "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l",
-        )
+        self.sql(TOKEN_SQL)
     }
 
     /// Reads one key, which is percent-encoded here.

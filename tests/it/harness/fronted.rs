@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::task::JoinHandle;
 
 use super::dev::Dev;
 use crate::testkit::http::{Answer, ask_raw, get, request};
@@ -88,6 +89,23 @@ impl Fronted {
         let text = "select count(*) from pg_stat_activity where application_name like 'gcache/%'";
         let count = self.postgres.sql(text);
         count.parse().expect("a count is a number")
+    }
+
+    /// Requests a key in the background.
+    pub(crate) fn spawn_get(&self, group: &str, key: &str) -> JoinHandle<Answer> {
+        let (http, path) = (self.dev.http, path(group, key));
+        tokio::spawn(async move { get(http, &path).await })
+    }
+
+    /// Requests each `key-N` of the group `rows` after `from` once, until one is served. Returns its number.
+    pub(crate) async fn until_miss_served(&self, from: usize) -> usize {
+        let mut row = from;
+        until("misses are served", async || {
+            row += 1;
+            let answer = self.get("rows", &format!("key-{row}")).await;
+            (answer.status == 200).then_some(row).ok_or(answer)
+        })
+        .await
     }
 }
 

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use gcache_core::topology::model::member::MemberStatus;
 use gcache_core::topology::state::State;
 use gcache_rpc::control;
+use serde_json::Value;
 
 use crate::testkit::builder::Builder;
 use crate::testkit::cluster::{RPC_TIMEOUT, STATE_POLL, VOTERS, summary};
@@ -159,6 +160,29 @@ impl Processes {
             "gcache_node_calls_total",
             &[],
         )
+    }
+
+    /// Waits until a frontend serves Tom's score.
+    pub(crate) async fn until_serving(&self, frontend: usize) {
+        until("Tom is served", async || {
+            let answer = self.get(frontend, "/v1/scores/Tom").await;
+            (answer.status == 200).then_some(()).ok_or(answer)
+        })
+        .await;
+    }
+
+    /// The members with this name in the leader's state, as `cluster members` prints them.
+    pub(crate) async fn members_named(&self, name: &str) -> Vec<Value> {
+        let output = self.json(&["cluster", "members"]).await;
+        let members = output["members"].as_array().expect("members");
+        let named = members.iter().filter(|member| member["name"] == name);
+        named.cloned().collect()
+    }
+
+    /// The first of them, or null.
+    pub(crate) async fn member_named(&self, name: &str) -> Value {
+        let named = self.members_named(name).await;
+        named.into_iter().next().unwrap_or_default()
     }
 }
 

@@ -265,9 +265,9 @@ impl Versions {
 
 #[expect(
     clippy::print_stderr,
-    reason = "shown by the test runner with a failure"
+    reason = "shown by the test runner with a failure, and by just histories"
 )]
-fn show(told: &str) {
+pub(crate) fn show(told: &str) {
     eprintln!("{told}");
 }
 

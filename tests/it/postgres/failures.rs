@@ -24,21 +24,6 @@ fn rows() -> String {
     table("rows", "rows", "k", "v")
 }
 
-/// Asks for keys that were not asked for before, until one is served.
-async fn served_again(fronted: &Fronted, from: usize) -> usize {
-    let mut row = from;
-    until("misses are served", async || {
-        row += 1;
-        let answer = fronted.get("rows", &format!("key-{row}")).await;
-        if answer.status == 200 {
-            Ok(row)
-        } else {
-            Err(answer)
-        }
-    })
-    .await
-}
-
 #[tokio::test]
 async fn a_server_that_is_down_at_startup_is_used_once_it_is_up() {
     let (folder, mut postgres) = server(ROWS, &[], None);
@@ -54,7 +39,7 @@ async fn a_server_that_is_down_at_startup_is_used_once_it_is_up() {
     assert_eq!(answer.header("retry-after"), Some("1"), "{answer:?}");
     assert_eq!(get(fronted.dev.http, "/readyz").await.status, 200);
     fronted.postgres.resume();
-    served_again(&fronted, 1).await;
+    fronted.until_miss_served(1).await;
 }
 
 #[tokio::test]
@@ -75,7 +60,7 @@ async fn hits_continue_while_the_server_is_down_and_misses_resume_when_it_is_bac
             missed.assert_problem(503, "origin-unavailable", &["PostgreSQL"]);
         }
         fronted.postgres.resume();
-        row = served_again(&fronted, row).await;
+        row = fronted.until_miss_served(row).await;
     }
 }
 
@@ -103,7 +88,7 @@ async fn a_frozen_server_is_504_after_the_timeout_and_used_again_when_it_thaws()
     // Far below the default, also on a starved machine.
     assert!(waited < Duration::from_millis(4500), "{waited:?}");
     fronted.postgres.resume();
-    served_again(&fronted, 100).await;
+    fronted.until_miss_served(100).await;
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::harness::fronted::{Fronted, path, query, table};
-use crate::testkit::http::{Answer, get};
+use crate::harness::fronted::{Fronted, query, table};
+use crate::testkit::http::Answer;
 use crate::testkit::wait::{soon, until, until_eq};
 
 const ROWS: &str = "create table rows (k text primary key, v text); \
@@ -32,14 +32,9 @@ fn groups() -> String {
     .concat()
 }
 
-fn ask(fronted: &Fronted, group: &str, key: &str) -> JoinHandle<Answer> {
-    let (http, path) = (fronted.dev.http, path(group, key));
-    tokio::spawn(async move { get(http, &path).await })
-}
-
 /// Requests a key with a slow statement, and returns once PostgreSQL is executing it.
 async fn begin(fronted: &Fronted, key: &str) -> JoinHandle<Answer> {
-    let call = ask(fronted, "slow", key);
+    let call = fronted.spawn_get("slow", key);
     until("the statement runs", async || {
         let active = fronted.postgres.sql(&format!("select count(*) {ACTIVE}"));
         if active == "1" { Ok(()) } else { Err(active) }
@@ -55,20 +50,6 @@ fn end_active(fronted: &Fronted) -> String {
         .postgres
         .sql(&format!("select pg_terminate_backend({pid})"));
     pid
-}
-
-async fn served_again(fronted: &Fronted, from: usize) {
-    let mut row = from;
-    until("misses are served", async || {
-        row += 1;
-        let answer = fronted.get("rows", &format!("key-{row}")).await;
-        if answer.status == 200 {
-            Ok(())
-        } else {
-            Err(answer)
-        }
-    })
-    .await;
 }
 
 #[tokio::test]
@@ -101,7 +82,7 @@ async fn a_statement_whose_connection_dies_is_retried_once_and_then_fails() {
         if is_crash {
             fronted.postgres.resume();
         }
-        served_again(&fronted, round * 100).await;
+        fronted.until_miss_served(round * 100).await;
         let closed = until_eq("the connection count", 1, async || fronted.connections());
         soon("one connection is left", closed).await;
     }
@@ -113,13 +94,13 @@ async fn abandoned_statements_release_their_slots() {
     let fronted = Fronted::start(ROWS, &groups(), &set).await;
     for round in 0..3 {
         let calls: Vec<_> = (0..40)
-            .map(|key| ask(&fronted, "slow", &format!("{round}-{key}")))
+            .map(|key| fronted.spawn_get("slow", &format!("{round}-{key}")))
             .collect();
         for call in calls {
             let answer = call.await.unwrap();
             assert_eq!(answer.status, 504, "{answer:?}");
         }
-        served_again(&fronted, round * 100).await;
+        fronted.until_miss_served(round * 100).await;
     }
     let closed = until_eq("the connection count", 1, async || fronted.connections());
     soon("one connection is left", closed).await;
@@ -152,7 +133,7 @@ async fn a_locked_table_is_504_for_its_group_alone_until_it_is_unlocked() {
     })
     .await;
     let calls: Vec<_> = (1..50)
-        .map(|row| ask(&fronted, "locked", &format!("key-{row}")))
+        .map(|row| fronted.spawn_get("locked", &format!("key-{row}")))
         .collect();
     let mut row = 0;
     while !calls.iter().all(JoinHandle::is_finished) {

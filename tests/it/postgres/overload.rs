@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 
 use crate::harness::fronted::{Fronted, path, query, table};
 use crate::harness::metrics;
-use crate::testkit::http::{Answer, Connection, ask_raw, get, request};
+use crate::testkit::http::{Answer, Connection, ask_raw, request};
 use crate::testkit::wait::until;
 
 /// Keys listed in `hangs` take longer than any caller waits.
@@ -32,12 +32,6 @@ async fn start(set: &[&str]) -> Fronted {
     let fronted = Fronted::start(ROWS, &groups(), &[&[HANGS], set].concat()).await;
     assert_eq!(fronted.get("rows", "key-0").await.text(), "value-0");
     fronted
-}
-
-/// Requests a key in the background.
-fn ask(fronted: &Fronted, group: &str, key: &str) -> JoinHandle<Answer> {
-    let (http, path) = (fronted.dev.http, path(group, key));
-    tokio::spawn(async move { get(http, &path).await })
 }
 
 /// Requests many keys that hang, in the background.
@@ -90,7 +84,7 @@ async fn a_group_that_hangs_does_not_take_the_pipeline_slots_of_others() {
 #[tokio::test]
 async fn a_frontend_refuses_requests_beyond_its_slots_for_a_group() {
     let fronted = start(&["frontend.max_waiting_per_group=2"]).await;
-    let requests = ["slow-0", "slow-1", "slow-2"].map(|key| ask(&fronted, "slow", key));
+    let requests = ["slow-0", "slow-1", "slow-2"].map(|key| fronted.spawn_get("slow", key));
     let metric = "gcache_frontend_refused_calls_total";
     refused(&fronted, metric, "max_waiting_per_group", 1.0).await;
     let answer = fronted.get("slow", "slow-3").await;
@@ -138,7 +132,7 @@ async fn a_miss_that_queues_for_too_long_fails_before_its_deadline() {
         "node.miss_queue_timeout=200ms",
     ];
     let fronted = start(&set).await;
-    let first = ask(&fronted, "slow", "slow-0");
+    let first = fronted.spawn_get("slow", "slow-0");
     until("the first waits for the origin", async || {
         let flights = fronted.dev.sum("gcache_cache_flights").await;
         if flights >= 1.0 { Ok(()) } else { Err(flights) }

@@ -3,7 +3,6 @@
 use super::fixture::{Fixture, assert_usable, ok};
 use crate::harness::claims::claims;
 use crate::testkit::http::{Answer, Connection, request};
-use crate::testkit::resp::Client;
 use crate::testkit::wait::until;
 
 const APP: &str = "app-0123456789abcdef";
@@ -31,12 +30,6 @@ async fn clients_and_errors_can_be_told_apart() {
     reply.assert_error("ERR no-such-group:", "");
 }
 
-async fn log_in(f: &Fixture, token: &str) -> Client {
-    let mut client = f.connect().await;
-    assert_eq!(client.call(&format!("AUTH {token}")).await, ok());
-    client
-}
-
 async fn send(
     connection: &mut Connection,
     token: &str,
@@ -54,7 +47,7 @@ async fn send(
 }
 
 async fn info_counts_keys_commands_and_connections(f: &Fixture) {
-    let mut client = log_in(f, APP).await;
+    let mut client = f.log_in(APP).await;
     for command in [
         "GET scores:key-1",
         "MGET scores:key-1 scores:key-2",
@@ -78,7 +71,7 @@ async fn info_counts_keys_commands_and_connections(f: &Fixture) {
 
 async fn a_token_is_limited_and_counted_over_both_protocols(f: &Fixture) {
     let (mut resp, mut http) = (
-        log_in(f, JOB).await,
+        f.log_in(JOB).await,
         Connection::open(f.http()).await.unwrap(),
     );
     resp.call("MGET scores:key-10 scores:key-11").await;
@@ -120,7 +113,7 @@ async fn a_token_is_limited_and_counted_over_both_protocols(f: &Fixture) {
     let response = send(&mut refused, JOB, "GET", "/v1/scores/key-12", "").await;
     response.assert_problem(429, "too-many-connections", &["job", "max_connections"]);
     assert_eq!(response.header("connection"), Some("close"));
-    assert_usable(&mut log_in(f, APP).await).await;
+    assert_usable(&mut f.log_in(APP).await).await;
     let refusals = f.metric(
         "gcache_frontend_token_refused_connections_total",
         &[JOB_LABEL],
@@ -136,11 +129,11 @@ async fn a_token_is_limited_and_counted_over_both_protocols(f: &Fixture) {
     drop((resp, http));
     f.until_metric("gcache_frontend_token_connections", &[JOB_LABEL], 0.0)
         .await;
-    log_in(f, JOB).await;
+    f.log_in(JOB).await;
 }
 
 async fn errors_of_key_commands_have_their_own_prefix(f: &Fixture) {
-    let mut client = log_in(f, APP).await;
+    let mut client = f.log_in(APP).await;
     for (command, prefix) in [
         ("GET typo:Tom", "NOSUCHGROUP no-such-group:"),
         ("GET broken:Tom", "BADSTATEMENT bad-statement:"),

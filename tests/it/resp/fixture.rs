@@ -194,6 +194,13 @@ impl Fixture {
         self.sql("insert into closed default values");
         BlockedLoads(self)
     }
+
+    /// Connects and authenticates with `token`.
+    pub(super) async fn log_in(&self, token: &str) -> Client {
+        let mut client = self.connect().await;
+        assert_eq!(client.call(&format!("AUTH {token}")).await, ok());
+        client
+    }
 }
 
 pub(super) struct BlockedLoads<'a>(&'a Fixture);

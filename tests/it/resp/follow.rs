@@ -1,13 +1,10 @@
 //! Read-your-writes over RESP: `GCACHE.GET … AFTER`, and strict groups under plain reads.
 
 use super::fixture::{array, assert_usable, make_hot};
-use crate::harness::followed::{Followed, Options, followed_table};
+use crate::harness::followed::{Followed, Options, TOKEN_SQL, followed_table};
 use crate::harness::fronted::table;
 use crate::testkit::resp::{self, Client, Reply};
 use crate::testkit::wait::until;
-
-const TOKEN: &str =
-    "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
 
 #[tokio::test]
 async fn strict_and_after_reads_reflect_every_earlier_commit() {
@@ -35,7 +32,7 @@ async fn strict_and_after_reads_reflect_every_earlier_commit() {
     let writer = f.connect().await;
     let commit = async |sql: &str| -> String {
         writer.batch_execute(sql).await.unwrap();
-        writer.query_one(TOKEN, &[]).await.unwrap().get(0)
+        writer.query_one(TOKEN_SQL, &[]).await.unwrap().get(0)
     };
     // Asynchronous commits reach the stream late, so that only the wait makes these reads current.
     commit("set synchronous_commit = off").await;

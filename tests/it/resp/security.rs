@@ -20,12 +20,6 @@ const OPS: &str = "ops-0123456789abcdef";
 const TOKENS: &str = "frontend.tokens=name=app;file=app;scopes=read;groups=scores \
     name=ops;file=ops name=rotated;file=rotated";
 
-async fn authenticated(f: &Fixture, token: &str) -> Client {
-    let mut client = f.connect().await;
-    assert_eq!(client.call(&format!("AUTH {token}")).await, ok());
-    client
-}
-
 #[tokio::test]
 async fn tokens_and_tls_protect_the_port() {
     // Concurrently, because each waits about ten seconds for a file to be reloaded.
@@ -149,7 +143,7 @@ async fn auth_applies_at_its_position(f: &Fixture) {
 }
 
 async fn all_keys_are_authorized_before_any_is_started(f: &Fixture) {
-    let mut client = authenticated(f, APP).await;
+    let mut client = f.log_in(APP).await;
     client.call("GET scores:Tom").await;
     for (command, cause) in [
         ("MGET scores:key-2 others:key-2", "group"),
@@ -184,8 +178,8 @@ async fn commands_are_limited_to_16_kib_before_authentication(f: &Fixture) {
 
 async fn a_revoked_token_fails_on_open_connections(f: &Fixture) {
     let (old, new) = ("old-0123456789abcdef", "new-0123456789abcdef");
-    let (mut client, mut queued) = (authenticated(f, old).await, authenticated(f, old).await);
-    let mut unaffected = authenticated(f, APP).await;
+    let (mut client, mut queued) = (f.log_in(old).await, f.log_in(old).await);
+    let mut unaffected = f.log_in(APP).await;
     assert_eq!(client.call("GET scores:Tom").await, Reply::bulk("630"));
     queued.pipeline(&["MULTI", "DEL scores:Tom"]).await;
 
@@ -210,7 +204,7 @@ async fn a_revoked_token_fails_on_open_connections(f: &Fixture) {
 }
 
 async fn unauthenticated_connections_time_out(f: &Fixture) {
-    let mut older = authenticated(f, APP).await;
+    let mut older = f.log_in(APP).await;
     let (mut silent, mut refused) = (f.connect().await, f.connect().await);
     refused
         .call("AUTH wrong")

@@ -4,7 +4,7 @@ use tokio_postgres::Client;
 use tonic::Code;
 
 use super::requests::{AFTER, ONLY_IF_CACHED, get_with, make_hot, multi_get, results, unary_get};
-use crate::harness::followed::{Followed, Options, followed_table, is_hit};
+use crate::harness::followed::{Followed, Options, TOKEN_SQL, followed_table, is_hit};
 use crate::harness::fronted::{query, table};
 use crate::testkit::http::{Connection, ask_raw, request};
 use crate::testkit::wait::{in_time, until};
@@ -13,9 +13,6 @@ const KEYS: u32 = 200;
 
 const SQL: &str = "create table t (k int primary key, v text); \
     insert into t select k, 'first' from generate_series(0, 199) k";
-
-const TOKEN: &str =
-    "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
 
 #[tokio::test]
 async fn consistent_reads_reflect_every_earlier_commit() {
@@ -50,7 +47,7 @@ async fn consistent_reads_reflect_every_earlier_commit() {
 async fn commit(writer: &Client, sql: &str) -> String {
     writer.batch_execute(sql).await.expect("it is valid");
     writer
-        .query_one(TOKEN, &[])
+        .query_one(TOKEN_SQL, &[])
         .await
         .expect("it is valid")
         .get(0)

@@ -1,15 +1,13 @@
 //! Requests that the tests of consistent reads share.
 
-use std::net::Ipv4Addr;
-
 use gcache_rpc::proto::cache_client::CacheClient;
 use gcache_rpc::proto::{GetReply, GetRequest};
-use gcache_runtime::net::{Caller, Connection};
+use gcache_runtime::net::Connection;
 use serde_json::{Value, json};
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::harness::followed::Followed;
+use crate::harness::grpc::connect;
 use crate::testkit::http::{Answer, ask_raw, request};
 use crate::testkit::wait::until;
 
@@ -59,10 +57,7 @@ pub(super) async fn make_hot(f: &Followed, group: &str, key: &str) {
 }
 
 pub(super) async fn grpc(f: &Followed, node: usize) -> CacheClient<Connection> {
-    let url = format!("http://{}", f.cluster.grpc(node));
-    let endpoint = Channel::from_shared(url).expect("an address is a URL");
-    let channel = endpoint.connect().await.expect("the node listens");
-    CacheClient::new(Caller::from(Ipv4Addr::LOCALHOST).over(channel))
+    CacheClient::new(connect(&f.cluster, node).await)
 }
 
 /// Calls the unary `Get` of the key's owner.

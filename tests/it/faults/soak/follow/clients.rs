@@ -14,6 +14,7 @@ use super::super::client::Frontend;
 use super::super::report::{self, Report, Violation};
 use super::reader::{Outcome, Protocol, Reader};
 use super::{MAX_STALENESS, ROWS, connect};
+use crate::harness::followed::TOKEN_SQL;
 use crate::testkit::wait::until;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,9 +34,6 @@ const UPDATE: &str = "update accounts set version = version + 1 where id = $1 re
 
 /// The details that exempt a plain read from the staleness bound.
 const MARKS: [&str; 4] = ["behind", "standby", "last-resort", "isolated"];
-
-const TOKEN: &str =
-    "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
 
 /// Values that each kind of read must return. Statements need as many hits, and plain reads as many local ones.
 const SERVED_MIN: u64 = 100;
@@ -218,7 +216,7 @@ impl Clients {
             let version = client.query_one(&update, &[&(id as i64)]).await?.get(0);
             if let Some((kind, reader)) = &mut reading {
                 let after: String = match kind.mode {
-                    Mode::Token => client.query_one(TOKEN, &[]).await?.get(0),
+                    Mode::Token => client.query_one(TOKEN_SQL, &[]).await?.get(0),
                     Mode::Plain | Mode::Now => "now".into(),
                 };
                 // The second read can be a hit.
