@@ -31,7 +31,7 @@ use self::control_state::ControlState;
 use self::diagnostics::{explain, inspect, metrics};
 use self::maintenance::{compact, groups, pool_maintenance, sweep, view_watcher};
 use self::port::{Services, Stages, serve};
-use self::request::startup::StartupGate;
+use self::request::service::StartupGate;
 use self::request::{loader, read, service};
 use self::settings::{
     cache_limits, loader_settings, max_message, near_cache_settings, read_settings,

@@ -1,13 +1,12 @@
 //! Startup and gRPC interface of a node's control plane.
 //!
-//! `service` handles requests from nodes and operators, and `watchers` streams the topology. `grant`, `operator` and
-//! `remove` are the leader-only handlers. Background tasks are in `member` and `leader`.
+//! `service` handles requests from nodes and operators, and `watchers` streams the topology. `grant` and `operator`
+//! are the leader-only handlers. Background tasks are in `member` and `leader`.
 
 mod audit;
 mod departures;
 mod grant;
 mod operator;
-mod remove;
 mod service;
 mod watchers;
 

@@ -1,12 +1,14 @@
-//! Leader-side handlers for operator requests: committing a command and transferring leadership.
+//! Leader-side handlers for operator requests: committing a command, transferring leadership and removing a member.
 
-use super::audit::audited;
+use super::audit::{audit_record, audited};
 use crate::member::ActiveMember;
 use crate::member::proposals::{REQUEST_TIMEOUT, redirect};
 use gcache_core::topology::commands::{Command, DatabaseCommand, IdentityCommand};
+use gcache_core::topology::leader::interface::Removal;
 use gcache_raft::event::Outcome;
 use gcache_rpc::control_proto::commit_reply::Outcome as CommitOutcome;
-use gcache_rpc::control_proto::{Committed, TransferReply};
+use gcache_rpc::control_proto::remove_reply::Outcome as Reply;
+use gcache_rpc::control_proto::{Committed, Removed, TransferReply};
 use gcache_types::ids::NodeId;
 
 /// Whether operators may commit this command. Only the leader changes member status and ownership.
@@ -82,4 +84,42 @@ pub(super) async fn transfer(active_member: &ActiveMember, to: NodeId) -> Transf
         }
     }
     reply
+}
+
+/// On the leader, removes member `id`. Takes up to [`REMOVAL_MAX_MS`](gcache_core::topology::leader::REMOVAL_MAX_MS), plus
+/// the time to finish a step in progress.
+///
+/// Cancellation stops the removal without undoing any step; a second request resumes it.
+pub(super) async fn remove(active_member: &ActiveMember, id: NodeId, actor: &str) -> Reply {
+    let role = active_member.raft.standing().borrow().role;
+    if !role.is_leader {
+        return Reply::Redirect(active_member.redirect(role.leader));
+    }
+    let state = active_member.raft.state().borrow().clone();
+    if let Some(member) = state.member(id) {
+        // Recorded before the first step, so that a partial removal is audited too.
+        let request = audit_record(
+            actor,
+            &format!("member {} to be removed", member.name),
+            None,
+        );
+        let _outcome = active_member.raft.propose(&request, REQUEST_TIMEOUT).await;
+    }
+    match active_member.leader.remove(id).await {
+        Removal::Removed {
+            was_gone,
+            done,
+            epoch,
+        } => Reply::Removed(Removed {
+            was_gone,
+            done,
+            epoch: epoch.0,
+        }),
+        Removal::Refused(reason) => Reply::Refused(reason),
+        Removal::Elsewhere(leader) => {
+            let leader = leader.or_else(|| active_member.raft.standing().borrow().role.leader);
+            Reply::Redirect(active_member.redirect(leader))
+        }
+        Removal::Unfinished(reason) => Reply::Unfinished(reason),
+    }
 }

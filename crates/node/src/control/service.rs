@@ -1,7 +1,5 @@
 //! The `Control` gRPC service, used by other nodes, frontends and operators.
 
-mod readiness;
-
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +9,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::audit::actor_name;
 use super::watchers::{self, Topologies, Watchers};
-use super::{grant, operator, remove};
+use super::{grant, operator};
 use crate::ControlState;
 use crate::diagnostics::inspect::Inspector;
 use crate::member::proposals::{REQUEST_TIMEOUT, members, redirect};
@@ -21,6 +19,7 @@ use gcache_core::membership::admitting::{is_meant, member_of};
 use gcache_core::membership::bootstrap::is_past_bootstrap;
 use gcache_core::membership::obstacle::{Kind, Obstacle};
 use gcache_core::membership::origin_gate;
+use gcache_core::membership::readiness::{Membership, Verdict, checks};
 use gcache_core::topology::commands::Command;
 use gcache_core::topology::model::member::MemberStatus;
 use gcache_rpc::control::bootstrap::{write_admin_port, write_report};
@@ -38,6 +37,7 @@ use gcache_rpc::control_proto::{
     StatusRequest, TransferReply, TransferRequest, WatchRequest,
 };
 use gcache_rpc::server::connection_limit::{Purpose, Ticket};
+use gcache_runtime::admin::Readiness;
 use gcache_runtime::config::is_loopback_host;
 use gcache_runtime::net::{AllowedRoles, speaks_for};
 use gcache_runtime::security::Peer;
@@ -220,6 +220,68 @@ impl Service {
             active_member.check_name(member_id, connection)?;
         }
         Ok(active_member.admit(&command, member_id).await)
+    }
+
+    /// Adds the checks of the node's membership to its readiness.
+    pub(crate) fn report(&self, readiness: &mut Readiness) {
+        let stage = *self.shared.stage.borrow();
+        let is_isolated = self.shared.renewer.is_isolated();
+        // A discovery failure does not prevent serving, so it is only a warning.
+        match self.shared.discovery.heard() {
+            None => {}
+            Some(Ok(summary)) => readiness.check("seeds", Ok(Some(summary))),
+            Some(Err(reason)) => readiness.warn("seeds", reason),
+        }
+        if let Some(problem) = self.shared.own_address.problem() {
+            readiness.warn("address", problem);
+        }
+        if let Some(split) = self.shared.split() {
+            readiness.warn("split", split.to_string());
+        }
+        if let Some(risk) = self.shared.bootstrap_risk() {
+            readiness.warn("bootstrap", risk);
+        }
+        let is_member = self.shared.active_member().is_some();
+        match &*self.shared.origin_gate.borrow() {
+            origin_gate::Verdict::Closed(reason) => {
+                readiness.check("database", Err(reason.clone()))
+            }
+            origin_gate::Verdict::Pending if is_member => {
+                readiness.check("database", Err("waiting for the first login".into()));
+            }
+            origin_gate::Verdict::Pending | origin_gate::Verdict::Open => {}
+        }
+        for (name, verdict) in checks(self.membership(), stage, is_isolated) {
+            match verdict {
+                Verdict::Well(note) => readiness.check(name, Ok(note)),
+                Verdict::Wrong(reason) => readiness.warn(name, reason),
+                Verdict::Unready(reason) => readiness.check(name, Err(reason)),
+            }
+        }
+    }
+
+    fn membership(&self) -> Membership {
+        let has_been_up = *self.shared.has_been_up.borrow();
+        let ended = self.shared.ended.lock().clone();
+        if let Some(reason) = ended {
+            return Membership::Ended {
+                why: reason,
+                has_been_up,
+            };
+        }
+        let obstacle = self.shared.obstacles.latest();
+        let Some(active_member) = self.shared.active_member() else {
+            return Membership::None(obstacle);
+        };
+        let role = active_member.raft.standing().borrow().role;
+        Membership::Member {
+            node: active_member.ident.node,
+            cluster: active_member.ident.cluster,
+            term: role.term,
+            leader: role.leader,
+            has_been_up,
+            obstacle,
+        }
     }
 }
 
@@ -443,7 +505,7 @@ impl Control for Service {
         let actor = actor_name(request.extensions());
         let id = NodeId(request.into_inner().node);
         let outcome = match self.shared.active_member() {
-            Some(active_member) => remove::remove(&active_member, id, &actor).await,
+            Some(active_member) => operator::remove(&active_member, id, &actor).await,
             None => Removal::Redirect(redirect(None)),
         };
         Ok(Response::new(RemoveReply {

@@ -1,6 +1,5 @@
 //! The leader task: connects the state machine in [`gcache_core::topology::leader`] to the clock, the network and Raft.
 
-pub(super) mod handle;
 pub(super) mod step_down;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,16 +12,16 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use self::handle::{LeaderHandle, LeaderRequest};
 use self::step_down::transfer_leadership;
 use gcache_core::topology::leader::autopilot::Step;
 use gcache_core::topology::leader::interface::{
     LeadershipCheck, Outcome, Removal, RenewalResponse, Report, Settled,
 };
 use gcache_core::topology::leader::{
-    Caller, Effect, Event, EventContext, Leader as Core, RaftStatus, Settings,
+    Caller, Effect, Event, EventContext, Leader as Core, LoadReport, RaftStatus, Settings,
 };
-use gcache_core::topology::model::member::{MemberRecord, MemberStatus};
+use gcache_core::topology::lease::Renewal;
+use gcache_core::topology::model::member::{MAX_MEMBERS, MemberRecord, MemberStatus};
 use gcache_core::topology::state::State;
 use gcache_raft::thread::Handle;
 use gcache_runtime::clock::Clock;
@@ -38,6 +37,9 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one step may take to be committed before its outcome is unknown.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum queued requests.
+const MAX_QUEUED_REQUESTS: usize = 4 * MAX_MEMBERS;
 
 /// A leadership check or a step in progress, which resolves to an event.
 type Operation = Pin<Box<dyn Future<Output = Event> + Send>>;
@@ -265,5 +267,78 @@ fn log(report: &Report, state: &State) {
         Report::Ended(step, outcome) => {
             tracing::debug!(?step, ?outcome, "membership change not applied")
         }
+    }
+}
+
+/// A request with its response channel.
+enum LeaderRequest {
+    Renew(
+        Renewal,
+        Option<LoadReport>,
+        oneshot::Sender<RenewalResponse>,
+    ),
+    Remove(NodeId, oneshot::Sender<Removal>),
+}
+
+/// A handle to this node's leader task. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct LeaderHandle {
+    requests: mpsc::Sender<LeaderRequest>,
+    settled: watch::Receiver<Settled>,
+}
+
+impl LeaderHandle {
+    /// Creates a handle, and the task's request receiver and settled-epoch sender.
+    fn new() -> (Self, mpsc::Receiver<LeaderRequest>, watch::Sender<Settled>) {
+        let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let (settled, receiver) = watch::channel(Settled::default());
+        let handle = Self {
+            requests: sender,
+            settled: receiver,
+        };
+        (handle, requests, settled)
+    }
+
+    /// Requests a lease renewal. Cancel-safe: the response is discarded.
+    pub(crate) async fn renew(
+        &self,
+        renewal: Renewal,
+        load: Option<LoadReport>,
+    ) -> RenewalResponse {
+        let (response, receiver) = oneshot::channel();
+        if self
+            .requests
+            .try_send(LeaderRequest::Renew(renewal, load, response))
+            .is_err()
+        {
+            return RenewalResponse::NotLeader;
+        }
+        receiver.await.unwrap_or(RenewalResponse::NotLeader)
+    }
+
+    /// Requests the permanent removal of a member. Cancellation stops the removal after the current step and undoes
+    /// nothing; a second request resumes it.
+    pub(crate) async fn remove(&self, member: NodeId) -> Removal {
+        let (response, receiver) = oneshot::channel();
+        if self
+            .requests
+            .try_send(LeaderRequest::Remove(member, response))
+            .is_err()
+        {
+            return Removal::Unfinished(
+                "this node is shutting down, or too many requests are queued".into(),
+            );
+        }
+        let shutting_down = || {
+            Removal::Unfinished(
+                "this node is shutting down; run the command again to resume".into(),
+            )
+        };
+        receiver.await.unwrap_or_else(|_| shutting_down())
+    }
+
+    /// Subscribes to the settled epoch.
+    pub(crate) fn settled(&self) -> watch::Receiver<Settled> {
+        self.settled.clone()
     }
 }

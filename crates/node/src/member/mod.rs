@@ -5,7 +5,7 @@
 //!
 //! - `lifecycle` runs successive memberships, each with its own Raft instance.
 //! - `open_log` opens the Raft log, and bootstraps or joins a cluster with `seeds`, `bootstrap` and `enter`.
-//! - `superseded` detects an obsolete Raft log, and `split` detects seeds from different clusters.
+//! - `superseded` detects an obsolete Raft log.
 //! - `upgrade` keeps the node out of an older release's cluster, and finalizes older stored state.
 //! - `proposals` commits members' commands on the leader; `proposer` submits those of background tasks.
 //! - `raft_link` connects the Raft thread to the transport and publishes views.
@@ -35,7 +35,6 @@ mod raft_metrics;
 mod renew;
 mod seeds;
 mod share;
-mod split;
 mod standalone;
 pub(super) mod superseded;
 mod timelines;
@@ -49,7 +48,7 @@ use metrics::{Counter, Gauge};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use super::leader::handle::LeaderHandle;
+use super::leader::LeaderHandle;
 use crate::state::LocalId;
 use gcache_core::membership::Reason;
 use gcache_core::membership::contacts::Contacts;

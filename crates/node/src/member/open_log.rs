@@ -1,15 +1,17 @@
 //! Opens a member's Raft log. An existing log is resumed if it belongs to this member and its cluster still exists.
-//! With an empty log, the node bootstraps or joins a cluster.
+//! With an empty log, the node bootstraps or joins a cluster. If the seeds belong to different clusters, it reports
+//! the split and does not join an arbitrary one.
 //!
 //! This module performs the I/O for the rules in [`gcache_core::membership`] (`open_log`, `founding` and `join`).
 //! Bootstrapping requires a majority of the seeds to share this node's data directory, whose `CLUSTER` file prevents
 //! two nodes from both succeeding. The cluster is created in the node's own directory, then published atomically with
 //! link(2).
 
+use std::sync::Arc;
+
 use super::bootstrap::Outcome;
 use super::enter::submit_command;
 use super::seeds::{candidate, query_seeds};
-use super::split::cluster_to_join;
 use super::superseded::{check_before_start, quarantine_log};
 use super::upgrade::find_older_cluster;
 use super::{MemberContext, pause, to_reason};
@@ -17,6 +19,8 @@ use gcache_core::membership::join::JoinStep;
 use gcache_core::membership::obstacle::{Kind, Obstacle};
 use gcache_core::membership::open_log::{IntactLog, OpenOutcome, OpenStep};
 use gcache_core::membership::rollback::LocalLog;
+use gcache_core::membership::seed_status::SeedStatus;
+use gcache_core::membership::split::{Selection, Split};
 use gcache_core::membership::{Reason, founding, join, open_log};
 use gcache_core::topology::commands::{Command, Joiner};
 use gcache_core::topology::state::versions::MIN_CLUSTER_VERSION;
@@ -27,9 +31,11 @@ use gcache_raft::latch::{Published, Root};
 use gcache_raft::log::Ident;
 use gcache_raft::rocks::{RocksDisk, RocksError};
 use gcache_rpc::control::from_wire;
+use gcache_rpc::control::seed_monitor::{Round, SeedMonitor};
 use gcache_rpc::control_proto::Entered;
 use gcache_rpc::pipeline::Target;
 use gcache_runtime::config::NodeAddress;
+use gcache_runtime::metrics::Registry;
 use gcache_runtime::task::boxed;
 use gcache_types::ids::{ClusterId, NodeId};
 
@@ -307,4 +313,62 @@ fn publish(root: &Root, cluster: ClusterId) -> Result<ClusterId, Reason> {
         Published::Won => cluster,
         Published::Lost(other) => other,
     })
+}
+
+impl MemberContext {
+    /// Monitors the seeds until shutdown.
+    pub(crate) fn monitor_seeds(self: &Arc<Self>, registry: &Registry) {
+        let (shared, gauge) = (Arc::clone(self), SeedMonitor::gauge(registry));
+        self.shutdown.spawn(async move {
+            let round = || Round {
+                seeds: shared.other_seeds(),
+                own: shared.cluster(),
+                view: Arc::clone(&shared.views.borrow()),
+            };
+            tokio::select! {
+                () = shared.seed_monitor.run(gauge, round) => {}
+                () = shared.shutdown.begun() => {}
+            }
+        });
+    }
+
+    /// The clusters of this node and its seeds, if there is more than one.
+    pub(crate) fn split(&self) -> Option<Split> {
+        self.seed_monitor.known().split(self.cluster())
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.active_member()
+            .map(|active_member| active_member.ident.cluster)
+    }
+}
+
+/// Selects the cluster for a node without a Raft log: the cluster recorded in its data directory, or else the cluster
+/// of the responding `seeds`. Returns `None` if there is neither. Cancel-safe.
+///
+/// # Errors
+/// The seeds belong to different clusters, and none is the successor of the others.
+async fn cluster_to_join(
+    shared: &MemberContext,
+    stored_cluster: Option<ClusterId>,
+    seeds: &[SeedStatus],
+) -> Result<Option<ClusterId>, Obstacle> {
+    if stored_cluster.is_some() || seeds.iter().all(|seed| seed.cluster.is_none()) {
+        return Ok(stored_cluster);
+    }
+    let monitor = &shared.seed_monitor;
+    let mut clusters = monitor.known().clusters(None);
+    clusters.extend(seeds.iter().filter_map(|seed| seed.cluster));
+    if clusters.len() == 1 {
+        return Ok(clusters.pop_first());
+    }
+    monitor.refresh(&shared.other_seeds()).await;
+    match monitor.known().select() {
+        Selection::One(cluster) => Ok(Some(cluster)),
+        Selection::Ambiguous(split) => Err(Obstacle::new(Kind::OtherCluster, split.to_string())),
+        Selection::Unknown => Err(Obstacle::new(
+            Kind::SilentSeeds,
+            "the seeds reported different clusters, then stopped responding",
+        )),
+    }
 }

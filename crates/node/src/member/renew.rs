@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::{ActiveMember, MemberContext};
-use crate::leader::handle::LeaderHandle;
+use crate::leader::LeaderHandle;
 use crate::state::lease::SharedLease;
 use gcache_core::near_cache::{MAX_TERM_MS, term_end};
 use gcache_core::topology::connections::Connections;

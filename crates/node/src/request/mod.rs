@@ -1,10 +1,8 @@
 //! The request path: the gRPC service, reads, invalidations and loads.
 
 mod calls;
-mod cluster_check;
 pub(super) mod invalidate;
 pub(super) mod loader;
 pub(super) mod read;
 pub(super) mod responses;
 pub(super) mod service;
-pub(super) mod startup;

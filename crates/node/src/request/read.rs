@@ -3,9 +3,7 @@
 //! A node never forwards a call. Its own view, not the caller's, determines the role in which it may serve a key.
 
 pub(super) mod context;
-mod trace;
 
-mod await_load;
 mod decision;
 mod fill;
 mod followed;
@@ -13,7 +11,6 @@ mod hits;
 mod lag;
 mod lookup;
 mod reload;
-mod statement_hit;
 mod sync;
 
 use std::sync::Arc;
@@ -32,7 +29,6 @@ use self::followed::BarrierWait;
 use self::lag::LaggingGroups;
 use self::lookup::{Lookup, Policy};
 use self::reload::ReloadWait;
-use self::trace::record_response;
 use super::loader::Loader;
 use super::responses::{self, Provenance, refusal};
 use crate::diagnostics::metrics::ReadMetrics;
@@ -40,10 +36,12 @@ use crate::near_cache::Trackers;
 use crate::state::LocalId;
 use crate::state::change_tracker::ChangeTracker;
 use crate::state::lease::SharedLease;
-use gcache_core::cache::{Cache, Entry, LoadPermit, Waiter};
+use gcache_core::cache::{Cache, CompletedLoad, Entry, Fallback, Kind, LoadPermit, Waiter};
 use gcache_core::changes::entry_plan::Requirement;
+use gcache_core::topology::model::member::MemberStatus;
 use gcache_core::topology::view::View;
-use gcache_rpc::proto::{Call, Detail, Op, Status};
+use gcache_rpc::pipeline::{behind, replica_read};
+use gcache_rpc::proto::{Call, Detail, Op, Role, Status, Via};
 use gcache_rpc::wire::ResponseItem;
 use gcache_runtime::clock::Clock;
 use gcache_runtime::trace::Span;
@@ -342,6 +340,92 @@ impl ReadPath {
         }
         responses::for_entry(call.id, entry, provenance, now)
     }
+
+    /// Waits for a load, then responds with its result or a stale entry, or makes the frontend retry on another node.
+    async fn await_load(
+        &self,
+        call: &Call,
+        caller: Caller,
+        load: Load,
+        deadline: Instant,
+        span: &mut Span,
+    ) -> ResponseItem {
+        let (collapsed, started_at) = (!load.is_leader, Instant::now());
+        let completed = timeout_at(deadline, load.wait.completed()).await.ok();
+        if collapsed {
+            self.context().metrics.record_wait(started_at.elapsed());
+            // The load belongs to the trace of the call that started it. Other waiters link to its span.
+            if let Some(load) = completed
+                .as_ref()
+                .and_then(|completed| completed.outcome.trace)
+            {
+                span.link(load);
+            }
+        }
+        let now = self.context().clock.now();
+        let via = if load.fallback.is_some() {
+            Via::Expired
+        } else {
+            Via::Miss
+        };
+        let mut provenance = Provenance {
+            collapsed,
+            is_behind: load.is_behind,
+            ..Provenance::new(via, load.detail)
+        };
+        let is_error =
+            |completed: &CompletedLoad| matches!(completed.outcome.entry.kind(), Kind::Error(_));
+        let is_unfenced = |completed: &CompletedLoad| {
+            completed.fallback == Fallback::Replica && !is_error(completed)
+        };
+        let is_withheld =
+            |completed: &CompletedLoad| is_unfenced(completed) && !load.allows_unfenced;
+        let has_failed = completed
+            .as_ref()
+            .is_none_or(|completed| is_error(completed) || is_withheld(completed));
+        if has_failed && let Some(entry) = load.fallback.filter(|entry| entry.serves_on_error(now))
+        {
+            provenance.via = Via::StaleIfError;
+            return self.serve(call, entry, provenance, now);
+        }
+        let Some(completed) = completed else {
+            let message = "the load did not finish before the deadline";
+            return refusal(call.id, Status::Deadline, message);
+        };
+        if is_withheld(&completed) {
+            return refusal(call.id, Status::OriginUnavailable, replica_read::REFUSED);
+        }
+        if completed.fallback == Fallback::Unverified
+            && caller == Caller::Frontend
+            && (load.allows_unfenced || self.shared.loader.is_on_other_database())
+            && self.has_substitute(call.role())
+        {
+            // The frontend skips a node that has no topology, and tries the next one.
+            return responses::not_owner(call.id, Epoch(0));
+        }
+        let is_unfenced = is_unfenced(&completed);
+        note_source(&completed, &mut provenance);
+        let mut item = self.serve(call, completed.outcome.entry, provenance, now);
+        if is_unfenced && matches!(item.answer.status(), Status::Ok | Status::Absent) {
+            replica_read::mark(&mut item.answer);
+        }
+        item
+    }
+
+    /// Whether a frontend that calls this node in `role` has another node to try.
+    fn has_substitute(&self, role: Role) -> bool {
+        let tried = match role {
+            Role::Owner => 1,
+            Role::Standby => 2,
+            Role::LastResort => return false,
+        };
+        let view = self.view();
+        let members = view.members().iter();
+        members
+            .filter(|member| member.status == MemberStatus::Up)
+            .count()
+            > tried
+    }
 }
 
 impl Deferred {
@@ -405,5 +489,53 @@ impl Dispatch {
             Self::Now(response) => record_response(&mut span, response),
             Self::Deferred(deferred) => deferred.span = span,
         }
+    }
+}
+
+fn note_source(completed: &CompletedLoad, provenance: &mut Provenance) {
+    if completed.is_revalidated {
+        // The database has not run the statement, which is what clients count and frontends weigh.
+        (provenance.via, provenance.collapsed) = (Via::Hit, false);
+        return;
+    }
+    provenance.stored = completed.outcome.stored;
+    if completed.outcome.peeked && provenance.detail == Detail::None {
+        provenance.detail = Detail::Peek;
+    }
+}
+
+/// Converts a protobuf enum name to an attribute value: `VIA_STALE_IF_ERROR` becomes `stale-if-error`.
+fn attribute_value(name: &str) -> String {
+    let suffix = name.split_once('_').map_or(name, |(_, suffix)| suffix);
+    suffix.to_lowercase().replace('_', "-")
+}
+
+/// Sets the span's status and attributes from a response.
+#[cold]
+fn record_response(span: &mut Span, item: &ResponseItem) {
+    let response = &item.answer;
+    span.done();
+    match response.status() {
+        Status::Ok | Status::Absent if replica_read::is_marked(response) => {
+            span.set("gcache.via", replica_read::NAME);
+        }
+        Status::Ok | Status::Absent => {
+            span.set("gcache.via", attribute_value(response.via().as_str_name()))
+        }
+        // The error message can contain a suggested key, and spans must not contain keys.
+        Status::BadKey => {
+            span.set("gcache.status", "bad-key");
+            span.fail("invalid key");
+        }
+        status => {
+            span.set("gcache.status", attribute_value(status.as_str_name()));
+            span.fail(response.message.clone());
+        }
+    }
+    if behind::is_marked(response) {
+        span.set("gcache.behind", true);
+    }
+    if response.collapsed {
+        span.set("gcache.collapsed", true);
     }
 }

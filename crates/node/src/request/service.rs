@@ -1,28 +1,34 @@
 //! The `Cache` gRPC service: pipelines and unary lookups, both served by the read path.
 
-mod local;
 mod session;
 
 use std::pin::Pin;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::session::PipelineSession;
-use super::cluster_check::ExpectedCluster;
 use super::read::{Caller, Dispatch, ReadPath};
-use super::startup::StartupGate;
 use crate::diagnostics::explain::Explainer;
 use crate::diagnostics::metrics::BatchMetrics;
 use crate::moves::Moves;
 use crate::near_cache::PipelineLease;
+use gcache_core::changes::tags::SyncPoint;
+use gcache_core::membership::origin_gate::Verdict;
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_core::topology::view::View;
-use gcache_rpc::headers::{meant, say_crowded};
+use gcache_rpc::changes::sync::SyncQuery;
+use gcache_rpc::headers::{meant, other, say_crowded};
+use gcache_rpc::pipeline::local::{LocalReads, LocalService, StatementEntry};
 use gcache_rpc::pipeline::outbox::{BatchLimits, Outbox, OutboxStream, QueuePolicy, outbox};
 use gcache_rpc::pipeline::unsent::Unsent;
 use gcache_rpc::pipeline::{after, behind, body, replica_read};
@@ -40,6 +46,9 @@ use gcache_runtime::trace::Tracer;
 use gcache_types::hash::KeyHash;
 use gcache_types::ids::Epoch;
 use gcache_types::overload::permits::{Gate, PermitLimits};
+
+/// Long enough for a typical startup, so that frontends connect without a reconnect backoff.
+const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Limits of a node's pipelines.
 #[derive(Clone, Copy, Debug)]
@@ -293,4 +302,102 @@ fn owner(view: &View, group: &CacheGroup, key: &[u8]) -> Option<MetadataValue<As
         owner.host.to_string()
     };
     format!("{host}:{}", owner.grpc_port).parse().ok()
+}
+
+/// The cluster ID that a pipeline expects. A pipeline that names none binds to the node's first cluster.
+struct ExpectedCluster(OnceLock<String>);
+
+impl ExpectedCluster {
+    fn new(cluster: Option<&str>) -> Self {
+        Self(cluster.map_or_else(OnceLock::new, |cluster| cluster.to_owned().into()))
+    }
+
+    /// Checks that `view` belongs to the expected cluster, since group IDs and epochs are cluster-specific. Passes
+    /// while the node has no topology.
+    fn check(&self, view: &View) -> Result<(), Status> {
+        if view.epoch() == Epoch(0) {
+            return Ok(());
+        }
+        let actual = view.cluster();
+        let expected_cluster = self.0.get_or_init(|| actual.to_owned());
+        if expected_cluster == actual {
+            Ok(())
+        } else {
+            Err(other(actual, expected_cluster))
+        }
+    }
+}
+
+/// Blocks new pipelines until the node's origin gate is open. Always open without a control plane.
+///
+/// According to its own Raft log, a restarted node is still an owner. But its database logins wait for the cluster's
+/// timelines, which can take a whole election, and may then fail. Without a pipeline, frontends keep reading its keys
+/// from the standbys.
+#[derive(Clone, Default)]
+pub(crate) struct StartupGate(pub(crate) Option<watch::Receiver<Verdict>>);
+
+impl StartupGate {
+    /// Waits briefly until the node may serve.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` on timeout.
+    async fn opened(&self) -> Result<(), Status> {
+        let opened = timeout(OPEN_TIMEOUT, self.wait_until(|it| *it == Verdict::Open)).await;
+        opened.map_err(|_| Status::unavailable("this node cannot use the database yet"))
+    }
+
+    /// Waits until the node's first attempt to use the database has ended. Cancel-safe.
+    pub(crate) async fn decided(&self) {
+        self.wait_until(|it| *it != Verdict::Pending).await;
+    }
+
+    async fn wait_until(&self, condition: fn(&Verdict) -> bool) {
+        if let Some(mut verdicts) = self.0.clone() {
+            let _has_stopped = verdicts.wait_for(condition).await.is_err();
+        }
+    }
+}
+
+/// Serves the frontend of the same process, with the session and the read path of every other frontend.
+impl LocalService for Service {
+    fn open<'a>(
+        &'a self,
+        cluster: &'a str,
+        requests: OutboxStream<PipelineRequest>,
+    ) -> BoxFuture<'a, Result<OutboxStream<PipelineReply>, Status>> {
+        Box::pin(async move {
+            let expected_cluster = ExpectedCluster::new(Some(cluster));
+            expected_cluster.check(&self.path.view())?;
+            self.startup.opened().await?;
+            if self.shutdown.has_begun() {
+                return Err(Status::unavailable("this node is shutting down"));
+            }
+            // Parts would only add a copy, because no value occupies a connection.
+            let (session, responses) = self.session(expected_cluster, false);
+            drop(self.shutdown.spawn(session.run(requests.map(Ok))));
+            Ok(responses)
+        })
+    }
+
+    fn serve_statement_hit(&self, read: StatementEntry<'_>) -> Option<ResponseItem> {
+        self.path.statement_hit(read)
+    }
+
+    fn sync<'a>(&'a self, cluster: &'a str, query: SyncQuery) -> BoxFuture<'a, Option<SyncPoint>> {
+        Box::pin(self.path.sync(cluster, query))
+    }
+
+    fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem)) {
+        let view = self.path.view();
+        if view.cluster() != reads.cluster {
+            return;
+        }
+        let hashes = reads.reads.iter().map(|read| read.hash);
+        let mut hits = self.path.hits(&view, hashes);
+        for read in reads.reads {
+            if let Some(hit) = hits.serve(reads.call, &reads.keys[read.key.clone()]) {
+                on_hit(read.tag, hit);
+            }
+        }
+    }
 }

@@ -5,7 +5,6 @@
 //! problems that validating the definition cannot, such as a table that is read in a function, or an incomplete
 //! mapping. Repeated mismatches are reported to the reader: see [`gcache_core::changes::distrust`].
 
-mod budget;
 mod sampler;
 mod statements;
 mod verify;

@@ -1,8 +1,8 @@
 //! Keeps a statement's result across commits that changed no row which it can depend on.
 //!
+//! A joined result is revalidated by the keys in its rows, without a query.
+//!
 //! docs/internals/change-stream.md has the argument. Any failure here leads to an ordinary load.
-
-mod keys;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,20 +17,28 @@ use crate::control_state::ControlState;
 use crate::state::LocalId;
 use crate::state::change_tracker::ChangeTracker;
 use crate::state::lease::SharedLease;
-use gcache_core::cache::{Cache, Entry, Kind, LoadError, LoadPermit, Phase, Role};
+use gcache_core::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, LoadPermit, Phase, Role};
 use gcache_core::changes::KeyScope;
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_postgres::Row;
 use gcache_rpc::changes::statements::get_changed_rows;
+use gcache_rpc::changes::wire::changed_rows_request::Wanted;
 use gcache_rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
 use gcache_rpc::pipeline::Target;
 use gcache_runtime::net::Caller;
+use gcache_runtime::task::boxed;
 use gcache_sql::dependencies::key_plan::SharedPlan;
 use gcache_sql::dependencies::revalidation::{Checkpoint, KeyPlans, Record};
 use gcache_sql::dependencies::row_filter::RowTest;
+use gcache_sql::matching::request::Request;
 use gcache_sql::model::keys::{ResultKey, Stamp};
+use gcache_sql::model::rows::parse_rows;
 use gcache_types::entry_key::EntryKind;
 use gcache_types::hash::KeyHash;
+use gcache_types::sql_lexer::tokenize;
+
+/// How long a load waits for its statement's plan.
+const PLAN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The parts of a node that revalidation needs.
 pub(crate) struct Revalidator {
@@ -285,4 +293,97 @@ impl<'a> ResultLoad<'a> {
         let response = timeout(limit, call).await.ok()?;
         response.filter(|it| it.is_complete)
     }
+
+    /// Finds the statement's key plan, if it has one. Cancel-safe.
+    pub(super) async fn find_plan(&mut self) {
+        let (statement, clock) = (self.stamp.derivation, self.shared.clock);
+        let is_due = self.parts.plans.lock().is_due(statement, clock.now());
+        if is_due {
+            let fetched = boxed(self.fetch_plan()).await;
+            (self.parts.plans.lock()).update(statement, fetched, clock.now());
+        }
+        self.plan = self.parts.plans.lock().get(statement);
+    }
+
+    /// `None` if the reader cannot tell.
+    async fn fetch_plan(&self) -> Option<Option<SharedPlan>> {
+        let sql = (self.group.statements()?.texts()).get(self.statement_name())?;
+        if !tokenize(sql).iter().any(|it| it.is("join")) {
+            return Some(None);
+        }
+        let request = ChangedRowsRequest {
+            wanted: Wanted::KeyPlan.into(),
+            ..self.request(self.checkpoint)
+        };
+        let response = self.ask_reader(request, PLAN_TIMEOUT).await?;
+        Some(SharedPlan::parse(&response.key_plan))
+    }
+
+    /// Loads the result with the plan's own statement. `None` if the original one must run instead. Cancel-safe.
+    async fn load_with_outer_joins(&self, key: &Bytes) -> Option<Row> {
+        let (plan, statement) = (&self.plan.as_ref()?.plan, self.stamp.derivation);
+        let joins = plan.outer_joins.as_ref()?;
+        let (plans, clock, started_at) = (&self.parts.plans, self.shared.clock, Instant::now());
+        let limit = plans.lock().costs(statement)?.choose(clock.now())?;
+        let mut loaded = None;
+        let mut on_row = |_: usize, row: Row| loaded = Some(row);
+        let load = (self.shared.origin).load_rewritten(self.group, key, &joins.sql, &mut on_row);
+        let row = match timeout(limit, load).await {
+            Ok(Ok(())) => loaded,
+            Ok(Err(error)) => Some(Err(error)),
+            Err(_) => None,
+        };
+        let row = row.filter(|row| match row {
+            Ok(value) => (value.as_ref())
+                .and_then(|it| parse_rows(self.key.format, it))
+                .is_some_and(|rows| plan.fits(&rows) && joins.are_matched(&rows)),
+            // A row without a match can cause these.
+            Err(error) => !matches!(
+                error.kind,
+                LoadErrorKind::TooLarge | LoadErrorKind::BadValue | LoadErrorKind::BadStatement
+            ),
+        });
+        match (plans.lock().costs(statement), &row) {
+            (Some(costs), Some(Ok(_))) => costs.record_success(started_at.elapsed(), clock.now()),
+            (Some(costs), None) => costs.record_failure(clock.now()),
+            _ => {}
+        }
+        row
+    }
+
+    /// Compares a value with the keys that have changed since its checkpoint. Cancel-safe.
+    async fn compare_keys(&self, value: &[u8], record: &Record) -> Option<Compared> {
+        let shared = (self.plan.as_ref()).filter(|it| Some(it.id) == record.key_plan)?;
+        let request = ChangedRowsRequest {
+            wanted: Wanted::Keys.into(),
+            key_plan: shared.id,
+            ..self.request(record.checkpoint)
+        };
+        let response = self.ask_reader(request, record.step_timeout()).await?;
+        let (plan, derivation) = (&shared.plan, self.group.derivation.as_deref());
+        let read = Request::of_result(self.group.statements()?, derivation, self.key).ok()?;
+        let rows = parse_rows(self.key.format, value)?;
+        let is_valid = read.id() == Some(self.stamp.derivation)
+            && response.keys.len() == plan.tables.len()
+            && plan.fits(&rows);
+        is_valid.then_some(())?;
+        let unaffected = (0..).zip(&response.keys).filter(|(table, changed)| {
+            changed.is_known && plan.is_unaffected(*table as usize, &read, &rows, &changed.hashes)
+        });
+        let tables: Vec<u32> = unaffected.map(|(table, _)| table).collect();
+        Some(Compared {
+            position: response.position,
+            is_unaffected: tables.len() == plan.tables.len(),
+            tables,
+        })
+    }
+}
+
+/// What the changed keys up to `position` say about a result.
+struct Compared {
+    position: u64,
+    /// The indexes of the tables whose changes have not affected it.
+    tables: Vec<u32>,
+    /// Whether that is all of them.
+    is_unaffected: bool,
 }

@@ -9,10 +9,9 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 
-use super::Service;
+use super::{ExpectedCluster, Service};
 use crate::near_cache::PipelineLease;
 use crate::request::calls::{Calls, Incoming};
-use crate::request::cluster_check::ExpectedCluster;
 use crate::request::read::{Caller, Deferred, Dispatch, mark_lent};
 use gcache_core::topology::view::View;
 use gcache_rpc::near_cache::FILL;

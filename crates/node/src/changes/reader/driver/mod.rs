@@ -3,7 +3,6 @@
 
 mod groups;
 mod health;
-mod pacing;
 mod problems;
 mod rows;
 
@@ -22,7 +21,6 @@ use tokio::time::{Instant, sleep_until};
 
 use self::groups::FollowedGroup;
 use self::health::Schedule;
-use self::pacing::Pacing;
 use self::problems::Problems;
 use super::commit::Committer;
 use super::context::{Request, StreamContext};
@@ -60,6 +58,9 @@ const EVENTS_PER_YIELD: usize = 512;
 
 /// Maximum starter requests queued for the driver.
 const MAX_QUEUED_REQUESTS: usize = 64;
+
+/// With this many events between two probes, a pause could fill the socket's buffers and stall the WAL sender.
+const MAX_EVENTS: usize = 1_024;
 
 /// The state of a running stream.
 pub(super) struct Driver {
@@ -428,5 +429,47 @@ impl Driver {
         self.lag.stop(self.machine.received(), drop);
         let histogram = &self.context.metrics.invalidation;
         (self.commits).stop(self.machine.confirmed(), |time| histogram.record(time));
+    }
+}
+
+/// Decides when the reader leaves its stream unread until the next probe, from the events since the last probe began
+/// and before it.
+///
+/// A commit is not invalidated before a probe has shown it, so reading all of a probe's commits at once delays nothing.
+#[derive(Debug, Default)]
+struct Pacing {
+    current: usize,
+    previous: usize,
+}
+
+impl Pacing {
+    fn record_events(&mut self, count: usize) {
+        self.current = self.current.saturating_add(count);
+    }
+
+    fn probe_started(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
+
+    fn may_pause(&self) -> bool {
+        self.current.max(self.previous) < MAX_EVENTS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_stream_is_read_without_pauses_until_a_whole_interval_is_quiet() {
+        let mut pacing = Pacing::default();
+        pacing.record_events(MAX_EVENTS - 1);
+        assert!(pacing.may_pause());
+        pacing.record_events(1);
+        for _ in 0..2 {
+            assert!(!pacing.may_pause());
+            pacing.probe_started();
+        }
+        assert!(pacing.may_pause());
     }
 }
