@@ -7,17 +7,22 @@ use crate::source::{File, find_words, is_word};
 /// A module or an item, as its crate's directory followed by its path in the crate.
 type Path = Vec<String>;
 
+/// The siblings that each module imports.
+type Edges<'p> = BTreeMap<&'p [String], BTreeSet<&'p [String]>>;
+
 /// Sibling directories do not import each other, even through other siblings or their parent's re-exports.
 pub(crate) fn directories_have_no_import_cycles(files: &[File]) -> Vec<String> {
     let files = files.iter().filter(|file| !file.is_test());
     let modules: BTreeMap<Path, Vec<Path>> =
         files.map(|file| (module(file), imports(file))).collect();
-    let mut edges = BTreeSet::new();
+    let mut edges = Edges::new();
     for (from, imports) in &modules {
         for to in imports.iter().map(|path| definition(&modules, path)) {
             let shared = from.iter().zip(to).take_while(|(a, b)| a == b).count();
-            if let (Some(from), Some(to)) = (from.get(..=shared), to.get(..=shared)) {
-                edges.extend(modules.contains_key(to).then_some((from, to)));
+            if let (Some(from), Some(to)) = (from.get(..=shared), to.get(..=shared))
+                && modules.contains_key(to)
+            {
+                edges.entry(from).or_default().insert(to);
             }
         }
     }
@@ -35,14 +40,11 @@ pub(crate) fn directories_have_no_import_cycles(files: &[File]) -> Vec<String> {
     violations
 }
 
-fn reachable<'p>(
-    edges: &BTreeSet<(&'p [String], &'p [String])>,
-    start: &'p [String],
-) -> BTreeSet<&'p [String]> {
+fn reachable<'p>(edges: &Edges<'p>, start: &'p [String]) -> BTreeSet<&'p [String]> {
     let (mut seen, mut pending) = (BTreeSet::new(), vec![start]);
     while let Some(next) = pending.pop() {
-        let targets = edges.iter().filter(|(from, _)| *from == next);
-        pending.extend(targets.map(|(_, to)| *to).filter(|to| seen.insert(*to)));
+        let targets = edges.get(next).into_iter().flatten().copied();
+        pending.extend(targets.filter(|to| seen.insert(*to)));
     }
     seen
 }
