@@ -65,7 +65,6 @@ pub(crate) async fn until_stored_by(cluster: &Processes, nodes: usize) {
 struct Workload {
     /// The database's port in the stored configuration.
     port: u16,
-    schema: String,
     writes: Vec<String>,
     statements: Vec<String>,
     /// The generalized statements, by name.
