@@ -16,7 +16,10 @@ async fn explained(grown: &Processes, key: &str) -> Value {
 async fn serving() -> Processes {
     let grown = Builder::new(3).frontends(1).start().await;
     grown
-        .apply(&group("scores", "ttl = '60s'\nttl_jitter = 0.0"))
+        .apply(&group(
+            "scores",
+            "ttl = '60s'\nttl_jitter = 0.0\nnegative_ttl = '60s'",
+        ))
         .await;
     until("the group is served", async || {
         let answer = grown.get(0, "/v1/scores/nobody").await;
