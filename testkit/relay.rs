@@ -1,12 +1,11 @@
-//! The TCP relay of the tests and benchmarks, which adds latency, injects faults and counts round trips.
+//! The TCP relay of the tests and benchmarks, which injects faults and counts round trips.
 //!
-//! It runs on threads, so that it keeps working while a test blocks, and because Tokio's timers have millisecond
-//! resolution. It imports nothing from the test kit, so that other targets can compile this file alone (`#[path]`).
+//! It runs on threads, so that it keeps working while a test blocks. It imports nothing from the test kit, so that
+//! other targets can compile this file alone (`#[path]`).
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
 use std::thread::{park, sleep, spawn};
 use std::time::Duration;
 
@@ -15,10 +14,6 @@ use tokio::time::Instant;
 
 /// The offset of the `pgoutput` message in a `CopyData` message's body.
 const PGOUTPUT_OFFSET: usize = 25;
-
-/// The limit on delayed chunks per connection and direction. Beyond it, the sender blocks.
-const MAX_DELAYED_CHUNKS: usize = 1024;
-const MAX_CHUNK_BYTES: usize = 64 << 10;
 
 /// How a relay forwards each connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,8 +26,6 @@ pub(crate) enum Mode {
     Gateway,
     /// Closes the connection after this many bytes from the client.
     CutAfter(u64),
-    /// Delays each direction by this time. Each chunk is delayed from its own arrival, so throughput is unaffected.
-    Delay(Duration),
     /// Delivers each HTTP/2 request in one write.
     Http2,
 }
@@ -195,7 +188,6 @@ fn relay(
                 Mode::CutAfter(bytes) => {
                     copy(requests.take(bytes), &server).and(server.shutdown(Shutdown::Both))
                 }
-                Mode::Delay(one_way) => delay(requests, &server, one_way),
                 Mode::Http2 => forward_http2_requests(requests, &server),
                 _ => copy(requests, &server),
             };
@@ -203,7 +195,6 @@ fn relay(
         });
         let _ended = match mode {
             Mode::Postgres => forward_responses(responses, client, state),
-            Mode::Delay(one_way) => delay(responses, client, one_way),
             _ => copy(responses, client),
         };
         client.shutdown(Shutdown::Both)
@@ -212,26 +203,6 @@ fn relay(
 
 fn copy(mut from: impl Read, mut to: &TcpStream) -> io::Result<()> {
     io::copy(&mut from, &mut to).map(drop)
-}
-
-#[expect(clippy::disallowed_methods, reason = "runs on its own thread")]
-fn delay(mut from: Reader<'_>, mut to: &TcpStream, one_way: Duration) -> io::Result<()> {
-    let (sender, chunks) = sync_channel::<(Instant, Vec<u8>)>(MAX_DELAYED_CHUNKS);
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            let mut buffer = vec![0; MAX_CHUNK_BYTES];
-            while let Ok(length @ 1..) = from.read(&mut buffer) {
-                let chunk = (Instant::now() + one_way, buffer[..length].to_vec());
-                if sender.send(chunk).is_err() {
-                    return;
-                }
-            }
-        });
-        chunks.into_iter().try_for_each(|(due, bytes)| {
-            sleep(due.saturating_duration_since(Instant::now()));
-            to.write_all(&bytes)
-        })
-    })
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on its own thread")]
