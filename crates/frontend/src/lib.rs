@@ -2,7 +2,6 @@
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
-mod client_security;
 mod http;
 mod isolation;
 mod nodes;
@@ -14,7 +13,6 @@ mod resp;
 mod response_budget;
 mod route;
 mod seeds;
-mod startup;
 mod statement_costs;
 mod syncs;
 mod topology_watcher;
@@ -28,16 +26,15 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::client_security::ClientSecurity;
 #[cfg(any(test, feature = "testing"))]
 pub use self::http::fuzz;
 use self::isolation::Isolation;
+use self::nodes::Routings;
 use self::ports::Ports;
 pub use self::request::{Access, TokenError};
 #[cfg(any(test, feature = "testing"))]
 pub use self::resp::fuzz as resp_fuzz;
 use self::seeds::Seeds;
-pub use self::startup::Startup;
 use self::topology_watcher::TopologyWatcher;
 use gcache_core::topology::view::View;
 use gcache_rpc::control_proto::Process;
@@ -49,7 +46,7 @@ use gcache_runtime::config::{RuntimeConfig, Seed};
 use gcache_runtime::discovery::Discovery;
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{Caller, Cores};
-use gcache_runtime::security::Security;
+use gcache_runtime::security::{FrontendTls, Security};
 use gcache_runtime::shutdown::Shutdown;
 use gcache_runtime::trace::Tracer;
 use gcache_types::ids::Epoch;
@@ -209,7 +206,7 @@ pub fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
         )
     };
     // The client-facing probe must not reveal the seeds.
-    let (ready, ready_for_clients) = (probe(seeds), startup::gate(probe(None), startup, &routings));
+    let (ready, ready_for_clients) = (probe(seeds), startup_gate(probe(None), startup, &routings));
     let isolations = isolation.onsets();
     let router = router(config, routings.last(), isolation, near_cache, &registry);
     router.start_tasks(&caller, &shutdown);
@@ -362,6 +359,35 @@ fn check_nodes(
         )),
         count => Ok(format!("{count} of {total} reachable")),
     }
+}
+
+/// Client-facing security. The default is plain HTTP without authentication.
+#[derive(Debug, Default)]
+pub struct ClientSecurity {
+    /// The tokens, and the operations that require one.
+    pub access: Access,
+    /// The TLS certificate of the client ports.
+    pub front: Option<FrontendTls>,
+}
+
+/// Whether the process has started, given the frontend's view. Keeps the client port's `/health` from passing before
+/// the groups of `gcache dev` or `gcache serve` can be read.
+pub type Startup = Box<dyn Fn(&View) -> bool + Send + Sync>;
+
+/// Makes `probe` fail until `startup` has held once. A later problem of the process's node must not take its frontend
+/// out of a load balancer.
+fn startup_gate(probe: Probe, startup: Option<Startup>, routings: &Routings) -> Probe {
+    let Some(startup) = startup else {
+        return probe;
+    };
+    let (routings, has_started) = (routings.clone(), AtomicBool::new(false));
+    with_checks(probe, move |readiness| {
+        if has_started.load(Ordering::Relaxed) || startup(&routings.view()) {
+            has_started.store(true, Ordering::Relaxed);
+        } else {
+            readiness.check("groups", Err("the process is starting".into()));
+        }
+    })
 }
 
 #[cfg(test)]

@@ -3,17 +3,16 @@
 //! Pipelines are opened when a member appears in the view, and closed when it leaves or changes its address. All are
 //! reopened when the frontend switches to another cluster.
 
-mod reroute;
-
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use metrics::Gauge;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-use self::reroute::Owners;
 use gcache_core::topology::model::member::{Member, MemberStatus};
 use gcache_core::topology::view::{MemberIndex, View};
 use gcache_rpc::near_cache::lease::NearCache;
@@ -24,6 +23,9 @@ use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{Caller, Cores};
 use gcache_runtime::shutdown::Shutdown;
 use gcache_types::ids::NodeId;
+
+/// The time in which a healthy member completes most of its reads.
+const GRACE: Duration = Duration::from_millis(500);
 
 /// The routing snapshot of a request: a view, and one core's pipelines to its members.
 pub(super) struct Routing {
@@ -345,5 +347,53 @@ impl Reachability {
 
     pub(super) fn is_mostly_silent(self) -> bool {
         2 * self.silent > self.members
+    }
+}
+
+/// The members that own a partition. Fails over the reads that still wait for a member that has lost all its partitions.
+///
+/// A member that is starved of CPU responds to pings, so its backlog of reads would otherwise wait until their deadline.
+struct Owners(BTreeSet<NodeId>);
+
+impl Owners {
+    fn of(view: &View) -> Self {
+        let mut owners = BTreeSet::new();
+        owners.extend(
+            view.routes()
+                .filter_map(|route| Some(view.at(route.owner?).id)),
+        );
+        Self(owners)
+    }
+
+    /// Takes a new view.
+    fn update(&mut self, view: &View, routings: &Routings, shutdown: &Shutdown) {
+        let previous = std::mem::replace(self, Self::of(view));
+        for &former in previous.0.difference(&self.0) {
+            let (routings, stop) = (routings.clone(), shutdown.clone());
+            shutdown.spawn(async move {
+                tokio::select! {
+                    () = sleep(GRACE) => {}
+                    () = stop.begun() => return,
+                }
+                for receiver in routings.all() {
+                    let routing = Arc::clone(&receiver.borrow());
+                    abandon_reads(&routing, former);
+                }
+            });
+        }
+    }
+}
+
+/// A leaving member keeps its reads, because it is healthy and the new owners would repeat its loads.
+fn abandon_reads(routing: &Routing, former: NodeId) {
+    let Owners(owners) = Owners::of(&routing.view);
+    if let Some(member) = routing.view.index_of(former)
+        && routing.view.at(member).status != MemberStatus::Leaving
+        && !owners.contains(&former)
+        && routing
+            .reachable_members()
+            .any(|it| owners.contains(&it.id))
+    {
+        routing.pipelines[member.get()].abandon_reads();
     }
 }

@@ -12,7 +12,6 @@
 //!
 //! An isolated frontend repeats all of this until the deadline: see `hold`.
 
-mod attempt;
 mod failover;
 mod gate;
 mod hold;
@@ -34,7 +33,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::attempt::attempt;
 use self::failover::Failover;
 pub(super) use self::gate::{Gate, WhenFull};
 pub(super) use self::hold::{Hold, Progress};
@@ -61,9 +59,9 @@ use gcache_runtime::clock::Clock;
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::Caller;
 use gcache_runtime::shutdown::Shutdown;
-use gcache_runtime::trace::Span;
+use gcache_runtime::trace::{Span, SpanKind};
 use gcache_types::hash::{ContentHash, KeyHash};
-use gcache_types::ids::{Epoch, Millis};
+use gcache_types::ids::{Epoch, Millis, SpanContext};
 
 /// How long a request waits for a newer view after a node has reported a higher epoch.
 const REFRESH_WAIT: Duration = Duration::from_millis(200);
@@ -510,4 +508,43 @@ pub(super) enum RouteError {
     Unknown,
     /// The members did not agree on the key's owner in time.
     Unsettled,
+}
+
+/// The trace span of one call to a member.
+struct Attempt(Span);
+
+#[inline]
+fn attempt(span: &Span, routing: &Routing, (member, role): Candidate) -> Attempt {
+    let mut attempt = span.part("ask", SpanKind::Client);
+    if attempt.is_traced() {
+        let name = routing.view.at(member).name.to_string();
+        attempt.set("gcache.node", name);
+        let role = match role {
+            Role::Owner => "owner",
+            Role::Standby => "standby",
+            Role::LastResort => "last-resort",
+        };
+        attempt.set("gcache.role", role);
+    }
+    Attempt(attempt)
+}
+
+impl Attempt {
+    fn context(&self) -> Option<SpanContext> {
+        self.0.context()
+    }
+
+    /// Ends the span with the call's result, which is `None` if the deadline came first.
+    #[inline]
+    fn finish(&mut self, result: Option<&Result<Reply, CallError>>) {
+        if !self.0.is_traced() {
+            return;
+        }
+        match result {
+            Some(Ok(_)) => {}
+            Some(Err(error)) => self.0.fail(error.to_string()),
+            None => self.0.fail("no response before the request deadline"),
+        }
+        self.0 = Span::default();
+    }
 }

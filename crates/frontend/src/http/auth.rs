@@ -1,18 +1,21 @@
 //! Authorizes requests and connections by their bearer tokens, and builds challenges (RFC 6750).
+//!
+//! With `GET /prove`, the frontend in turn proves that it knows a client's token.
 
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 
-use super::caching;
+use super::caching::{self, NO_STORE};
 use super::host::is_for_loopback;
 use super::service::{Service, labels};
 use crate::request::{Admitted, ConnectionPermit, Credential, Op, Outcome, Problem, Refusal};
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_runtime::config::Scope;
-use gcache_runtime::http::Reply;
+use gcache_runtime::http::{KeepOpen, Reply, text};
+use gcache_types::token_proof::{CHALLENGE_HEADER, Challenge, Ends};
 
 impl Service {
     /// Authorizes a request and finds its group. The error is the response.
@@ -88,6 +91,30 @@ impl Service {
             Some(None) if !anonymous.is_own_user() => Credential::WrongScheme,
             _ => anonymous,
         }
+    }
+
+    /// Handles `GET /prove`.
+    pub(super) fn prove(&self, head: &Parts) -> Reply {
+        let mut reply = self.proof(head).unwrap_or_else(|reply| *reply);
+        reply.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
+        // The outcome holds only for this connection.
+        reply.extensions_mut().insert(KeepOpen);
+        reply
+    }
+
+    fn proof(&self, head: &Parts) -> Result<Reply, Box<Reply>> {
+        if head.method != Method::GET {
+            return Err(Problem::method("GET").into());
+        }
+        let value = head.headers.get(CHALLENGE_HEADER);
+        let value = value.and_then(|it| it.to_str().ok()?.split_once(' '));
+        let (nonce, mac) = value.unwrap_or_default();
+        let parsed = Challenge::parse(nonce.as_bytes(), mac.as_bytes());
+        let parsed = parsed.map_err(|error| Problem::bad_challenge(&error).reply())?;
+        let ends = head.extensions.get::<Ends>().copied();
+        let fields = self.core.prove(parsed, ends);
+        let fields = fields.map_err(|it| it.refusal().map_or_else(|| it.reply(), challenge))?;
+        Ok(text(StatusCode::OK, fields.join(" ")))
     }
 }
 

@@ -16,7 +16,6 @@ mod keys;
 mod list;
 mod path;
 mod problem;
-mod proof;
 mod query;
 mod respond;
 mod service;

@@ -1,17 +1,14 @@
-//! Token authentication and authorization.
+//! Token authentication and authorization, and the connection limit and counters of each token.
 
-mod clients;
-mod credential;
 mod source;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
-use metrics::Counter;
+use metrics::{Counter, Gauge};
 
-use self::clients::Client;
-pub(crate) use self::clients::ConnectionPermit;
-pub(crate) use self::credential::{Credential, Refusal};
 use self::source::Entry;
 use super::problem::Problem;
 use gcache_runtime::config::{
@@ -20,7 +17,7 @@ use gcache_runtime::config::{
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::shutdown::Shutdown;
 use gcache_runtime::task::join_all;
-use gcache_types::token_proof::TokenDigest;
+use gcache_types::token_proof::{TokenDigest, digest};
 
 /// A configured token could not be loaded. This is a configuration error.
 #[derive(Debug, thiserror::Error)]
@@ -340,6 +337,160 @@ impl Guard {
         // The discriminants are the indexes in ALL, which a test checks.
         self.counters.refused[refusal as usize].increment(1);
     }
+}
+
+/// The users of one entry of `frontend.tokens`, over both protocols.
+struct Client {
+    name: String,
+    max_connections: usize,
+    connections: AtomicUsize,
+    connections_gauge: Gauge,
+    refused_connections: Counter,
+    misses: Counter,
+}
+
+/// Counts a connection against its token until it is dropped.
+pub(crate) struct ConnectionPermit(Arc<Client>);
+
+impl Client {
+    fn new(name: &str, max_connections: Option<NonZeroUsize>, registry: &Registry) -> Self {
+        let labels = [("token", name)];
+        Self {
+            name: name.to_owned(),
+            max_connections: max_connections.map_or(usize::MAX, NonZeroUsize::get),
+            connections: AtomicUsize::new(0),
+            connections_gauge: registry.gauge("gcache_frontend_token_connections", &labels),
+            refused_connections: registry
+                .counter("gcache_frontend_token_refused_connections_total", &labels),
+            misses: registry.counter("gcache_frontend_token_misses_total", &labels),
+        }
+    }
+
+    fn connect(self: &Arc<Self>) -> Result<ConnectionPermit, Problem> {
+        let add = |open| (open < self.max_connections).then_some(open + 1);
+        if self
+            .connections
+            .fetch_update(Relaxed, Relaxed, add)
+            .is_err()
+        {
+            self.refused_connections.increment(1);
+            return Err(Problem::too_many_connections(
+                &self.name,
+                self.max_connections,
+            ));
+        }
+        self.connections_gauge.increment(1.0);
+        Ok(ConnectionPermit(Arc::clone(self)))
+    }
+
+    fn is_full(&self) -> bool {
+        self.connections.load(Relaxed) >= self.max_connections
+    }
+
+    fn count_misses(&self, misses: u64) {
+        self.misses.increment(misses);
+    }
+}
+
+impl ConnectionPermit {
+    fn is_for(&self, client: &Arc<Client>) -> bool {
+        Arc::ptr_eq(&self.0, client)
+    }
+
+    /// Counts misses of the connection's token.
+    pub(crate) fn count_misses(&self, misses: u64) {
+        self.0.count_misses(misses);
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Relaxed);
+        self.0.connections_gauge.decrement(1.0);
+    }
+}
+
+/// The credential that a client presented.
+#[derive(Clone, Copy)]
+pub(crate) enum Credential {
+    Missing,
+    /// A credential that is not a token, such as a password in HTTP's Basic scheme.
+    WrongScheme,
+    /// The SHA-256 digest of a token, which may or may not be known.
+    Token(TokenDigest),
+    /// No token, from a client that has failed the check of its user.
+    Stranger,
+    /// A local client of root or the user of this process, with the token that it may have sent for a group.
+    OwnUser(Option<TokenDigest>),
+}
+
+impl Credential {
+    /// Hashes a token.
+    pub(crate) fn token(token: &[u8]) -> Self {
+        Self::Token(digest(token))
+    }
+
+    /// The credential of the same client after it has sent `token`.
+    pub(crate) fn with_token(&self, token: &[u8]) -> Self {
+        match self {
+            Self::OwnUser(_) => Self::OwnUser(Some(digest(token))),
+            _ => Self::token(token),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_own_user(&self) -> bool {
+        matches!(self, Self::OwnUser(_))
+    }
+
+    pub(super) fn digest(&self) -> Result<&TokenDigest, Refusal> {
+        match self {
+            Self::Missing | Self::OwnUser(None) => Err(Refusal::Missing),
+            Self::WrongScheme => Err(Refusal::Scheme),
+            Self::Stranger => Err(Refusal::User),
+            Self::Token(digest) | Self::OwnUser(Some(digest)) => Ok(digest),
+        }
+    }
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Missing => "Missing",
+            Self::WrongScheme => "WrongScheme",
+            Self::Token(_) => "Token",
+            Self::Stranger => "Stranger",
+            Self::OwnUser(_) => "OwnUser",
+        })
+    }
+}
+
+/// Why a request is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// The request has no token.
+    Missing,
+    /// The `Authorization` scheme is not `Bearer`.
+    Scheme,
+    /// The token is unknown.
+    Unknown,
+    /// The token lacks the required scope.
+    Scope,
+    /// The token is restricted to other groups.
+    Group,
+    /// The request has no token, and is not from root or the user of this process.
+    User,
+}
+
+impl Refusal {
+    const ALL: [(Self, &'static str); 6] = [
+        (Self::Missing, "missing"),
+        (Self::Scheme, "scheme"),
+        (Self::Unknown, "unknown"),
+        (Self::Scope, "scope"),
+        (Self::Group, "group"),
+        (Self::User, "user"),
+    ];
 }
 
 #[cfg(test)]

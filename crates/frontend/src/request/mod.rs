@@ -7,35 +7,37 @@ mod access_log;
 mod cache_status;
 // Imports `Core`, which it extends.
 mod group_token;
-mod key;
 mod metrics;
-// Imports `Core`, which creates each `Operation` and implements its steps.
-mod operation;
 mod problem;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 pub use self::access::{Access, TokenError};
 pub(super) use self::access::{ConnectionPermit, Credential, Grant, Guard, Refusal};
 pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
 pub(super) use self::cache_status::{Marks, cache_status, has_cache_status};
-pub(super) use self::key::{KeyError, check_key};
 pub(super) use self::metrics::{Metrics, Op, Outcome, Protocol, RequestLabels};
-pub(super) use self::operation::Operation;
 pub(super) use self::problem::Problem;
-use super::route::{RequestContext, RouteError, Routed, Router};
+use super::route::{ReadMode, RequestContext, RouteError, Routed, Router, WhenFull};
 use gcache_core::changes::After;
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_rpc::pipeline::after;
-use gcache_rpc::proto;
-use gcache_rpc::proto::{Answer, Status};
+use gcache_rpc::proto::{self, Answer, Status};
 use gcache_runtime::config::{self, Scope};
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::trace::{Span, Tracer};
+use gcache_types::hash::MAX_KEY_BYTES;
 use gcache_types::ids::Epoch;
+
+/// The invalidation timeout of a `no-cache` read. Near-cache leases can delay an invalidation by half this time.
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The invalidation may use at most 1/N of the request's remaining time; the rest is for the load.
+const INVALIDATION_DIVISOR: u32 = 3;
 
 /// The limits of one request.
 #[derive(Clone, Copy, Debug)]
@@ -303,5 +305,100 @@ pub(super) fn finish_span(
         let group = group.unwrap_or_default();
         tracing::info!(%trace_id, group, status, "request failed");
         span.fail("");
+    }
+}
+
+/// Why a byte string is not a key.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error(
+        "the key is empty; keys are 1 to {MAX_KEY_BYTES} bytes, so a row with an empty key cannot be served"
+    )]
+    Empty,
+    #[error("the key is {0} bytes long; at most {MAX_KEY_BYTES} are allowed")]
+    TooLong(usize),
+}
+
+/// Checks the length of a key. A key may contain any bytes.
+#[inline]
+pub(crate) fn check_key(key: &[u8]) -> Result<(), KeyError> {
+    match key.len() {
+        0 => Err(KeyError::Empty),
+        len if len > MAX_KEY_BYTES => Err(KeyError::TooLong(len)),
+        _ => Ok(()),
+    }
+}
+
+/// One authorized request to a group, with the per-key steps that single-key and multi-key requests share.
+#[derive(Clone, Copy)]
+pub(crate) struct Operation<'a> {
+    pub(crate) core: &'a Core,
+    pub(crate) router: &'a Router,
+    pub(crate) group: &'a Arc<CacheGroup>,
+    pub(crate) ctx: RequestContext<'a>,
+    /// Identifies the token for which misses are counted.
+    pub(crate) grant: Grant,
+}
+
+impl Operation<'_> {
+    /// Converts the routing outcome of an invalidation to the client's result.
+    pub(crate) fn invalidation_result(
+        self,
+        outcome: Result<Routed, RouteError>,
+    ) -> Result<(), Problem> {
+        match outcome {
+            Ok(routed) => self.problem(&routed.reply.answer).map_or(Ok(()), Err),
+            // No other node can invalidate for an unreachable owner.
+            Err(reason @ RouteError::Unreachable) => {
+                Err(self.route_problem(reason).retry_after_failover())
+            }
+            Err(reason) => Err(self.route_problem(reason)),
+        }
+    }
+
+    /// Invalidates a key for a `no-cache` read, and returns how to read it. Fails only if the request is invalid.
+    pub(crate) async fn prepare_reload(
+        self,
+        key: Bytes,
+        when_full: WhenFull,
+    ) -> Result<ReadMode, Problem> {
+        if self.group.definition.statements().is_some() {
+            return Ok(ReadMode::BYPASS);
+        }
+        let ((deadline, span), now) = (self.ctx, Instant::now());
+        let share = deadline.saturating_duration_since(now) / INVALIDATION_DIVISOR;
+        let ctx = (now + share.min(INVALIDATION_TIMEOUT), span);
+        let invalidation =
+            self.router
+                .try_invalidate(proto::Op::Delete, self.group, key, ctx, when_full);
+        match self.invalidation_result(invalidation.await) {
+            Ok(()) => Ok(ReadMode::Reload),
+            Err(problem) if problem.status().is_client_error() => Err(problem),
+            Err(_) => Ok(ReadMode::BYPASS),
+        }
+    }
+
+    /// Counts a node's response to a read if it is degraded or a miss, and returns its outcome.
+    pub(crate) fn record(&self, routed: &Routed) -> Outcome {
+        let outcome = self.core.record(routed);
+        if outcome == Outcome::Miss {
+            self.core.guard.count_miss(self.grant);
+        }
+        outcome
+    }
+
+    /// The problem that a node reported, if any.
+    pub(crate) fn problem(&self, response: &Answer) -> Option<Problem> {
+        self.core.problem(self.group, response)
+    }
+
+    /// Converts a routing error to a client-facing problem.
+    pub(crate) fn route_problem(&self, reason: RouteError) -> Problem {
+        self.core.route_problem(self.group, reason)
+    }
+
+    /// The client's retry delay if the group is overloaded.
+    pub(crate) fn retry_after(&self) -> Duration {
+        self.core.retry_after(self.group)
     }
 }

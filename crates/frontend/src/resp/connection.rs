@@ -2,12 +2,12 @@
 //!
 //! A full socket does not stop reading, because blocking clients write a whole pipeline before they read.
 
-mod worker;
-
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::mem::take;
+use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,7 +16,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, Sleep, sleep};
 
-pub(super) use self::worker::Worker;
 use super::closing::{Close, Signals};
 use super::command::parse_read;
 use super::errors::ErrorReply;
@@ -24,10 +23,13 @@ use super::executor::Executor;
 use super::input::Input;
 use super::parser::{Parser, ProtocolError};
 use super::prefetch::Prefetcher;
+use super::record::Recorder;
 use super::schedule::Round;
 use super::session::{Action, ConnectionInfo, Session};
 use super::stats::Stats;
+use crate::request::Core;
 use gcache_runtime::http::Limits;
+use gcache_runtime::net::Affinity;
 
 /// The numbers of rounds and of commands per round after which a busy connection yields to other tasks.
 const ROUNDS_MAX: usize = 4;
@@ -46,6 +48,12 @@ const SHUTDOWN_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// exceeds the kernel's buffers, or until the socket is empty after `ABANDONED_TIMEOUT`.
 const ABANDONED_MAX_BYTES: usize = 8 << 20;
 const ABANDONED_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The maximum duration of an input pause. A slow load or a client that is not reading must not delay later commands.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// The interval between pauses, if a pause ends before the executor is idle.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where the next command comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -439,5 +447,70 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.timer.as_mut().reset(earliest);
         }
         self.timer.as_mut().poll(cx)
+    }
+}
+
+/// Switches a connection to the request core of the worker thread that it has moved to.
+///
+/// Until then its commands use the pipelines of the previous worker, which is correct but wakes another thread. The
+/// executor can be replaced only while it is idle, so a connection that always has commands in flight pauses its input.
+pub(super) struct Worker<'a> {
+    affinity: &'a Affinity,
+    request_cores: &'a [Arc<Core>],
+    client: Option<SocketAddr>,
+    read_timeout: Duration,
+    /// The worker that the executor belongs to.
+    number: usize,
+    /// When the latest pause began, while the executor belongs to another worker.
+    paused_at: Option<Instant>,
+    /// Set while the connection must not accept commands.
+    paused_until: Option<Instant>,
+}
+
+impl<'a> Worker<'a> {
+    pub(super) fn new(
+        affinity: &'a Affinity,
+        request_cores: &'a [Arc<Core>],
+        client: Option<SocketAddr>,
+        read_timeout: Duration,
+    ) -> Self {
+        Self {
+            affinity,
+            request_cores,
+            client,
+            read_timeout,
+            number: affinity.worker(),
+            paused_at: None,
+            paused_until: None,
+        }
+    }
+
+    fn core(&self) -> &'a Core {
+        &self.request_cores[self.number]
+    }
+
+    /// Returns an executor for the current request core.
+    fn executor(&self) -> Executor<'a> {
+        let (core, client) = (self.core(), self.client);
+        Executor::new(Recorder { core, client }, self.read_timeout)
+    }
+
+    /// Replaces an idle `executor` if the connection has moved, and updates [`Self::paused_until`].
+    ///
+    /// The new executor starts with no backlog and no value size estimates. The connection must not have discarded any
+    /// reply.
+    fn switch(&mut self, executor: &mut Executor<'a>, now: Instant) {
+        let number = self.affinity.worker();
+        if number != self.number && executor.schedule.is_idle() {
+            self.number = number;
+            *executor = self.executor();
+        }
+        if number == self.number {
+            (self.paused_at, self.paused_until) = (None, None);
+            return;
+        }
+        self.paused_at.take_if(|at| *at + PAUSE_INTERVAL <= now);
+        let until = *self.paused_at.get_or_insert(now) + PAUSE_MAX;
+        self.paused_until = (now < until).then_some(until);
     }
 }

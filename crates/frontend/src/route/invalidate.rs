@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use tokio::time::timeout_at;
 
-use super::attempt::attempt;
-use super::{RequestContext, Routed, Router, call};
+use super::{RequestContext, Routed, Router, attempt, call};
 use crate::route::{RouteError, WhenFull};
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_rpc::pipeline::CallError;

@@ -2,12 +2,9 @@
 //!
 //! A future, a channel and a timer per key would cost more than all other frontend work for a hit. Here a flush takes
 //! each lock once per group or node, all replies arrive in one inbox, and one timer covers the oldest read. Only a key
-//! that its owner does not serve on the first attempt gets a separate future: see `fallback`.
+//! that its owner does not serve on the first attempt gets a separate future: see [`finish_fallback`].
 
 mod batch;
-mod fallback;
-mod local;
-mod statements;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -23,18 +20,19 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::batch::{Batch, QueuedRead, Reads};
-use self::fallback::{BatchParams, FallbackCause, Read};
 use self::waiting::{Resumed, Waiting};
-use super::{FillMode, Routed, Router, near_cache_key};
+use super::failover::Failover;
+use super::{Access, FillMode, Routed, Router, call, near_cache_key};
 use crate::nodes::Routing;
 use crate::route::{ReadMode, RouteError, WhenFull};
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_core::topology::view::MemberIndex;
 use gcache_rpc::pipeline::inbox::{Delivery, Inbox};
-use gcache_rpc::pipeline::local::LocalRead;
+use gcache_rpc::pipeline::local::{LocalRead, LocalReads, LocalService, into_reply};
 use gcache_rpc::pipeline::{CallError, MAX_BATCH_CALLS};
 use gcache_rpc::proto::{Role, Status};
 use gcache_rpc::wire::Reply;
+use gcache_runtime::trace::Span;
 use gcache_types::hash::KeyHash;
 use gcache_types::ids::{Epoch, Millis};
 use gcache_types::overload::permits::{Full, Permits};
@@ -48,6 +46,9 @@ const KEY_BUFFER_BYTES: usize = 1_024;
 
 /// The number of most recent classes that are searched when a read is pushed.
 const RECENT_CLASSES: usize = 8;
+
+/// The class of a queued read that has been served.
+const SERVED: usize = usize::MAX;
 
 type Outcome = Result<Routed, RouteError>;
 
@@ -327,7 +328,7 @@ impl<'a> Lookups<'a> {
 
     #[cold]
     fn fall_back(&mut self, read: Read<'a>, cause: FallbackCause) {
-        let fallback = Box::pin(fallback::finish(self.router, read, cause));
+        let fallback = Box::pin(finish_fallback(self.router, read, cause));
         self.fallbacks.get_or_insert_default().push(fallback);
     }
 
@@ -457,6 +458,83 @@ impl<'a> Lookups<'a> {
             };
         }
     }
+
+    /// Takes the reads of statement groups out of the batch, because each needs several lookups.
+    #[inline(never)]
+    fn start_statements(&mut self, keys: &Bytes, deadline: Instant, when_full: WhenFull) {
+        let (router, classes) = (self.router, &self.classes);
+        let reads = self.queued.extract_if(.., |(class, _)| {
+            classes[*class].group.definition.statements().is_some()
+        });
+        for (class, read) in reads {
+            let (group, mode, key) = (
+                Arc::clone(&classes[class].group),
+                classes[class].mode,
+                keys.slice(read.key),
+            );
+            self.fallbacks
+                .get_or_insert_default()
+                .push(Box::pin(async move {
+                    let ctx = (deadline, &Span::default());
+                    (
+                        read.tag,
+                        router
+                            .read_statement((mode, &group), &key, Access::ByName, ctx, when_full)
+                            .await,
+                    )
+                }));
+        }
+    }
+
+    /// Takes the hits of the node in this process out of the batch. Like near-cache hits, they never wait and need no
+    /// permit.
+    fn serve_local_hits(
+        &mut self,
+        routing: &Routing,
+        member: MemberIndex,
+        node: &dyn LocalService,
+    ) {
+        let view = &routing.view;
+        let is_only_member = view.members().len() == 1;
+        for run in self
+            .queued
+            .chunk_by_mut(|previous, next| previous.0 == next.0)
+        {
+            let class = &mut self.classes[run[0].0];
+            // Other modes have conditions that the fast path does not check, and a statement needs several lookups.
+            if !matches!(class.mode, ReadMode::Normal | ReadMode::Unmarked)
+                || class.group.definition.statements().is_some()
+            {
+                continue;
+            }
+            let reads = run.iter().map(|(_, read)| read).enumerate();
+            let owned = reads
+                .filter(|(_, read)| is_only_member || view.route(read.hash).owner == Some(member));
+            self.local_reads.clear();
+            self.local_reads.extend(owned.map(|(tag, read)| LocalRead {
+                tag,
+                hash: read.hash,
+                key: read.key.clone(),
+            }));
+            let call = call(class.mode.call(Role::Owner), &class.group, routing);
+            let reads = LocalReads {
+                cluster: view.cluster(),
+                call: &call,
+                keys: &self.keys,
+                reads: &self.local_reads,
+            };
+            let finished = &mut self.finished;
+            node.serve_hits(reads, &mut |index, hit| {
+                finished.push((
+                    run[index].1.tag,
+                    Ok(Routed::new(into_reply(hit), Role::Owner)),
+                ));
+                run[index].0 = SERVED;
+                class.remaining -= 1;
+            });
+        }
+        self.queued.retain(|(class, _)| *class != SERVED);
+    }
 }
 
 /// Returns the outcome of a read if the owner's reply is final, or the reason to fall back to an unbatched read.
@@ -485,4 +563,67 @@ fn classify_reply(
         router.record_load_time(&params.group, &routed.reply.answer, params.started_at);
     }
     Ok(outcome)
+}
+
+/// The parameters that the reads of one batch share.
+#[derive(Clone)]
+struct BatchParams {
+    group: Arc<CacheGroup>,
+    mode: ReadMode,
+    routing: Arc<Routing>,
+    started_at: Millis,
+    deadline: Instant,
+}
+
+/// A read that holds a permit and has been counted as a first attempt.
+struct Read<'a> {
+    tag: u64,
+    key: Bytes,
+    hash: KeyHash,
+    fill_mode: FillMode,
+    params: BatchParams,
+    _permit: Permits<'a>,
+}
+
+/// Why a read left its batch.
+enum FallbackCause {
+    /// The key has no reachable owner.
+    Unsent,
+    /// The owner became unreachable.
+    Lost { owner: MemberIndex },
+    /// The owner rejected its role, at this epoch.
+    NotOwner { owner: MemberIndex, epoch: Epoch },
+    /// The frontend is isolated, and holds this failure.
+    Held(Box<Outcome>),
+}
+
+/// Continues a batched read from the point that [`Router::get`] would have reached. Completes it within its deadline,
+/// and returns its tag and result. Cancel-safe.
+async fn finish_fallback(router: &Router, read: Read<'_>, cause: FallbackCause) -> (u64, Outcome) {
+    let (params, span) = (&read.params, Span::default());
+    let (target, ctx) = ((params.mode, &*params.group), (params.deadline, &span));
+    let key = (&read.key, read.hash, read.fill_mode);
+    let find = || router.find(target, key, ctx);
+    let mut failover = Failover::new(Arc::clone(&params.routing));
+    match cause {
+        FallbackCause::Unsent => {}
+        FallbackCause::Lost { owner } => failover.mark_lost(router, (owner, Role::Owner)),
+        FallbackCause::NotOwner { owner, epoch } => {
+            let candidate = (owner, Role::Owner);
+            failover
+                .reject(router, candidate, epoch, params.deadline)
+                .await;
+        }
+        FallbackCause::Held(failure) => {
+            return (read.tag, router.hold(*failure, params.deadline, find).await);
+        }
+    }
+    let outcome = router.resume_find(failover, target, key, ctx).await;
+    if router.holds(&outcome) {
+        return (read.tag, router.hold(outcome, params.deadline, find).await);
+    }
+    if let Ok(routed) = &outcome {
+        router.record_load_time(&params.group, &routed.reply.answer, params.started_at);
+    }
+    (read.tag, outcome)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::fallback::{BatchParams, Read};
+use super::{BatchParams, Read};
 use crate::route::{FillMode, call, near_cache_key};
 use gcache_core::topology::view::MemberIndex;
 use gcache_rpc::near_cache::lease::Fill;
