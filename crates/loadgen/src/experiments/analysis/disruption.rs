@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sample::ClusterSample;
 use super::windows::{Point, Sums, WINDOW_REQUESTS, between, windows};
-use crate::experiments::scenario::run_measure::RunMeasure;
+use crate::experiments::scenario::measure::RunMeasure;
 use gcache_types::ids::NodeId;
 
 /// The length of the baseline, which ends with the first command.

@@ -1,16 +1,12 @@
 //! Evaluates each hypothesis against its worst case. Pure.
 
-mod findings;
 mod phases;
 mod stages;
 mod waves;
-mod whole_run;
 
-use self::findings::Findings;
 use super::record::{HypothesisOutcome, Record, Verdict};
 use super::results::{Case, Detail, Results, Stretch};
-use crate::experiments::scenario::measure::{Measure, Metric};
-use crate::experiments::scenario::run_measure::RunMeasure;
+use crate::experiments::scenario::measure::{Measure, Metric, RunMeasure};
 use crate::experiments::scenario::spec::{Hypothesis, Scenario};
 
 /// Sets the verdicts and details of `results`.
@@ -28,7 +24,7 @@ pub(crate) fn evaluate_hypotheses(spec: &Scenario, results: &mut Results) {
 fn collect_findings(hypothesis: &Hypothesis, spec: &Scenario, results: &Results) -> Findings {
     let mut findings = phases::findings(hypothesis, spec, results);
     if let Metric::Run(measure) = hypothesis.measure {
-        findings.add(whole_run::findings(measure, spec, results));
+        findings.add(whole_run_findings(measure, spec, results));
     }
     if let Metric::Basic(measure) = hypothesis.measure {
         findings.add(waves::findings(measure, results));
@@ -163,6 +159,64 @@ fn round_for_report(value: f64) -> Option<f64> {
         let power = 10_f64.powi(digits);
         (value * power).round() / power
     })
+}
+
+/// The values of a measure, and the cases that have none.
+#[derive(Debug, Default)]
+struct Findings {
+    /// Each value with the name of its case. Infinite if the awaited event never occurred.
+    cases: Vec<(f64, String)>,
+    /// The cases that do not count toward the verdict, each as `case: reason`.
+    excluded: Vec<String>,
+    /// Required cases that were not measured. The hypothesis cannot hold unless this is empty.
+    missing: Vec<String>,
+}
+
+impl Findings {
+    fn add(&mut self, other: Self) {
+        self.cases.extend(other.cases);
+        self.excluded.extend(other.excluded);
+        self.missing.extend(other.missing);
+    }
+}
+
+impl FromIterator<(f64, String)> for Findings {
+    fn from_iter<T: IntoIterator<Item = (f64, String)>>(cases: T) -> Self {
+        Self {
+            cases: cases.into_iter().collect(),
+            ..Self::default()
+        }
+    }
+}
+
+/// An entry of [`Findings::excluded`] for a case whose value was measured but does not count.
+fn excluded_case(measure: Measure, case: &str, value: f64, reason: &str) -> String {
+    let unit = Metric::Basic(measure).unit();
+    let space = if matches!(unit, "%" | "×") { "" } else { " " };
+    // Adding zero turns -0 into 0.
+    let value = (value * 100.0).round() / 100.0 + 0.0;
+    format!("{case} ({value}{space}{unit}): {reason}")
+}
+
+/// The one value of `measure`, or the reason why there is none.
+fn whole_run_findings(measure: RunMeasure, spec: &Scenario, results: &Results) -> Findings {
+    let disruption = results.disruption.as_ref();
+    let value = disruption
+        .ok_or("the run: requires a command, and every phase must complete")
+        .and_then(|disruption| {
+            disruption
+                .measure(measure)
+                .ok_or("the run: too few requests or commands for this measure")
+        });
+    let mut findings = Findings::default();
+    match value {
+        Ok(case) => findings.cases.push(case),
+        Err(reason) => findings.missing.push(reason.into()),
+    }
+    findings
+        .excluded
+        .extend(spec.omitted.iter().map(|omission| omission.text.clone()));
+    findings
 }
 
 #[cfg(test)]

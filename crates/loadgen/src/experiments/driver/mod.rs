@@ -4,12 +4,12 @@
 //! submodules translate actions into each driver's commands.
 
 mod aws;
-pub(super) mod console;
 mod local_ecs;
 mod processes;
 mod zone;
 
 use std::collections::BTreeMap;
+use std::io::{IsTerminal, Write as _, stderr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use self::processes::Processes;
 use crate::experiments::analysis::sample::{ClusterSample, Node};
 use crate::experiments::scenario::action::Action;
+use gcache_runtime::telemetry::complain;
 
 /// The timeout of one command, which allows for a database failover.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -176,7 +177,7 @@ impl Driver {
                         .push(vec![UNDO_PROMPT.into(), description.clone()]),
                     _ => {}
                 }
-                console::note(&format!("{DO_PROMPT}: {description}"));
+                note(&format!("{DO_PROMPT}: {description}"));
                 Vec::new()
             }
         };
@@ -263,7 +264,7 @@ impl Driver {
                 Kind::Processes => self.processes.execute(args),
                 Kind::Ecs(_) => aws::run(args).await,
                 Kind::Manual => {
-                    console::note(&args.join(": "));
+                    note(&args.join(": "));
                     Ok(())
                 }
             }
@@ -313,6 +314,15 @@ fn targets(action: Action, sample: &ClusterSample) -> (Vec<&Node>, bool) {
         // `Driver::act` handles these.
         Action::IsolateZone | Action::PrimaryZone(_) | Action::AwaitFailover => (Vec::new(), false),
     }
+}
+
+/// Prints a progress message.
+pub(crate) fn note(text: &str) {
+    // Clear the load's unterminated progress line.
+    if stderr().is_terminal() {
+        let _ignored = stderr().write_all(b"\r\x1b[K");
+    }
+    complain(text);
 }
 
 #[cfg(test)]

@@ -23,8 +23,7 @@ use procfs::process::{FDTarget, Process, all_processes};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::console;
-use super::{ActionError, Driver};
+use super::{ActionError, Driver, note};
 use crate::experiments::analysis::sample::{ClusterSample, Node};
 use crate::experiments::scenario::action::Action;
 
@@ -209,7 +208,7 @@ impl Launch {
             .process_group(0);
         let launch = command.spawn();
         let launch = launch.map_err(|error| format!("{}: {error}", self.executable.display()))?;
-        console::note(&format!(
+        note(&format!(
             "restarted process {} as process {}",
             self.process,
             launch.id()

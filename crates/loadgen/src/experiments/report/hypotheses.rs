@@ -1,6 +1,6 @@
 //! The table of hypotheses, and the table of the cases that they do not cover. Pure.
 
-use super::section::Section;
+use super::Section;
 use super::tables::HOST_CORES;
 use super::text::{NONE, significant, with_unit};
 use crate::experiments::analysis::record::{HypothesisOutcome, Record, Verdict};

@@ -2,9 +2,8 @@
 
 use std::fmt::Write;
 
-use super::section::Section;
 use super::text::printable;
-use super::{hypotheses, summary, tables};
+use super::{Section, hypotheses, summary, tables};
 use crate::experiments::analysis::results::Results;
 
 /// Renders a self-contained report: its chart is text, and it links to no other file.

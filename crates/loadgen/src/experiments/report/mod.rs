@@ -10,7 +10,6 @@ mod curves;
 mod hypotheses;
 pub(super) mod markdown;
 pub(super) mod page;
-mod section;
 mod step_tables;
 mod summary;
 mod tables;
@@ -52,4 +51,30 @@ pub fn save_results(results: &Results, dir: &Path) -> anyhow::Result<()> {
             .with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
+}
+
+/// A titled table, which the Markdown and HTML reports share.
+#[derive(Clone, Debug)]
+struct Section {
+    title: &'static str,
+    /// Definitions and limits that a reader needs for the table. May be empty.
+    note: String,
+    headers: Vec<&'static str>,
+    /// Each row has one cell per header.
+    rows: Vec<Vec<String>>,
+}
+
+impl Section {
+    /// Removes the columns that have no value in any row.
+    fn without_empty_columns(mut self) -> Self {
+        for column in (0..self.headers.len()).rev() {
+            if self.rows.iter().all(|row| row[column] == text::NONE) {
+                self.headers.remove(column);
+                for row in &mut self.rows {
+                    row.remove(column);
+                }
+            }
+        }
+        self
+    }
 }

@@ -3,8 +3,7 @@
 use std::fmt::Write;
 
 use super::chart::escape;
-use super::section::Section;
-use super::{curves, hypotheses, step_tables, summary, tables};
+use super::{Section, curves, hypotheses, step_tables, summary, tables};
 use crate::experiments::analysis::results::Results;
 
 const STYLE: &str = "

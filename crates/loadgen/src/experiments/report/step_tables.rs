@@ -1,6 +1,6 @@
 //! The measurements of steps under a steady load, as tables. Pure.
 
-use super::section::Section;
+use super::Section;
 use super::text::{NONE, count, short_name};
 use super::worst::{self, Failures, StepRuns};
 use crate::experiments::analysis::record::{Join, Step};

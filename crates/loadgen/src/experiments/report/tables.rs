@@ -1,8 +1,7 @@
 //! The measurements of waves, stages and placement as tables, and the setup of a run. Pure.
 
-use super::section::Section;
-use super::step_tables;
 use super::text::{NONE, count, significant};
+use super::{Section, step_tables};
 use crate::experiments::analysis::record::{ClientResults, Record, Ring, Stage, Wave};
 use crate::experiments::analysis::results::Results;
 use gcache_types::hash::PARTITIONS;

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::load_target::LoadTarget;
 use super::monitor::SAMPLE_INTERVAL;
 use crate::experiments::analysis::sample::{Cluster, ClusterSample};
-use crate::experiments::driver::console;
+use crate::experiments::driver;
 use crate::run_part;
 use gcache_runtime::shutdown::Shutdown;
 
@@ -29,7 +29,7 @@ pub(super) async fn until_evicting(
     keys: u64,
     cluster: &impl Cluster,
 ) -> anyhow::Result<()> {
-    console::note("warming the caches until they have evicted as many entries as they hold");
+    driver::note("warming the caches until they have evicted as many entries as they hold");
     let plan = (
         target.closed_loop(group, keys, CONNECTIONS)?,
         target.visitor.clone(),

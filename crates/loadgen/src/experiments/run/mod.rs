@@ -7,7 +7,6 @@ mod fill;
 pub(super) mod live;
 pub(super) mod load_target;
 mod monitor;
-mod segment;
 mod stages;
 mod stampede;
 mod steady;

@@ -13,7 +13,7 @@ use super::{Environment, WorkerSampler, direct};
 use crate::experiments::analysis::record::{ClientResults, Record, Stage};
 use crate::experiments::analysis::sample::Cluster;
 use crate::experiments::analysis::steps::origin_loads;
-use crate::experiments::driver::console;
+use crate::experiments::driver;
 use crate::experiments::driver::{ActionError, Driver};
 use crate::experiments::scenario::action::Action;
 use crate::experiments::scenario::spec::Scenario;
@@ -48,7 +48,7 @@ pub(super) async fn run<C: Cluster>(
     };
     for (number, stage) in scenario.stages.iter().enumerate() {
         let count = scenario.stages.len();
-        console::note(&format!("stage {} of {count}: {}", number + 1, stage.what));
+        driver::note(&format!("stage {} of {count}: {}", number + 1, stage.what));
         let result = tokio::select! {
             result = stages.run_stage(stage, record) => result?,
             () = monitor.sample_forever() => None,

@@ -8,8 +8,8 @@ use super::Environment;
 use super::caller_pool::{CallerPool, Responses};
 use crate::experiments::analysis::record::{FinalState, Record, Wave};
 use crate::experiments::analysis::sample::{Cluster, ClusterSample, NodeMetrics, longest_wait};
+use crate::experiments::driver;
 use crate::experiments::driver::ActionError;
-use crate::experiments::driver::console;
 use crate::experiments::scenario::spec::Scenario;
 use crate::experiments::scenario::{self, Keys};
 
@@ -51,7 +51,7 @@ pub(super) async fn run<C: Cluster>(
     let (mut baseline, mut callers) = (None, 0);
     for (number, wave) in scenario.waves.iter().enumerate() {
         let count = scenario.waves.len();
-        console::note(&format!("wave {} of {count}: {}", number + 1, wave.what));
+        driver::note(&format!("wave {} of {count}: {}", number + 1, wave.what));
         if number == 1 {
             baseline = Some(waves.sample().await?);
         }

@@ -14,7 +14,6 @@ use super::command;
 use super::fill;
 use super::load_target::{LoadTarget, SKEW, Steady, TIMEOUT};
 use super::monitor::Monitor;
-use super::segment::LoadSegment;
 use crate::experiments::analysis::disruption::Change;
 use crate::experiments::analysis::outcomes::{Outcome, annotate, detection_floor};
 use crate::experiments::analysis::record::Minority;
@@ -24,10 +23,10 @@ use crate::experiments::analysis::steps::{
     Baseline, PhaseEvents, cores, sum_seconds, summarize_steps,
 };
 use crate::experiments::analysis::windows::{Second, Sums};
-use crate::experiments::driver::console;
-use crate::experiments::driver::{ActionEffect, ActionError};
+use crate::experiments::driver::{self, ActionEffect, ActionError};
 use crate::experiments::scenario::action::Action;
 use crate::experiments::scenario::action::ZoneFault;
+use crate::experiments::scenario::measure::{Measure, Metric};
 use crate::experiments::scenario::spec::{Load, Phase, Scenario};
 use crate::progress::{Caption, Progress};
 use crate::timeline::Lines;
@@ -153,7 +152,7 @@ fn parse_timeline(text: &str, allow_not_found: bool) -> anyhow::Result<Vec<Secon
 
 /// Reads every key once.
 async fn warm_up(target: &LoadTarget, group: &str, load: &Load) -> anyhow::Result<()> {
-    console::note(&format!("warming the cache with {} keys", load.keys));
+    driver::note(&format!("warming the cache with {} keys", load.keys));
     let mut pool = CallerPool::new(target, group).await?;
     pool.read_each(WARMUP_CONCURRENCY, load.keys).await;
     Ok(())
@@ -273,7 +272,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         self.monitor.wait_until_settled().await?;
         for (number, phase) in self.phases.iter().enumerate() {
             let count = self.phases.len();
-            console::note(&format!("phase {} of {count}: {}", number + 1, phase.what));
+            driver::note(&format!("phase {} of {count}: {}", number + 1, phase.what));
             let remaining: u64 = self.phases[number..]
                 .iter()
                 .map(|phase| phase.seconds)
@@ -442,7 +441,7 @@ impl<'a, C: Cluster> Run<'a, C> {
 
     fn skip_phase(&self, phase: &Phase, reason: &str) {
         let skipped = format!("{}: {reason}", phase.what);
-        console::note(&format!("skipped: {skipped}"));
+        driver::note(&format!("skipped: {skipped}"));
         self.skipped.lock().push(skipped);
     }
 
@@ -459,5 +458,51 @@ impl<'a, C: Cluster> Run<'a, C> {
             asked: members.len(),
             committed: committed.count(),
         }
+    }
+}
+
+/// Consecutive phases with the same load.
+struct LoadSegment<'a> {
+    target: LoadTarget,
+    group: &'a str,
+    load: Load,
+    /// Whether to wait for the requests that are outstanding when the last phase ends.
+    should_drain: bool,
+}
+
+impl<'a> LoadSegment<'a> {
+    /// Resolves the load of `phases`. The error is the reason for skipping them.
+    fn new(
+        scenario: &'a Scenario,
+        load: &Load,
+        phases: &'a [Phase],
+        target: &LoadTarget,
+    ) -> Result<Self, &'static str> {
+        let phase_load = phases[0].load.as_ref();
+        if phase_load.is_some() && target.group.is_some() {
+            return Err("requires the scenario's own groups");
+        }
+        let target = if phases[0].is_cold {
+            target
+                .with_cold_keys()
+                .ok_or("an existing group has no keys that are known to be uncached")?
+        } else {
+            target.clone()
+        };
+        let recovery = Metric::Basic(Measure::RecoverySeconds);
+        Ok(Self {
+            target,
+            group: phase_load
+                .map_or_else(|| scenario.first_group(), |phase_load| &phase_load.group),
+            load: Load {
+                rate: phase_load.map_or(load.rate, |phase_load| phase_load.rate),
+                keys: phase_load.map_or(load.keys, |phase_load| phase_load.keys),
+                ..load.clone()
+            },
+            should_drain: scenario
+                .hypotheses
+                .iter()
+                .any(|hypothesis| hypothesis.measure == recovery),
+        })
     }
 }

@@ -40,8 +40,8 @@ fn count<T: TryFrom<u128>>(value: &Value, unit_ms: u128, unit: &str) -> Result<T
 
 #[cfg(test)]
 mod tests {
-    use crate::experiments::scenario::parts::Wave;
     use crate::experiments::scenario::spec::Phase;
+    use crate::experiments::scenario::spec::Wave;
     use gcache_runtime::config::from_toml;
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use super::parts::{Price, Stage, Wave, Workload};
+use super::spec::{Price, Stage, Wave, Workload};
 use crate::plan::{MAX_KEYS, MAX_RATE_PER_SECOND};
 
 /// The maximum duration: one day, as for `--duration`.

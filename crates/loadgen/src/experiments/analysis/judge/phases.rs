@@ -1,6 +1,6 @@
 //! Per-phase measures. Every phase that a hypothesis covers gets a value, or a reason why it has none. Pure.
 
-use super::findings::Findings;
+use super::Findings;
 use crate::experiments::analysis::record::{Record, Step};
 use crate::experiments::scenario::measure::{Measure, Metric};
 use crate::experiments::scenario::spec::{Hypothesis, Scenario};

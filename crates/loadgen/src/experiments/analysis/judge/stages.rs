@@ -1,6 +1,6 @@
 //! The measures of stages and of placement. Pure.
 
-use super::findings::{Findings, excluded_case};
+use super::{Findings, excluded_case};
 use crate::experiments::analysis::record::{Direct, Record, Ring, Stage};
 use crate::experiments::scenario::measure::Measure;
 

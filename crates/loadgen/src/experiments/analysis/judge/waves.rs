@@ -1,6 +1,6 @@
 //! Per-wave measures. An excluded wave is listed with the reason. Pure.
 
-use super::findings::{Findings, excluded_case};
+use super::{Findings, excluded_case};
 use crate::experiments::analysis::record::{Record, Wave};
 use crate::experiments::scenario::measure::Measure;
 
