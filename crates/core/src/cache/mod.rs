@@ -37,12 +37,9 @@ mod incoming;
 mod invalidate;
 mod load;
 mod load_permit;
-mod lookup_result;
 mod memory_share;
 mod prefetch;
-mod reload;
 mod request;
-mod resize;
 mod retained;
 mod scan;
 mod shard;
@@ -77,10 +74,8 @@ pub use self::invalidate::{InvalidationResult, SweepCursor};
 pub use self::load::Fallback;
 pub use self::load::{LoadError, LoadErrorKind, Loaded};
 pub use self::load_permit::LoadPermit;
-pub use self::lookup_result::LookupResult;
 pub use self::prefetch::{PREFETCH_KEYS, Probe};
-pub use self::request::WaiterLimit;
-pub use self::request::{Limits, Request, Role};
+pub use self::request::{Limits, Request, Role, WaiterLimit};
 pub use self::scan::Scan;
 pub use self::shared_metadata::Kind;
 pub use self::stats::AGES_MS;
@@ -124,6 +119,46 @@ struct Inner {
     /// The groups with LRU eviction. The flag avoids the lock when there are none.
     lru_groups: RwLock<Vec<GroupId>>,
     has_lru_groups: AtomicBool,
+}
+
+/// The result of [`Cache::get_or_join`].
+#[derive(Debug)]
+#[must_use = "dropping a load permit fails the load for all waiters"]
+pub enum LookupResult {
+    /// A value, negative entry or cached error within its TTL.
+    Fresh(Entry),
+    /// A servable value past its TTL: within `stale`, or within `stale_if_error` during the backoff after an origin
+    /// failure. [`Entry::phase`] distinguishes the two.
+    Stale {
+        /// The entry to serve.
+        entry: Entry,
+        /// Returned to one caller only, which must run the refresh. Later callers join it only if the entry stops being
+        /// servable.
+        refresh: Option<LoadPermit>,
+    },
+    /// A miss that this caller must load: spawn the load with `lead`, then await `wait` like any other waiter.
+    Lead {
+        /// To be finished by a separate task, so that cancelling this caller does not cancel the load.
+        lead: LoadPermit,
+        /// This caller's waiter slot.
+        wait: Waiter,
+        /// Servable if the load fails, subject to [`Entry::serves_on_error`].
+        fallback: Option<Entry>,
+    },
+    /// A miss for which a load is already in progress.
+    Wait {
+        /// This caller's waiter slot.
+        wait: Waiter,
+        /// Servable if the load fails, subject to [`Entry::serves_on_error`].
+        fallback: Option<Entry>,
+    },
+    /// A miss with too many waiters already.
+    Refused {
+        /// The limit that was reached.
+        reason: WaiterLimit,
+        /// Servable instead, subject to [`Entry::serves_on_error`].
+        fallback: Option<Entry>,
+    },
 }
 
 impl Cache {

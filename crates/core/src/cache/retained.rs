@@ -1,16 +1,16 @@
-//! Lookups for groups with WAL invalidation: retained entries, background revalidation, and loads from the primary.
+//! Lookups for groups with WAL invalidation: retained entries, background reloads, and loads from the primary.
 //!
 //! A gap in the change stream raises a group's generation, but may *retain* the entries of earlier generations. Such an
 //! entry can have missed an invalidation. It keeps its generation through moves and copies, so every node recognizes
 //! it.
 
-use super::Cache;
 use super::entry::{Entry, Phase, Retention};
 use super::flight::Waiter;
 use super::load_permit::LoadPermit;
-use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
+use super::{Cache, LookupResult};
 use gcache_types::entry_key::EntryKind;
+use gcache_types::hash::KeyHash;
 use gcache_types::ids::Millis;
 
 impl Cache {
@@ -88,5 +88,21 @@ impl Cache {
             shard.flights.remove(&flight);
         }
         self.join(&mut shard, &request, Retention::NONE, None)
+    }
+
+    /// Whether the key is cached and frequently read. Does not record an access.
+    pub fn is_frequently_used(&self, hash: KeyHash) -> bool {
+        self.shard(hash).entries.is_frequently_used(hash)
+    }
+
+    /// Opens a flight without waiters, to reload a hot key right after its invalidation, before a read causes a cache
+    /// miss. Returns `None` if the key has an entry or is being loaded.
+    pub fn reload(&self, request: &Request<'_>) -> Option<LoadPermit> {
+        let mut shard = self.shard(request.hash);
+        let key = (request.group, request.key, request.hash);
+        if shard.peek(key).is_some() {
+            return None;
+        }
+        self.refresh(&mut shard, request, Retention::NONE)
     }
 }

@@ -1,4 +1,4 @@
-//! Stores loaded and transferred entries, evicting others as needed.
+//! Stores loaded and transferred entries, and evicts to make room for them or to fit a reduced memory budget.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -209,11 +209,7 @@ impl Cache {
         let missing = bytes.saturating_sub(old);
         let mut empty_shards = 0;
         while !budget.fits(missing) && empty_shards < SHARDS {
-            let index = self
-                .inner
-                .next_eviction_shard
-                .fetch_add(1, Ordering::Relaxed)
-                % SHARDS;
+            let index = self.next_eviction_shard();
             let mut shard = self.inner.shards[index].lock();
             let mut evict_one = || !budget.fits(missing) && shard.evict_for(insertion, budget);
             let has_evicted = (0..EVICTIONS_PER_SHARD).take_while(|_| evict_one()).count() > 0;
@@ -229,11 +225,7 @@ impl Cache {
         let budget = &self.inner.budget;
         let mut has_evicted = false;
         for _ in 0..SHARDS {
-            let index = self
-                .inner
-                .next_eviction_shard
-                .fetch_add(1, Ordering::Relaxed)
-                % SHARDS;
+            let index = self.next_eviction_shard();
             let Some(mut other) = self.inner.shards[index].try_lock() else {
                 continue;
             };
@@ -248,6 +240,45 @@ impl Cache {
             }
         }
         has_evicted || budget.fits(bytes)
+    }
+
+    /// Returns the memory budget in bytes.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        self.inner.budget.limit()
+    }
+
+    /// Sets the budget for subsequent insertions. Call [`shrink`](Self::shrink) to evict any excess.
+    pub fn resize(&self, memory_bytes: u64) {
+        self.inner.budget.set_limit(memory_bytes);
+        self.inner.demand.resize(memory_bytes);
+    }
+
+    /// If the cache is over budget, evicts a batch of entries from the next shard in round-robin order. Returns whether
+    /// it is still over budget.
+    ///
+    /// Holds one shard lock briefly.
+    pub fn shrink(&self) -> bool {
+        /// Evictions per call, which take less than 0.1 ms.
+        const BATCH_ENTRIES: usize = 128;
+        let budget = &self.inner.budget;
+        if budget.fits(0) {
+            return false;
+        }
+        let index = self.next_eviction_shard();
+        let mut shard = self.inner.shards[index].lock();
+        let mut dropped = 0;
+        while dropped < BATCH_ENTRIES && !budget.fits(0) && shard.evict(budget) {
+            dropped += 1;
+        }
+        !budget.fits(0)
+    }
+
+    /// Returns the number of the next shard to evict from, in round-robin order.
+    #[inline]
+    fn next_eviction_shard(&self) -> usize {
+        let cursor = &self.inner.next_eviction_shard;
+        cursor.fetch_add(1, Ordering::Relaxed) % SHARDS
     }
 }
 

@@ -7,10 +7,10 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use crate::cache::LookupResult;
 use crate::cache::budget::charge;
 use crate::cache::entries::{Cursor, Entries, HitRates, Insertion, SlotValue};
 use crate::cache::entry::Entry;
-use crate::cache::lookup_result::LookupResult;
 use crate::cache::request::Request;
 use crate::topology::view::Stamps;
 use gcache_types::hash::KeyHash;

@@ -14,10 +14,9 @@ use parking_lot::Mutex;
 
 use self::hot::HotKeys;
 use self::mini_caches::{MiniCache, MiniCaches, Outcome, is_sampled};
-use super::Cache;
 use super::entry::Entry;
-use super::lookup_result::LookupResult;
 use super::request::{Request, Role};
+use super::{Cache, LookupResult};
 use gcache_types::entry_key::EntryKind;
 use gcache_types::hash::KeyHash;
 use gcache_types::ids::{GroupId, Millis};

@@ -13,14 +13,11 @@
 
 mod access_stats;
 mod evict;
-mod export;
 mod ghosts;
 mod hit_rates;
 mod index;
 mod lru;
 mod policy_bits;
-mod prefetch;
-mod replace;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -34,13 +31,14 @@ use gcache_types::ids::Millis;
 pub use self::access_stats::History;
 use self::access_stats::{AccessStats, Tick};
 use self::evict::CandidatePool;
-pub(super) use self::export::ExportCursor;
 use self::ghosts::Ghosts;
 pub(super) use self::hit_rates::HitRates;
 pub(super) use self::index::IndexHint;
 use self::index::{Index, SLOTS_MAX};
 use self::lru::LruList;
 use self::policy_bits::{PolicyBits, Segment};
+pub(super) use self::scan::ExportCursor;
+use super::prefetch::prefetch;
 
 /// Maximum number of entries with the same tag. Ten million entries yield a few hundred pairs and no triples.
 const MAX_TAG_COLLISIONS: u32 = 8;
@@ -476,6 +474,37 @@ impl<V: SlotValue> Entries<V> {
             .wrapping_mul(747_796_405)
             .wrapping_add(2_891_336_453);
         self.random ^ self.random >> 16
+    }
+
+    /// Updates `hint` from the current index.
+    #[inline]
+    pub(super) fn update_hint(&self, hint: &IndexHint) {
+        self.index.update_hint(hint);
+    }
+
+    /// Prefetches the hash's first candidate slot and returns its number.
+    #[inline]
+    pub(super) fn prefetch_slot(&self, hash: KeyHash) -> Option<usize> {
+        let slot = self.index.find(tag(hash), |_| true)?;
+        prefetch(&self.slots[slot]);
+        Some(slot)
+    }
+
+    /// Prefetches the entry in a slot.
+    #[inline]
+    pub(super) fn prefetch_value(&self, slot: usize) {
+        if let Some(slot) = self.slots.get(slot) {
+            slot.value.prefetch();
+        }
+    }
+}
+
+// A lookup prefetches in three stages: index bucket, slot and entry.
+impl IndexHint {
+    /// Prefetches the hash's index bucket.
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, hash: KeyHash) {
+        self.prefetch(tag(hash));
     }
 }
 
