@@ -3,8 +3,7 @@
 //! A row can be a gigabyte long, so a frame is never buffered as a whole. The decoder reads one field at a time, and
 //! skips the columns that were not requested.
 
-use super::error::DecodeError;
-use super::message::{self, Fields, MIGRATION_BYTES, Message, TRUNCATED};
+use super::message::{self, DecodeError, Fields, MIGRATION_BYTES, Message, TRUNCATED};
 use super::row::{Operation, Row, Tuple, Value};
 
 /// Maximum size of a captured column. Keys are much shorter, but padded values and mapping inputs can be longer.

@@ -5,7 +5,6 @@
 
 mod decoder;
 mod encoding;
-mod error;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod keys;
@@ -26,11 +25,10 @@ use bytes::Bytes;
 
 use self::decoder::Decoder;
 pub use self::encoding::Encoding;
-pub use self::error::DecodeError;
 use self::logged::Change;
 use self::message::Message;
 pub(crate) use self::message::Migration;
-pub use self::message::{ALL_OBJECTS, MAX_ANNOUNCED_OBJECTS, MIGRATION_PREFIX};
+pub use self::message::{ALL_OBJECTS, DecodeError, MAX_ANNOUNCED_OBJECTS, MIGRATION_PREFIX};
 use self::relations::{Plan, Relations, ResetScope, Target};
 use super::row_log::{KeyLogs, RowLogs};
 use super::rules::TableRule;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::error::DecodeError;
-use super::message::{Column, Relation};
+use super::message::{Column, DecodeError, Relation};
 use crate::changes::rules::{DependencyId, KeyColumn, KeyConversion, RuleAction, Shape, TableRule};
 use crate::topology::model::follow::ResetReason;
 use gcache_sql::dependencies::key_plan::{KeyColumns, KeyDigest};

@@ -10,7 +10,6 @@
 //! request → requests → Probe → barriers, which wait for all the pending work above → Barrier
 //! ```
 
-mod backpressure;
 mod barriers;
 mod delivery;
 mod groups;
