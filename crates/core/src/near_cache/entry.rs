@@ -1,6 +1,5 @@
 //! An entry of the near cache: its metadata, its key and a small value in one allocation. Pure.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -28,14 +27,14 @@ const PREFETCHED_LINES: usize = 4;
 pub(super) struct Lease {
     /// The expiry, on the frontend's clock.
     until: AtomicU64,
-    covered: AssertUnwindSafe<RwLock<Covered>>,
+    covered: RwLock<Covered>,
 }
 
 impl Lease {
     pub(super) fn new(until: Millis) -> Arc<Self> {
         Arc::new(Self {
             until: AtomicU64::new(until.0),
-            covered: AssertUnwindSafe::default(),
+            covered: RwLock::default(),
         })
     }
 
