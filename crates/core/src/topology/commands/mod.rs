@@ -8,8 +8,6 @@ mod database;
 mod follow;
 mod identity;
 pub mod refusal;
-pub(super) mod runs;
-mod shared_settings;
 
 use std::sync::Arc;
 
@@ -17,9 +15,9 @@ pub use self::database::{DatabaseCommand, Observation};
 pub use self::follow::{FollowCommand, ReaderHeader};
 pub use self::follow::{LearnStatements, ReviseStatements, StartStatements, UpdateFingerprint};
 pub use self::identity::{AdoptIdentity, IdentityCommand, ReportIdentity};
-pub use self::shared_settings::SharedSettings;
 use crate::topology::model::group::GroupDefinition;
 use crate::topology::model::member::{MemberStatus, Zone};
+use gcache_types::hash::{HASH_NAME, PARTITIONS};
 use gcache_types::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 
 /// The highest command version that this executable can apply. Each version adds:
@@ -136,6 +134,38 @@ pub struct Audited {
     pub at_unix_ms: u64,
     /// The command to apply; `None` if separate commands make the change.
     pub command: Option<Box<Command>>,
+}
+
+/// The version of the protocol between nodes and frontends.
+const PROTOCOL: u32 = 1;
+
+/// The seed of the key hash.
+const HASH_SEED: u64 = 0;
+
+/// Settings that all processes of a cluster must share, because the owner of a key depends on them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedSettings {
+    /// The name of the key hash function.
+    pub hash: Arc<str>,
+    /// The hash seed.
+    pub hash_seed: u64,
+    /// The number of partitions.
+    pub partitions: u32,
+    /// The version of the protocol between nodes and frontends.
+    pub protocol: u32,
+}
+
+impl SharedSettings {
+    /// The settings of this executable.
+    #[must_use]
+    pub fn ours() -> Self {
+        Self {
+            hash: HASH_NAME.into(),
+            hash_seed: HASH_SEED,
+            partitions: PARTITIONS as u32,
+            protocol: PROTOCOL,
+        }
+    }
 }
 
 /// The metadata that a node sends when it joins or resumes.
@@ -385,5 +415,41 @@ impl Command {
             Self::Join(node) | Self::Resume(Resume { node, .. }) => Some(node),
             _ => None,
         }
+    }
+}
+
+/// Merges consecutive partitions with equal values into `(first, count, value)` runs. The input must be in ascending
+/// order.
+pub(super) fn runs<T: PartialEq>(
+    contents: impl IntoIterator<Item = (Partition, T)>,
+) -> Vec<(Partition, u16, T)> {
+    let mut runs: Vec<(Partition, u16, T)> = Vec::new();
+    for (partition, content) in contents {
+        match runs.last_mut() {
+            Some((first, count, previous))
+                if first.0 + *count == partition.0 && *previous == content =>
+            {
+                *count += 1;
+            }
+            _ => runs.push((partition, 1, content)),
+        }
+    }
+    runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_ends_at_a_gap_and_where_the_content_changes() {
+        let contents = [(3, 'a'), (4, 'a'), (5, 'b'), (7, 'b'), (8, 'b'), (9, 'a')];
+        let actual = runs(contents.map(|(partition, content)| (Partition(partition), content)));
+        let actual = actual
+            .into_iter()
+            .map(|(first, count, content)| (first.0, count, content));
+        let expected = [(3, 2, 'a'), (5, 1, 'b'), (7, 2, 'b'), (9, 1, 'a')];
+        assert!(actual.eq(expected));
+        assert!(runs::<()>([]).is_empty());
     }
 }

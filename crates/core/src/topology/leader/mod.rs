@@ -3,8 +3,8 @@
 //! Like the Raft driver, [`Leader::turn`] deterministically maps an event and a time to a list of effects. A real node
 //! and the simulators in tests/sim drive the same code.
 //!
-//! - `interface`: events and effects.
-//! - `settings`, `injected_bug`: settings, and injected bugs for simulations.
+//! - `interface`: settings, events and effects.
+//! - `injected_bug`: injected bugs for simulations.
 //! - `term`: per-term state.
 //! - `autopilot`: chooses the next step using `inputs`, `voters` and `removal`.
 //! - `reader`: assignment of the change reader and its spare.
@@ -21,16 +21,13 @@ pub mod interface;
 mod pending_removals;
 mod reader;
 mod removal;
-mod settings;
 mod slow_member;
 mod successor;
 mod term;
 mod voters;
 
-pub use self::interface::{Caller, Effect, Event};
+pub use self::interface::{Caller, Effect, Event, EventContext, RaftStatus, Settings};
 use self::interface::{CheckPurpose, LeadershipCheck, Outcome, Removal, RenewalResponse, Settled};
-pub use self::interface::{EventContext, RaftStatus};
-pub use self::settings::Settings;
 pub use self::slow_member::LoadReport;
 pub use self::successor::heir;
 use self::term::Term;

@@ -6,10 +6,11 @@ use super::TICK_MS;
 use super::autopilot::{Decision, Step, decide};
 use super::injected_bug::InjectedBug;
 use super::inputs::{AutopilotInputs, LastRenewals, MemberTimes, TermObservations};
-use super::interface::{Caller, Effect, EventContext, Outcome, RenewalResponse, Report, Settled};
+use super::interface::{
+    Caller, Effect, EventContext, Outcome, RenewalResponse, Report, Settings, Settled,
+};
 use super::pending_removals::{RemovalStep, Removals};
 use super::reader;
-use super::settings::Settings;
 use super::slow_member::SlowMembers;
 use super::successor::heir;
 use super::voters::STABLE_MS;

@@ -16,8 +16,7 @@ mod tracker;
 use std::collections::BTreeMap;
 
 pub(crate) use self::tracker::MoveTracker;
-use crate::topology::commands::runs::runs;
-use crate::topology::commands::{AbortRun, ActivateRun, Command, MoveRun, PrepareMoves};
+use crate::topology::commands::{AbortRun, ActivateRun, Command, MoveRun, PrepareMoves, runs};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::partitions::PartitionTable;
 use crate::topology::moves::copies::UnresponsiveStandby;

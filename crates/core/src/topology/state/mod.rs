@@ -4,7 +4,6 @@
 //! nodes. Other modules only read it. `apply` implements the commands, and `codec` the encoding.
 
 pub(super) mod apply;
-mod bootstrap;
 pub mod codec;
 mod definitions;
 pub mod recover;
@@ -14,9 +13,8 @@ pub mod versions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use self::bootstrap::BootstrapParams;
-use crate::topology::commands::SharedSettings;
 use crate::topology::commands::refusal::Refusal;
+use crate::topology::commands::{Joiner, SharedSettings};
 use crate::topology::model::audit_log::AuditRecord;
 use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
@@ -58,6 +56,19 @@ pub struct GroupsRevision {
     pub note: Arc<str>,
     /// Every group by name.
     pub groups: Arc<BTreeMap<Arc<str>, Arc<GroupDefinition>>>,
+}
+
+/// The parameters for bootstrapping a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BootstrapParams {
+    /// A randomly generated ID.
+    pub cluster: ClusterId,
+    /// The clusters that this one supersedes, oldest first. Only the last [`KEPT_SUPERSEDED`] are retained.
+    pub supersedes: Vec<ClusterId>,
+    /// The settings that all processes must share.
+    pub settings: SharedSettings,
+    /// The bootstrap node, which becomes member 1.
+    pub first: Joiner,
 }
 
 /// The replicated state. Equal states have identical encodings on every platform.

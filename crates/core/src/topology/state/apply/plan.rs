@@ -4,8 +4,7 @@
 //! old entries.
 
 use super::epoch::next_epoch;
-use crate::topology::commands::runs::runs;
-use crate::topology::commands::{Assign, Command, FailOver, Run};
+use crate::topology::commands::{Assign, Command, FailOver, Run, runs};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::partitions::{Assignment, PartitionTable};
 use crate::topology::placement::place;

@@ -15,16 +15,13 @@ mod state;
 mod statements;
 mod table;
 mod timing;
-mod version;
 
 use bytes::Bytes;
 use prost::Message;
 
 pub use self::error::DecodeError;
 use self::error::malformed;
-#[cfg(feature = "simulation")]
-pub use self::version::as_version;
-use crate::topology::commands::Command;
+use crate::topology::commands::{COMMAND_VERSION, Command};
 use crate::topology::state::State;
 
 /// Checks that a decoded value re-encodes to the original bytes.
@@ -60,7 +57,7 @@ impl Command {
     /// other nodes apply would make its state diverge.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let envelope = pb::CommandEnvelope::decode(bytes).map_err(malformed)?;
-        version::check(envelope.version)?;
+        check_version(envelope.version)?;
         let command = command::from_wire(envelope)?;
         check_canonical(bytes, &command.encode())?;
         Ok(command)
@@ -80,7 +77,7 @@ impl State {
     /// Fails if the data is malformed or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire = pb::State::decode(bytes).map_err(malformed)?;
-        version::check(wire.version)?;
+        check_version(wire.version)?;
         let state = state::from_wire(wire)?;
         // Validate first, because only a consistent state can be encoded.
         state::check(&state)?;
@@ -92,6 +89,52 @@ impl State {
     #[must_use]
     pub fn hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(&self.encode())
+    }
+}
+
+/// Checks that this executable supports a version.
+fn check_version(found: u32) -> Result<(), DecodeError> {
+    let known = supported_version();
+    if found == 0 {
+        return Err(malformed("the version is missing"));
+    }
+    if found > known {
+        return Err(DecodeError::UnknownVersion { found, known });
+    }
+    Ok(())
+}
+
+#[cfg(not(feature = "simulation"))]
+fn supported_version() -> u32 {
+    COMMAND_VERSION
+}
+
+#[cfg(feature = "simulation")]
+pub use self::simulation::as_version;
+#[cfg(feature = "simulation")]
+use self::simulation::supported_version;
+
+/// Simulates nodes of different versions in one process.
+#[cfg(feature = "simulation")]
+mod simulation {
+    use std::cell::Cell;
+
+    use super::COMMAND_VERSION;
+
+    thread_local! {
+        static SUPPORTED_VERSION: Cell<u32> = const { Cell::new(COMMAND_VERSION) };
+    }
+
+    pub(super) fn supported_version() -> u32 {
+        SUPPORTED_VERSION.get()
+    }
+
+    /// Calls `run` with the supported version capped at `version`. Calls must not be nested.
+    pub fn as_version<T>(version: u32, run: impl FnOnce() -> T) -> T {
+        SUPPORTED_VERSION.set(version.min(COMMAND_VERSION));
+        let result = run();
+        SUPPORTED_VERSION.set(COMMAND_VERSION);
+        result
     }
 }
 
