@@ -4,7 +4,6 @@
 //! behaves like `/readyz` until the first success and like `/livez` afterwards, so that a probe which restarts the
 //! process ignores later unreadiness. On nodes, `/targets` lists the cluster's processes for Prometheus.
 
-mod context;
 mod page;
 
 use std::future::Future;
@@ -19,7 +18,6 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-pub use self::context::AdminContext;
 use crate::http::{Client, Limits, Port, Reply, Service, serve, text, with_type};
 use crate::metrics::Registry;
 use crate::net::Cores;
@@ -34,6 +32,25 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const MAX_HEADER_BYTES: usize = 8192;
+
+/// The admin port's context: the role-specific data and callbacks behind its endpoints.
+#[derive(Clone)]
+pub struct AdminContext {
+    /// The process's display name: its role and name.
+    pub who: String,
+    /// The executable's version and commit.
+    pub version: &'static str,
+    /// The readiness probe.
+    pub ready: Probe,
+    /// The source of `/targets`; `None` if the role does not serve it.
+    pub targets: Option<Targets>,
+}
+
+impl std::fmt::Debug for AdminContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("AdminContext").field(&self.who).finish()
+    }
+}
 
 /// The results of a role's readiness checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,8 +1,5 @@
 //! A minimal HTTP client with one connection and one deadline per request. Used by the CLI and by `identity`.
 
-mod exchange;
-mod proof;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,17 +10,34 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::net::TcpStream;
 
-pub use self::exchange::{HttpResponse, RequestLimits};
-pub use self::proof::prove;
 use crate::net::root_cause;
-use crate::security::{ClientCredentials, ProofError, Stream};
+use crate::security::{ClientCredentials, MAX_PROOF_BYTES, ProofError, ProofRequest, Stream};
 use crate::task::boxed;
+use gcache_types::token_proof::{CHALLENGE_HEADER, HTTP_PATH};
 
 /// The limits for CLI commands, which exceed every default server deadline and the maximum value size.
 pub const OF_COMMANDS: RequestLimits = RequestLimits {
     deadline: Duration::from_secs(30),
     body_bytes: 256 << 20,
 };
+
+/// The time and size limits of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestLimits {
+    /// The timeout from connecting to the end of the response.
+    pub deadline: Duration,
+    /// The maximum size of the response body.
+    pub body_bytes: usize,
+}
+
+/// An HTTP response.
+#[derive(Clone, Debug)]
+pub struct HttpResponse {
+    /// The status.
+    pub status: StatusCode,
+    /// The whole body.
+    pub body: Bytes,
+}
 
 /// A request failed without a response.
 #[derive(Debug, thiserror::Error)]
@@ -271,6 +285,41 @@ pub async fn exchange(
         response = &mut exchange => response,
         // The closed connection has delivered all received data, so the exchange can finish.
         _ = connection => exchange.await,
+    }
+}
+
+/// Asks a frontend to prove that it knows the token.
+///
+/// Makes the first request of a connection, without a timeout. `host` is the value of `Host`, and `key_path` the path
+/// of a key, which can have a load balancer's prefix.
+pub async fn prove(
+    proof: &ProofRequest,
+    stream: &mut Stream,
+    host: &[u8],
+    key_path: &str,
+) -> Result<(), ProofError> {
+    let request = Request::get(format!("{}{HTTP_PATH}", path_prefix(key_path)))
+        .header(header::HOST, host)
+        .header(CHALLENGE_HEADER, proof.challenge())
+        .body(Full::new(Bytes::new()))
+        .map_err(BoxError::from)?;
+    let (response, _) = exchange(stream, request, MAX_PROOF_BYTES).await?;
+    match response.status {
+        StatusCode::OK => {
+            let fields: Vec<_> = response.body.split(|byte| *byte == b' ').collect();
+            proof.verify(&fields)
+        }
+        StatusCode::UNAUTHORIZED => Err(ProofError::UnknownToken),
+        status => Err(ProofError::Unproved(format!("{HTTP_PATH}: {status}"))),
+    }
+}
+
+/// What precedes `/v1/GROUP/KEY`.
+fn path_prefix(key_path: &str) -> &str {
+    let mut parts = key_path.rsplitn(4, '/').skip(2);
+    match (parts.next(), parts.next()) {
+        (Some("v1"), Some(prefix)) => prefix,
+        _ => "",
     }
 }
 

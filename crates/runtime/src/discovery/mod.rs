@@ -9,7 +9,6 @@ mod cloud_map;
 #[cfg(not(feature = "cloud-map"))]
 #[path = "no_cloud_map.rs"]
 mod cloud_map;
-mod listing_status;
 mod name;
 
 use std::io;
@@ -25,7 +24,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cloud_map::CloudMap;
-pub use self::listing_status::ListingStatus;
 pub use self::name::ADDRESSES_MAX;
 use self::name::Name;
 use crate::config::{CloudMapService, NodeAddress, Seed};
@@ -55,6 +53,17 @@ const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_
 
 /// The function that resolves a seed, which tests replace.
 type Resolve = Arc<dyn Fn(Seed) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
+
+/// Whether discovery lists an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListingStatus {
+    /// The address is a seed, or a seed name resolves to it.
+    Yes,
+    /// All names have resolved recently and repeatedly, without this address.
+    No,
+    /// Inconclusive: no seed is a name, or a name's results are insufficient or outdated.
+    Unknown,
+}
 
 /// The discovered node addresses. Clones share the state.
 #[derive(Clone, Debug)]

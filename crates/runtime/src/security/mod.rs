@@ -28,7 +28,6 @@ mod roots;
 mod server_proof;
 mod source;
 mod stream;
-mod token_file;
 mod trust;
 
 #[cfg(test)]
@@ -56,9 +55,8 @@ pub use self::peer_authentication::{belongs_to_other_user, is_own_user, is_trust
 pub use self::server_proof::ProofError;
 pub(crate) use self::server_proof::{MAX_PROOF_BYTES, ProofRequest};
 use self::source::Source;
-pub use self::source::{pem_error, pem_text, read_variable};
+pub use self::source::{pem_error, pem_text, read_token_file, read_variable};
 pub use self::stream::{Peer, Stream};
-pub use self::token_file::read_token_file;
 pub(crate) use self::trust::Refusal;
 use crate::clock::calendar;
 use crate::config::{TlsConfig, TlsMode};

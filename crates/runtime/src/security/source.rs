@@ -1,4 +1,4 @@
-//! Reads a process's credentials from its role's bundle, or from files issued by an external CA.
+//! Reads a process's credentials: its role's bundle, files issued by an external CA, and token files.
 
 use std::env::VarError;
 use std::io;
@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use rustls::pki_types::pem;
 
 use super::SecurityError;
-use crate::config::{TextSource, TlsConfig, redact_path, redact_variable};
+use crate::config::{TextSource, TlsConfig, TokenList, redact_path, redact_variable};
 use crate::file::{SECRET_MAX_BYTES, decode, read_bytes};
+
+/// Enough for about a thousand tokens. Guards against a path to the wrong file.
+const MAX_TOKEN_FILE_BYTES: u64 = 64 << 10;
 
 /// The configured location of the credentials.
 #[derive(Clone)]
@@ -122,4 +125,12 @@ pub fn pem_text(bytes: Vec<u8>) -> io::Result<String> {
 /// Removes byte order marks, which concatenated files have on any line. The parser would skip the section after one.
 pub(super) fn strip_boms(pem: &str) -> String {
     pem.replace('\u{feff}', "")
+}
+
+/// Reads and parses the token file at `path`, which may be a pipe. Blocks the thread.
+pub fn read_token_file(path: &Path) -> io::Result<TokenList> {
+    Ok(TokenList::from_file(&read_bytes(
+        path,
+        MAX_TOKEN_FILE_BYTES,
+    )?))
 }
