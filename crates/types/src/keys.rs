@@ -1,16 +1,12 @@
 //! Key types and their canonical spellings. Pure.
 
-mod error;
 pub mod full_date;
-mod numeric;
 mod timestamp;
 pub mod uuid_case;
 
 use std::borrow::Cow;
 
 use time::{Date, Month};
-
-pub use self::error::InvalidKey;
 
 /// The maximum number of columns in a table's key.
 pub const MAX_KEY_COLUMNS: usize = 8;
@@ -157,7 +153,7 @@ impl KeyFormat {
             Self::Plain(key_type) => key_type.canonical(text),
             Self::Date => full_date::canonical(trimmed).or_else(|| KeyType::Date.canonical(text)),
             Self::Char => KeyType::Text.canonical(text.trim_end_matches(' ')),
-            Self::Numeric(scale) => numeric::canonical(trimmed, scale),
+            Self::Numeric(scale) => canonical_numeric(trimmed, scale),
             Self::Timestamp => timestamp::canonical(trimmed, false),
             Self::Timestamptz => timestamp::canonical(trimmed, true),
         }
@@ -415,6 +411,53 @@ fn is_uuid(key: &[u8]) -> bool {
         })
 }
 
+/// An invalid key. The message describes the expected format.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a key of this group must be {expects}")]
+pub struct InvalidKey {
+    expects: Cow<'static, str>,
+}
+
+impl InvalidKey {
+    /// Describes the accepted form, with the canonical spelling of the rejected key if it has one.
+    fn new(expects: impl Into<Cow<'static, str>>, canonical: Option<String>) -> Self {
+        let mut expects = expects.into();
+        if let Some(key) = canonical.filter(|key| (1..=MAX_SUGGESTION_BYTES).contains(&key.len())) {
+            expects = format!("{expects}; did you mean \"{key}\"?").into();
+        }
+        Self { expects }
+    }
+}
+
+/// Returns the canonical spelling of a decimal number: with `scale` decimal places, or without trailing zeros if there
+/// is no scale. `None` if `text` is not a number in plain notation, or has more decimal places than `scale`.
+fn canonical_numeric(text: &str, scale: Option<u16>) -> Option<String> {
+    let (sign, unsigned) = match text.strip_prefix('-') {
+        Some(unsigned) => ("-", unsigned),
+        None => ("", text.strip_prefix('+').unwrap_or(text)),
+    };
+    if text.eq_ignore_ascii_case("nan") {
+        return Some("NaN".to_owned());
+    }
+    if unsigned.eq_ignore_ascii_case("infinity") || unsigned.eq_ignore_ascii_case("inf") {
+        return Some(format!("{sign}Infinity"));
+    }
+    let (integer, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let mut digits = integer.bytes().chain(fraction.bytes());
+    if integer.len() + fraction.len() == 0 || !digits.all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let (integer, fraction) = (
+        integer.trim_start_matches('0'),
+        fraction.trim_end_matches('0'),
+    );
+    let is_zero = integer.is_empty() && fraction.is_empty();
+    let sign = if is_zero { "" } else { sign };
+    let places = scale.map_or(fraction.len(), usize::from);
+    let point = if places == 0 { "" } else { "." };
+    (fraction.len() <= places).then(|| format!("{sign}{integer:0>1}{point}{fraction:0<places$}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -598,5 +641,33 @@ mod tests {
         assert!(KeyType::Text.check("Zoë /?".as_bytes()).is_ok());
         assert!(KeyType::Text.check(b"a\0b").is_err());
         assert!(KeyType::Text.check(b"\xff").is_err());
+    }
+
+    #[test]
+    fn equal_numbers_have_one_spelling() {
+        for (text, scale, expected) in [
+            ("1.50", None, Some("1.5")),
+            ("100", None, Some("100")),
+            ("100.", None, Some("100")),
+            ("+01.5", Some(2), Some("1.50")),
+            ("-.5", Some(2), Some("-0.50")),
+            ("-0.000", Some(2), Some("0.00")),
+            ("7.0", Some(0), Some("7")),
+            ("nan", Some(2), Some("NaN")),
+            ("-inf", None, Some("-Infinity")),
+            ("1.505", Some(2), None),
+            ("-nan", None, None),
+            ("1e3", None, None),
+            ("1.2.3", None, None),
+            ("--1", None, None),
+            (".", None, None),
+            ("", None, None),
+        ] {
+            assert_eq!(
+                canonical_numeric(text, scale).as_deref(),
+                expected,
+                "{text}"
+            );
+        }
     }
 }
