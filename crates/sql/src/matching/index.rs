@@ -1,7 +1,6 @@
 //! Finds the listed statement and the arguments that a client's SQL amounts to. Pure.
 
 use std::collections::{BTreeMap, HashMap};
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -42,8 +41,7 @@ pub struct Source {
 #[derive(Debug)]
 pub(crate) struct ShapeIndex {
     by_shape: HashMap<String, Candidates>,
-    /// Released types contain this one, and must stay unwind safe.
-    remembered: AssertUnwindSafe<RwLock<Remembered>>,
+    remembered: RwLock<Remembered>,
 }
 
 /// The names and holes of the statements with one shape.
@@ -88,7 +86,7 @@ impl ShapeIndex {
                 .into_iter()
                 .map(|(shape, it)| (shape, it.into()))
                 .collect(),
-            remembered: AssertUnwindSafe::default(),
+            remembered: RwLock::default(),
         }
     }
 

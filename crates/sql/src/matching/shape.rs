@@ -4,7 +4,6 @@
 //! parameter means the same, and texts whose whitespace matters in unusual ways have no shape.
 
 mod aliases;
-mod constants;
 mod holes;
 pub mod literals;
 mod spellings;

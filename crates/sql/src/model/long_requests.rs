@@ -3,7 +3,6 @@
 //! Every read brings its request along, so a forgotten one only keeps its result from being refreshed and checked.
 
 use std::collections::HashMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,10 +14,8 @@ use super::keys::{ResultKey, shorten};
 const GENERATION_BYTES: usize = 8 << 20;
 
 /// The recently read long requests of one group, by the request part of their keys.
-///
-/// The public types that contain it are unwind safe. A panic can at worst lose a request.
 #[derive(Default)]
-pub struct LongRequests(AssertUnwindSafe<Mutex<Generations>>);
+pub struct LongRequests(Mutex<Generations>);
 
 #[derive(Default)]
 struct Generations {

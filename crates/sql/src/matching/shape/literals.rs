@@ -2,7 +2,6 @@
 //!
 //! The driver hooks apply the same rule. `tests/data/literals.txt` has the cases for all three.
 
-use super::constants::{is_format, is_interval, is_zone};
 use super::{is_number, tokens};
 use gcache_types::sql_lexer::{Kind, Token};
 
@@ -25,6 +24,16 @@ const TAKES_LENGTH: &str = "bit char character varchar varying";
 const COMPARISONS: &str = "= < > <= >= <> != between in";
 const BEFORE_OPERAND: &str =
     "( [ , select distinct where on having by case when then else and or not";
+
+const INTERVAL_UNITS: &str =
+    "microsecond millisecond second sec minute min hour day week month mon year";
+
+/// The patterns of `to_char` and its relatives. Where one begins with another, it comes first.
+const FORMAT_PATTERNS: &str = "\"t\" \"z\" month mon mm mi ms hh24 hh12 hh ss us yyyy yy iyyy iw id ddd dd day dy d ww w q \
+    am pm tzh tzm tz of fm tm ff3 ff6 g l 0 9";
+
+const ZONE_AREAS: &str =
+    "Africa America Antarctica Arctic Asia Atlantic Australia Europe Indian Pacific Etc US";
 
 fn is_in(words: &str, symbol: &str) -> bool {
     words.split(' ').any(|it| it.eq_ignore_ascii_case(symbol))
@@ -163,7 +172,7 @@ impl<'a> Outline<'a> {
     }
 
     /// Whether a string is the name of a time zone, in the place of one.
-    pub(crate) fn is_zone(&self, index: usize) -> bool {
+    fn is_zone(&self, index: usize) -> bool {
         let takes_zone = is_in("zone", self.before(index))
             || is_in("timezone date_trunc", self.brackets[index].owner);
         takes_zone && is_zone(self.at(index).trim_matches('\''))
@@ -245,4 +254,49 @@ pub(crate) fn has_private_literals(tokens: &[Token<'_>]) -> bool {
 /// Like [`has_private_literals`], for a text that an older release may have offered or learned.
 pub fn is_private(sql: &str) -> bool {
     tokens(sql).is_some_and(|it| has_private_literals(&it))
+}
+
+// The remaining functions recognize PostgreSQL's own vocabulary, which is not a user's data. Each takes a string without
+// its quotes.
+
+/// Counts with their units, as in `1 day 12 hours`, or one count.
+fn is_interval(text: &str) -> bool {
+    let is_count = |word: &str| word.parse::<i16>().is_ok();
+    let is_unit = |word: &str| {
+        is_in(
+            INTERVAL_UNITS,
+            word.strip_suffix(['s', 'S']).unwrap_or(word),
+        )
+    };
+    let words: Vec<&str> = text.split(' ').collect();
+    is_count(text)
+        || words
+            .chunks(2)
+            .all(|it| matches!(it, [count, unit] if is_count(count) && is_unit(unit)))
+}
+
+/// A format such as `YYYY-MM`.
+fn is_format(text: &str) -> bool {
+    let lowercase = text.to_ascii_lowercase();
+    let mut rest = &*lowercase;
+    while let Some(after) = (FORMAT_PATTERNS
+        .split(' ')
+        .find_map(|it| rest.strip_prefix(it)))
+    .or_else(|| rest.strip_prefix([' ', '-', '/', ':', '.', ',']))
+    {
+        rest = after;
+    }
+    rest.is_empty()
+}
+
+/// `UTC`, or a name such as `Europe/Paris`.
+fn is_zone(text: &str) -> bool {
+    let is_place = |place: &str| {
+        place
+            .bytes()
+            .all(|it| it.is_ascii_alphabetic() || b"_/-".contains(&it))
+    };
+    is_in("utc gmt", text)
+        || (text.split_once('/'))
+            .is_some_and(|(area, place)| is_in(ZONE_AREAS, area) && is_place(place))
 }
