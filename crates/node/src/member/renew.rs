@@ -394,11 +394,7 @@ impl RenewalClient {
             wanted_connections: renewal.connections.wanted,
         };
         let load = self.shared.renewer.load();
-        let reply = match self
-            .client
-            .renew_with_load(&target, request, load, timeout)
-            .await
-        {
+        let reply = match self.client.renew(&target, request, load, timeout).await {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(%error, "failed to renew lease");

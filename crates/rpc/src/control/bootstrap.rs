@@ -1,4 +1,4 @@
-//! Carries a node's bootstrap [`Report`] and its admin port in headers of the `Status` response, whose released type is frozen.
+//! Carries a node's bootstrap [`Report`] and its admin port in headers of the `Status` response.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

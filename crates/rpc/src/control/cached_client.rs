@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::failure::RequestFailure;
-use super::{Client, channel, client, load};
+use super::{Client, RequestFailure, channel, client, load};
 use crate::connect::Target;
 use crate::control_proto::{RenewReply, RenewRequest};
 use gcache_core::topology::leader::LoadReport;
@@ -19,21 +18,11 @@ pub struct CachedClient {
 }
 
 impl CachedClient {
-    /// Requests a lease renewal from the node at `target`.
+    /// Requests a lease renewal from the node at `target`, and reports the member's load.
     ///
     /// # Errors
     /// The request fails or times out. The next request reconnects.
     pub async fn renew(
-        &self,
-        target: &Target,
-        request: RenewRequest,
-        timeout: Duration,
-    ) -> Result<RenewReply, RequestFailure> {
-        self.renew_with_load(target, request, None, timeout).await
-    }
-
-    /// As [`renew`](Self::renew), and reports the member's load.
-    pub async fn renew_with_load(
         &self,
         target: &Target,
         request: RenewRequest,

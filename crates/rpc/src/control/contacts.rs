@@ -1,4 +1,4 @@
-//! Exchanges [`Contact`]s in a header of the `Status` call, whose released types are frozen.
+//! Exchanges [`Contact`]s in a header of the `Status` call.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Carries the departure of followers in gRPC metadata, which leaves the released message types unchanged.
+//! Carries the departure of followers in gRPC metadata.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response};

@@ -4,7 +4,6 @@ pub mod bootstrap;
 mod cached_client;
 pub mod contacts;
 pub mod departures;
-mod failure;
 pub mod leader;
 pub mod load;
 pub mod probe;
@@ -17,22 +16,21 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use prost::bytes::Bytes;
 
-pub use self::cached_client::CachedClient;
 use self::departures::{FollowerList, StopNotice};
-pub use self::failure::RequestFailure;
-use super::connect::Target;
-use super::control_proto::control_client::ControlClient;
-use super::control_proto::{
+use crate::connect::Target;
+use crate::control_proto::control_client::ControlClient;
+use crate::control_proto::{
     CheckGroupsReply, CheckGroupsRequest, CommitReply, CommitRequest, EnterReply, EnterRequest,
     Process, ReachReply, ReachRequest, RemoveReply, RemoveRequest, SettleReply, SettleRequest,
     StatusReply, StatusRequest, Topology, TransferReply, TransferRequest, WatchRequest,
 };
-use gcache_runtime::task::boxed;
-
 use gcache_core::topology::model::member::MemberRecord;
 use gcache_core::topology::state::State;
-use gcache_runtime::net::{Connection, Expiry};
+use gcache_runtime::net::{Connection, Expiry, is_other_name};
+use gcache_runtime::task::boxed;
 use gcache_types::ids::{Epoch, NodeId};
+
+pub use self::cached_client::CachedClient;
 
 /// Maximum size of a control request, whose command must fit in one Raft message.
 pub(crate) const MAX_CONTROL_BYTES: usize = 4 << 20;
@@ -341,6 +339,51 @@ pub fn to_wire(id: u128) -> Bytes {
 #[must_use]
 pub fn from_wire(bytes: &[u8]) -> Option<u128> {
     Some(u128::from_be_bytes(bytes.try_into().ok()?))
+}
+
+/// A failed request to a node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{target}: {reason}")]
+pub struct RequestFailure {
+    target: String,
+    reason: String,
+    /// Whether the request may have reached the node, and so may have taken effect.
+    pub is_sent: bool,
+    /// Whether the node rejected the caller because their cluster names differ.
+    pub is_other_name: bool,
+    /// Whether the node rejected the caller's role, so that a retry cannot succeed.
+    pub is_denied: bool,
+}
+
+impl RequestFailure {
+    /// Creates an error for a request that may have reached `target`.
+    #[must_use]
+    pub fn new(target: &Target, reason: impl Into<String>) -> Self {
+        Self {
+            target: target.to_string(),
+            reason: reason.into(),
+            is_sent: true,
+            is_other_name: false,
+            is_denied: false,
+        }
+    }
+
+    /// Creates an error from a gRPC status returned by `target`.
+    fn from_status(target: &Target, status: &tonic::Status) -> Self {
+        Self {
+            is_other_name: is_other_name(status),
+            is_denied: status.code() == tonic::Code::PermissionDenied,
+            ..Self::new(target, status.message())
+        }
+    }
+
+    /// Creates an error for a request that was never sent.
+    fn unsent(target: &Target, reason: impl Into<String>) -> Self {
+        Self {
+            is_sent: false,
+            ..Self::new(target, reason)
+        }
+    }
 }
 
 #[cfg(test)]

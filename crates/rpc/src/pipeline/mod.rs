@@ -7,7 +7,6 @@ pub mod after;
 pub mod behind;
 pub mod body;
 pub mod flusher;
-mod in_flight;
 pub mod inbox;
 pub(super) mod liveness;
 pub mod local;
@@ -21,8 +20,10 @@ pub(super) mod settings;
 pub(super) mod stream;
 pub mod unsent;
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -30,22 +31,23 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::flusher::Flusher;
-pub(crate) use self::in_flight::InFlightCall;
-pub use self::inbox::CallError;
 use self::inbox::Inbox;
 use self::local::LocalService;
+use self::pending::{Mask, Pending, Ticket};
+use self::stream::PipelineState;
+use crate::near_cache::lease::{Lessee, NearCache};
+use crate::proto::Call;
+use crate::wire::{CallItem, Reply};
+use gcache_runtime::metrics::Histogram;
+use gcache_runtime::shutdown::Shutdown;
+use gcache_types::ids::{GroupId, SpanContext};
+
+pub use self::inbox::CallError;
 pub use self::pending::MAX_BATCH_CALLS;
-use self::pending::{Mask, Pending};
 pub use self::settings::transport_limit;
 pub use self::settings::{Settings, permit_limits};
 pub use self::stream::Metrics;
-use self::stream::PipelineState;
 pub use super::connect::Target;
-use super::near_cache::lease::{Lessee, NearCache};
-use super::proto::Call;
-use super::wire::{CallItem, Reply};
-use gcache_runtime::shutdown::Shutdown;
-use gcache_types::ids::{GroupId, SpanContext};
 
 /// A pipeline to one node. Clones share it. It is closed when the `Shutdown` passed to `open` begins.
 #[derive(Clone)]
@@ -287,5 +289,27 @@ impl Drop for Batch {
         if let Some(first_id) = self.first_id {
             self.shared.pending.cancel(first_id);
         }
+    }
+}
+
+/// An in-flight call, which resolves to its response or to [`CallError::Lost`].
+pub(crate) struct InFlightCall<'a> {
+    ticket: Ticket<'a>,
+    /// The start time, if the call is sampled for latency.
+    timed: Option<Instant>,
+    latency: &'a Histogram,
+}
+
+impl Future for InFlightCall<'_> {
+    type Output = Result<Reply, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let reply = ready!(Pin::new(&mut self.ticket.answer).poll(cx));
+        let mut reply = reply.map_err(|_| CallError::Lost)?;
+        body::release_frame(&mut reply.value);
+        if let Some(started_at) = self.timed {
+            self.latency.record(started_at.elapsed());
+        }
+        Poll::Ready(Ok(reply))
     }
 }

@@ -3,7 +3,6 @@
 //! tonic's codecs copy every message into a buffer on each side. These bodies carry the same bytes, but a large value
 //! goes from its entry to the socket, and from the received frame to its caller, without a copy.
 
-mod chunks;
 mod decode;
 mod encode;
 #[cfg(test)]
