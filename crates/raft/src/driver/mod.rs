@@ -7,7 +7,6 @@
 //! invariants D1 to D21 with their tests.
 
 mod apply;
-mod election;
 pub mod injected_bug;
 mod open;
 pub(crate) mod orphan;
@@ -23,21 +22,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
-use raft::{RawNode, SnapshotStatus, StateRole};
+use raft::{Raft, RawNode, SnapshotStatus, StateRole, Storage};
 
-use self::election::Election;
 use self::injected_bug::InjectedBug;
 use self::peer_activity::PeerActivity;
 use self::requests::Requests;
-use super::disk::{Disk, DiskError};
-use super::envelope::{Envelope, Lane, Sender};
-use super::event::{DriverStatus, Effect, Event, Outcome, RequestId, Role};
-use super::filter::{self, FilterContext, MessageRefusal};
-use super::log::{Ident, Log};
-pub(crate) use gcache_core::topology::model::quorum::Progress;
+use crate::disk::{Disk, DiskError};
+use crate::envelope::{Envelope, Lane, Sender};
+use crate::event::{DriverStatus, Effect, Event, Outcome, RequestId, Role};
+use crate::filter::{self, FilterContext, MessageRefusal};
+use crate::log::{Ident, Log};
 use gcache_core::topology::state::State;
 use gcache_runtime::metrics::Registry;
 use gcache_types::ids::{Incarnation, NodeId};
+
+pub(crate) use gcache_core::topology::model::quorum::Progress;
 
 pub(super) use self::open::decode_state;
 pub(crate) use self::settings::CHECKPOINT_EVERY;
@@ -444,6 +443,50 @@ impl<D: Disk> Driver<D> {
             .collect();
         peers.sort_unstable_by_key(|peer| peer.node);
         peers
+    }
+}
+
+/// A node's seeded election timeout. raft-rs uses the thread-local RNG, which would make runs irreproducible.
+struct Election {
+    rng: fastrand::Rng,
+    /// The minimum timeout.
+    min_ticks: usize,
+    ticks: usize,
+    /// Term, role and leader when the timeout was drawn. It is redrawn when any of them changes.
+    drawn_for: Option<(u64, StateRole, u64)>,
+}
+
+impl Election {
+    /// Creates a generator of timeouts of at least `min_ticks` ticks.
+    fn new(seed: u64, min_ticks: usize) -> Self {
+        Self {
+            rng: fastrand::Rng::with_seed(seed),
+            min_ticks,
+            ticks: min_ticks,
+            drawn_for: None,
+        }
+    }
+
+    /// Overrides any timeout that raft-rs has drawn. Must be called after every step.
+    fn pin<S: Storage>(&mut self, raft: &mut Raft<S>) {
+        let current = (raft.term, raft.state, raft.leader_id);
+        if self.drawn_for != Some(current) {
+            self.drawn_for = Some(current);
+            self.draw();
+        }
+        raft.set_randomized_election_timeout(self.ticks);
+    }
+
+    /// Must be called after every tick. Redraws after a failed campaign, because two nodes with equal timeouts could
+    /// otherwise split the vote indefinitely.
+    fn ticked<S: Storage>(&mut self, raft: &Raft<S>) {
+        if raft.election_elapsed == 0 && raft.state != StateRole::Leader {
+            self.draw();
+        }
+    }
+
+    fn draw(&mut self) {
+        self.ticks = self.rng.usize(self.min_ticks..2 * self.min_ticks);
     }
 }
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use raft::RawNode;
 
-use super::election::Election;
 use super::injected_bug::InjectedBug;
 use super::requests::Requests;
-use super::{Driver, Settings, purge};
+use super::{Driver, Election, Settings, purge};
 use crate::disk::Disk;
 use crate::event::Role;
 use crate::log::{Ident, Log, OpenError};

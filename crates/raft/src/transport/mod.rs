@@ -41,8 +41,6 @@ mod peer;
 )]
 mod proto;
 mod queue;
-mod report;
-mod senders;
 mod server;
 mod snapshot;
 mod state;
@@ -59,14 +57,14 @@ use tokio::runtime::Handle;
 
 use self::address_book::{Address, AddressEntry};
 use self::metrics::Metrics;
-pub use self::report::{Full, Inbox, Report, Reporter};
 use self::state::TransportState;
-pub use self::wire::Refusal;
-use super::envelope::{Envelope, Lane, Sender};
+use crate::envelope::{Envelope, Lane, Sender};
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{Caller, Gate};
 use gcache_runtime::shutdown::Shutdown;
 use gcache_types::ids::{ClusterId, NodeId};
+
+pub use self::wire::Refusal;
 
 /// Parameters for starting a transport.
 pub struct Parts {
@@ -191,3 +189,34 @@ struct LocalNode {
     /// The Raft address announced to peers.
     address: Option<Address>,
 }
+
+/// A delivery report for the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Report {
+    /// One or more messages to this node were lost.
+    Unreachable(NodeId),
+    /// The outcome of a snapshot: exactly one for each that was sent.
+    SnapshotSent {
+        /// The recipient.
+        to: NodeId,
+        /// Whether the recipient confirmed delivery. If false, the snapshot may still have arrived.
+        is_delivered: bool,
+    },
+    /// The recipient rejects this node's messages. Repeated as long as messages are sent to it.
+    Refused {
+        /// The recipient.
+        by: NodeId,
+        /// The reason.
+        refusal: Refusal,
+    },
+}
+
+/// Receives reports, on any thread including the sending one. Must not block or call the transport.
+pub type Reporter = Arc<dyn Fn(Report) + Send + Sync>;
+
+/// The Raft inbox is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Full;
+
+/// Receives incoming envelopes in stream order. Must not block; an envelope that does not fit is dropped.
+pub type Inbox = Arc<dyn Fn(Envelope) -> Result<(), Full> + Send + Sync>;

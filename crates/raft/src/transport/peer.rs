@@ -6,14 +6,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::sleep;
 
-use super::LocalNode;
 use super::address_book::Address;
 use super::lane::LaneSender;
 use super::limits::{APPEND_QUEUE, HEARTBEAT_QUEUE, REPORT_INTERVAL, max_bytes};
 use super::metrics::DropReason;
 use super::queue::{Queue, QueueLimits};
-use super::report::Report;
 use super::snapshot::{self, SnapshotGuard};
+use super::{LocalNode, Report};
 use crate::envelope::{Envelope, Lane};
 use gcache_runtime::shutdown::Shutdown;
 use gcache_types::ids::NodeId;

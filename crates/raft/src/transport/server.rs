@@ -23,12 +23,10 @@ use super::limits::{
     MAX_NACK_BYTES, MAX_SNAPSHOT_BYTES, MAX_WIRE_BYTES, SNAPSHOT_DEADLINE, max_bytes,
 };
 use super::metrics::{DropReason, label};
-use super::proto;
 use super::proto::raft_server::{Raft, RaftServer};
-use super::report::{Full, Inbox};
-use super::senders::{Nacks, Registration};
-use super::state::TransportState;
+use super::state::{Nacks, Registration, TransportState};
 use super::wire::{Malformed, decode};
+use super::{Full, Inbox, proto};
 use crate::envelope::{Envelope, Lane, Sender};
 use gcache_runtime::net::{Gate, PendingHandshakes, PerConnection, incoming, secured, speaks_for};
 use gcache_runtime::security::Port;

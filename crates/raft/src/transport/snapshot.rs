@@ -11,13 +11,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::LocalNode;
 use super::address_book::Address;
 use super::connect::connect;
 use super::limits::{OPEN_TIMEOUT, SNAPSHOT_DEADLINE};
 use super::metrics::DropReason;
-use super::report::Report;
 use super::wire::chunks;
+use super::{LocalNode, Report};
 use crate::envelope::{Envelope, Lane};
 use gcache_runtime::shutdown::Shutdown;
 use gcache_types::ids::NodeId;

@@ -1,19 +1,20 @@
-//! Transport state used for both sending and receiving: the address book and the peers.
+//! Transport state used for both sending and receiving: the address book, the peers and the inbound streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tonic::Status;
 
-use super::LocalNode;
 use super::address_book::{AddressBook, AddressEntry};
 use super::metrics::DropReason;
 use super::peer::Peer;
-use super::report::Report;
-use super::senders::Senders;
 use super::snapshot::SnapshotGuard;
-use crate::envelope::Lane;
+use super::wire::Refusal;
+use super::{LocalNode, Report, proto};
+use crate::envelope::{Lane, Sender};
 use gcache_runtime::shutdown::Shutdown;
 use gcache_types::ids::{ClusterId, NodeId};
 
@@ -74,5 +75,58 @@ impl TransportState {
             self.local.metrics.lane(lane).lost(DropReason::NoAddress, 1);
             (self.local.report)(Report::Unreachable(to));
         }
+    }
+}
+
+/// The response channel of one stream.
+pub(super) type Nacks = mpsc::Sender<Result<proto::Nack, Status>>;
+
+/// The open inbound streams and their senders.
+#[derive(Debug, Default)]
+pub(super) struct Senders(Mutex<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    next: u64,
+    open: BTreeMap<u64, (Sender, Nacks)>,
+}
+
+impl Senders {
+    /// Reports the refusal to `sender` on each of its streams; false if it has none.
+    pub(super) fn refuse(&self, sender: Sender, refusal: Refusal) -> bool {
+        let table = self.0.lock();
+        let streams = table
+            .open
+            .values()
+            .filter(|(stream_sender, _)| *stream_sender == sender);
+        // If the channel is full, rejections are already pending.
+        streams.fold(false, |_, (_, nacks)| {
+            let _ = nacks.try_send(Ok(refusal.into()));
+            true
+        })
+    }
+
+    /// Registers a stream of `sender` until the returned guard is dropped.
+    pub(super) fn register(self: &Arc<Self>, sender: Sender, nacks: Nacks) -> Registration {
+        let mut table = self.0.lock();
+        table.next += 1;
+        let number = table.next;
+        table.open.insert(number, (sender, nacks));
+        Registration {
+            senders: Arc::clone(self),
+            number,
+        }
+    }
+}
+
+/// Unregisters a stream on drop.
+pub(super) struct Registration {
+    senders: Arc<Senders>,
+    number: u64,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.senders.0.lock().open.remove(&self.number);
     }
 }
