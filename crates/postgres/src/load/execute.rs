@@ -13,10 +13,9 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::batch::{KeySet, RowSink};
-use super::bisect::{Batch, Work};
+use super::bisect::{Batch, FailedKey, Work, uncastable};
 use super::key_casts::key_casts;
 use super::send::{Request, Target};
-use super::uncastable::{FailedKey, uncastable};
 use super::{GroupState, OriginState, Route};
 use crate::analysis::keys::array_types;
 use crate::analysis::plan::Plan;

@@ -19,7 +19,6 @@ mod schema;
 mod send;
 pub(crate) mod settings;
 mod statement;
-mod uncastable;
 mod unique_keys;
 
 use std::collections::HashMap;

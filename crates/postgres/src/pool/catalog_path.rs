@@ -1,8 +1,8 @@
 //! Keeps the application's `search_path` out of gcache's own SQL.
 //!
-//! Whoever can create an operator, a function or a type in one of those schemas could otherwise run code as gcache's
-//! role, or as the administrator of a setup. A catalog query is therefore parsed under the catalog's path. It still runs
-//! under the application's, on which functions such as `pg_table_is_visible` and `current_schemas` depend.
+//! A role that can create an operator, a function or a type in a schema on that path could otherwise run code as
+//! gcache's role, or as the administrator of a setup. A catalog query is therefore parsed under the catalog's path. It
+//! still runs under the application's, on which functions such as `pg_table_is_visible` and `current_schemas` depend.
 
 /// Sets the catalog's path until the transaction ends. It also makes `regclass` print qualified names.
 pub(crate) const CATALOG_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
