@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 
+use crate::cli::args::GuardFlags;
 use crate::cli::args::common::{Common, flag};
-use crate::cli::args::guard::GuardFlags;
 use crate::cli::failure::Failure;
 use crate::cli::print::{warn, write};
 use crate::cli::setup::{Configured, configure, load_groups};

@@ -1,4 +1,4 @@
-//! `gcache cluster accept-database`, and the database identity in `gcache cluster status`.
+//! `gcache cluster accept-database` and `accept-restore`, and the database identity in `gcache cluster status`.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::{Cluster, node_status};
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
-use gcache_core::topology::commands::{AdoptIdentity, Command, IdentityCommand};
+use gcache_core::topology::commands::{AdoptIdentity, Command, DatabaseCommand, IdentityCommand};
 use gcache_core::topology::model::identity::{DatabaseIdentity, Finding};
 use gcache_core::topology::model::member::MemberRecord;
 use gcache_core::topology::state::State;
@@ -99,4 +99,22 @@ pub(super) fn disagreements(state: &State) -> String {
         ))
     };
     state.members().filter_map(line).collect()
+}
+
+/// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
+pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::from_args(operator).await?;
+    let state = cluster.state().await?;
+    let command = Command::Database(DatabaseCommand::AcceptRestore);
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
+    cluster.settle(epoch).await?;
+    let groups: Vec<&str> = state.cache_groups().map(|group| &*group.name).collect();
+    if operator.json {
+        return print_json(&json!({ "epoch": epoch.0, "reset_groups": groups }));
+    }
+    let text = format!(
+        "accepted the restore at epoch {epoch}: nodes use the primary on its current timeline, and all groups \
+         were reset\n"
+    );
+    write(text.as_bytes(), false)
 }

@@ -1,6 +1,5 @@
 //! `gcache cluster`: subcommands and dispatch.
 
-mod accept_restore;
 mod audit;
 mod database;
 mod finalize;
@@ -9,19 +8,20 @@ mod recover;
 mod remove;
 mod snapshot;
 mod status;
-mod transfer;
 
 use clap::Subcommand;
+use serde_json::json;
 
 use self::finalize::finalize;
 use self::recover::Recover;
 use self::remove::Remove;
 use self::snapshot::Snapshot;
 use self::status::status;
-use self::transfer::transfer;
 use super::args::OperatorArgs;
 use super::args::help::examples;
+use super::cluster_client::Cluster;
 use super::failure::Failure;
+use super::print::{print_json, write};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
@@ -134,7 +134,7 @@ pub(super) async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Status(operator) => status(&operator).await,
         ClusterCommand::Transfer { name, operator } => transfer(&name, &operator).await,
         ClusterCommand::Finalize { dry_run, operator } => finalize(dry_run, &operator).await,
-        ClusterCommand::AcceptRestore(operator) => accept_restore::accept_restore(&operator).await,
+        ClusterCommand::AcceptRestore(operator) => database::accept_restore(&operator).await,
         ClusterCommand::AcceptDatabase { name, operator } => {
             database::accept_database(&name, &operator).await
         }
@@ -144,4 +144,17 @@ pub(super) async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Snapshot(args) => snapshot::snapshot(&args).await,
         ClusterCommand::Recover(args) => recover::recover(&args).await,
     }
+}
+
+/// `gcache cluster transfer`: transfers Raft leadership.
+async fn transfer(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::from_args(operator).await?;
+    let state = cluster.state_at_any_version().await?;
+    let member = state.members().find(|member| *member.name == *name);
+    let member = member.ok_or_else(|| Failure::Failed(format!("member {name:?} not found")))?;
+    cluster.transfer(member.id).await?;
+    if operator.json {
+        return print_json(&json!({ "leader": name }));
+    }
+    write(format!("{name} is now the leader\n").as_bytes(), false)
 }

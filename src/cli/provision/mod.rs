@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use self::files::{Files, Login};
 use self::summary::Summary;
+use super::args::GuardFlags;
 use super::args::common::{Common, flag};
-use super::args::guard::GuardFlags;
 use super::failure::Failure;
 use super::group::init::{open_catalog, table_names};
 use super::print::{warn, write};

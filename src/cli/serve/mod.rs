@@ -1,6 +1,5 @@
 //! The long-running commands: `serve`, `node`, `frontend`, `proxy` and `dev`.
 
-mod bootstrap;
 pub(super) mod combined;
 mod control;
 pub(super) mod dev;

@@ -1,10 +1,10 @@
 //! `gcache node`: runs a cache node.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use clap::Args as ClapArgs;
 
-use super::bootstrap::initial_members;
 use super::control;
 use super::process::Process;
 use crate::cli::args::common::{Advertise, Cluster, Common, flag};
@@ -196,4 +196,52 @@ pub(super) fn spawn(
     tracing::info!(node = %own.name, %address, %advertised, origin = %node.origin.describe(), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "node started");
     node.origin.register(&process.registry);
     process.resources.spawn_node(config, node)
+}
+
+/// Returns the initial members, or None if `expect` is 0.
+///
+/// This check is not part of configuration validation, because frontends ignore the setting and may share it while
+/// using different seeds.
+///
+/// # Errors
+/// Fails unless the seeds list exactly `expect` distinct nodes, or if `--bootstrap` was also passed.
+fn initial_members(
+    expect: usize,
+    seeds: &[Seed],
+    has_bootstrap_flag: bool,
+) -> Result<Option<Vec<NodeAddress>>, Failure> {
+    if expect == 0 {
+        return Ok(None);
+    }
+    let conflict = |problem: &str| {
+        Failure::Usage(format!(
+            "cluster.bootstrap_expect is {expect}, but {problem}"
+        ))
+    };
+    if has_bootstrap_flag {
+        return Err(conflict(
+            "--bootstrap creates a cluster without waiting for other nodes: remove --bootstrap",
+        ));
+    }
+    let (mut members, mut seen) = (Vec::new(), BTreeSet::new());
+    for seed in seeds {
+        let Seed::At(address) = seed else {
+            return Err(conflict(&format!(
+                "seed {seed} is a Cloud Map service: list the address or host name of each initial member"
+            )));
+        };
+        if !seen.insert(address.canonical()) {
+            return Err(conflict(&format!(
+                "cluster.seeds lists {seed} twice: list each initial member once"
+            )));
+        }
+        members.push(address.clone());
+    }
+    if members.len() != expect {
+        return Err(conflict(&format!(
+            "cluster.seeds lists {}: list exactly the initial members, each by its own address or host name",
+            members.len()
+        )));
+    }
+    Ok(Some(members))
 }

@@ -3,31 +3,30 @@
 //! `sampler` scrapes the processes in the `roster`. `rates` compares two samples, and `stats`, `groups` and `tokens`
 //! aggregate the result. `views` formats it, `layout` fits it to the terminal, and `screen` handles keys and drawing.
 
-pub(super) mod args;
 mod format;
-mod groups;
 mod layout;
 mod rates;
 mod roster;
 mod sampler;
 mod screen;
-mod statements;
 mod stats;
-mod tokens;
 mod totals;
 mod views;
 
 use std::io::IsTerminal;
+use std::time::Duration;
 
+use clap::{Args as ClapArgs, ValueEnum};
 use serde_json::json;
 use tokio::time::sleep_until;
 
-use self::args::{Top, TopView};
 use self::sampler::Sampler;
 use self::views::Snapshot;
+use super::args::OperatorArgs;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, write};
+use gcache_runtime::config::read_duration;
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::shutdown::Shutdown;
 use gcache_runtime::task::boxed_local;
@@ -85,4 +84,38 @@ fn output_width() -> usize {
         Ok((columns, _)) if columns > 0 => usize::from(columns),
         _ => DEFAULT_WIDTH,
     }
+}
+
+/// `gcache top`.
+#[derive(Debug, ClapArgs)]
+pub(super) struct Top {
+    /// Print one interval and exit (implied by --json)
+    #[arg(long)]
+    pub(super) once: bool,
+    /// Refresh interval, 1s to 1m
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = read_interval)]
+    pub(super) every: Duration,
+    /// View to start with, or to print
+    #[arg(long, value_name = "VIEW", value_enum, default_value = "processes")]
+    pub(super) view: TopView,
+    #[command(flatten)]
+    pub(super) operator: OperatorArgs,
+}
+
+/// A view of `gcache top`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum TopView {
+    /// Nodes, frontends and client tokens
+    Processes,
+    /// Cache groups
+    Groups,
+    /// The most requested keys
+    #[value(alias = "hotkeys", alias = "hot-keys")]
+    Keys,
+}
+
+fn read_interval(text: &str) -> Result<Duration, String> {
+    let range = Duration::from_secs(1)..=Duration::from_secs(60);
+    let parsed = Some(read_duration(text)?).filter(|interval| range.contains(interval));
+    parsed.ok_or_else(|| "expected a duration from 1s to 1m".into())
 }

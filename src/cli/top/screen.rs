@@ -11,7 +11,7 @@ use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
 
-use super::args::TopView;
+use super::TopView;
 use super::layout::{Line, Tone};
 use super::sampler::Sampler;
 use super::views::Snapshot;

@@ -2,15 +2,12 @@
 
 use serde_json::Value;
 
-use super::args::TopView;
+use super::TopView;
 use super::format::{UNKNOWN, bytes, count, latency, number, percent};
-use super::groups::GroupRow;
 use super::layout::Column::{self, Label, Number, Text};
 use super::layout::{Line, TableRow, Tone, elide, table};
 use super::sampler::HotKeys;
-use super::statements::StatementRow;
-use super::stats::{Row, Stats, Status};
-use super::tokens::TokenRow;
+use super::stats::{GroupRow, Row, StatementRow, Stats, Status, TokenRow};
 use super::totals::Totals;
 use crate::cli::print::plain;
 

@@ -2,12 +2,10 @@
 
 mod draft;
 pub(in crate::cli) mod examples;
-mod fields;
 mod follow;
 mod foreign_key;
 mod group_names;
 mod inputs;
-mod privileges;
 mod propose;
 pub(in crate::cli) mod select;
 pub(in crate::cli) mod statements;

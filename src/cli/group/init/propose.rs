@@ -3,16 +3,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::Options;
-use super::fields::{array_source, follow_list, row_source};
 use super::foreign_key::Lookup;
 use super::group_names::GroupNames;
-use super::privileges::{grant_advice, unreadable_reason};
-use super::toml_text::{comment, field};
+use super::toml_text::{array_field, comment, field, string};
 use gcache_core::topology::model::group::GroupDefinition;
 use gcache_postgres::catalog::{Column, Index, Kind, RowSecurity, Table};
 use gcache_runtime::config::{SourceFile, parse_groups};
 use gcache_sql::learning::secrets::is_credential_table;
-use gcache_types::keys::MAX_KEY_COLUMNS;
+use gcache_types::keys::{KeyType, MAX_KEY_COLUMNS};
 use gcache_types::sql_names::{quote_identifier, spelling};
 
 /// Without `follow`, the TTL limits how long a value is stale.
@@ -487,4 +485,86 @@ fn notes(table: &Table, key: &Key<'_>) -> Vec<String> {
         notes.push("The key is nullable: rows without one cannot be looked up.".to_owned());
     }
     notes
+}
+
+fn spellings<'c>(columns: &'c [&Column]) -> impl Iterator<Item = String> + 'c {
+    columns.iter().map(|column| spelling(&column.name))
+}
+
+/// The source fields of a group that serves one row per key.
+fn row_source(table: &Table, key: &[&Column], columns: Option<&[&Column]>) -> String {
+    let mut uuids = key.to_vec();
+    uuids.retain(|column| column.builtin_type() == Some("uuid"));
+    let mut text = field("table", &table.qualified_name().to_string());
+    if let [only] = key {
+        text += &field("key_column", &spelling(&only.name));
+        if !uuids.is_empty() {
+            text += &field("key_type", KeyType::Uuid.name());
+        }
+    } else {
+        text += &array_field("key_columns", spellings(key));
+        if !uuids.is_empty() {
+            text += &array_field("uuid_columns", spellings(&uuids));
+        }
+    }
+    text += &field("value", "row");
+    text.extend(columns.map(|columns| array_field("columns", spellings(columns))));
+    text
+}
+
+/// The source fields of a group that serves all rows of a foreign key.
+fn array_source(lookup: &Lookup<'_>) -> String {
+    let key_type = lookup.native_type().unwrap_or(KeyType::Text);
+    field("query", &lookup.query())
+        + &field("key_type", key_type.name())
+        + &field("content_type", "application/json")
+}
+
+/// The `follow` field of a group whose query reads only `table`, by `key`.
+fn follow_list(table: &Table, key: &Column) -> String {
+    format!(
+        "follow = [{{ table = {}, columns = [{}] }}]\n",
+        string(&table.qualified_name().to_string()),
+        string(&spelling(&key.name))
+    )
+}
+
+/// Returns the reason that no row of `table` can be read, if there is one.
+fn unreadable_reason(table: &Table) -> Option<String> {
+    let is_denied =
+        !table.columns.is_empty() && !table.columns.iter().any(|column| column.is_readable);
+    let select = is_denied.then(|| format!("SELECT ON {}", table.qualified_name().sql()));
+    if !table.has_schema_usage {
+        let usage = format!("USAGE ON SCHEMA {}", quote_identifier(&table.schema));
+        let advice = grant_advice(table, std::iter::once(usage).chain(select));
+        Some(format!("no USAGE privilege on its schema {advice}"))
+    } else if is_denied {
+        Some(format!(
+            "no SELECT privilege {}",
+            grant_advice(table, select)
+        ))
+    } else if table.row_security == RowSecurity::HidesAll {
+        let role = spelling(&table.role);
+        Some(format!(
+            "row-level security hides every row from role {role}; add a SELECT policy for it"
+        ))
+    } else if !table.is_populated {
+        Some("materialized view without data; run REFRESH MATERIALIZED VIEW".to_owned())
+    } else {
+        None
+    }
+}
+
+/// Formats a hint with the role that lacks `privileges` and the statements that grant them.
+fn grant_advice(table: &Table, privileges: impl IntoIterator<Item = String>) -> String {
+    let role = quote_identifier(&table.role);
+    let grants = privileges
+        .into_iter()
+        .map(|privilege| format!("GRANT {privilege} TO {role}"));
+    let grants: Vec<_> = grants.collect();
+    format!(
+        "for role {}; run {}",
+        spelling(&table.role),
+        grants.join("; ")
+    )
 }

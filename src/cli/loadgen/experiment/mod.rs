@@ -1,30 +1,29 @@
 //! `gcache loadgen --experiment`: sets up and runs an experiment, cleans up, and reports the results.
 
-mod locate;
 mod metrics;
 mod observer;
 mod reports;
 
+use std::net::UdpSocket;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use http::Method;
+use http::{Method, Uri};
 
-pub(in crate::cli) use self::metrics::LOADGEN;
 use self::observer::Observer;
-pub(in crate::cli) use self::reports::reports;
 use self::reports::{check, create, publish};
 use super::args::Loadgen;
 use super::args::experiment::{Driver as DriverArg, Experiment};
-use crate::cli::cluster_client::Cluster;
+use crate::cli::cluster_client::{Cluster, START_HINT};
 use crate::cli::failure::Failure;
 use crate::cli::group::findings::validate;
 use crate::cli::print::format_timestamp;
 use crate::cli::security;
 use crate::cli::setup::enable_near_cache;
+use crate::dev::manifest::{DEFAULT_URL, Manifest};
 use gcache_core::topology::commands::{Command, SetGroups};
 use gcache_core::topology::model::group::GroupDefinition;
 use gcache_loadgen::experiments::driver::{Driver, Kind};
@@ -39,6 +38,9 @@ use gcache_runtime::net::raise_open_files;
 use gcache_runtime::shutdown::{Shutdown, Signals};
 use gcache_runtime::task::boxed_local;
 use gcache_types::ids::Epoch;
+
+pub(in crate::cli) use self::metrics::LOADGEN;
+pub(in crate::cli) use self::reports::reports;
 
 /// The environment variable with the directory of the local ECS emulator.
 const LOCAL_VARIABLE: &str = "GCACHE_ECS_LOCAL";
@@ -62,7 +64,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let driver = driver(&args.experiment)?;
     let directory = report_directory(&mut args.experiment, &scenario.name);
     let frontend = args.experiment.frontend_tls_bundle.take();
-    let (cluster, is_debug) = locate::locate(&mut args).await?;
+    let (cluster, is_debug) = locate(&mut args).await?;
     let frontend = security::for_frontend(frontend, cluster.caller().cluster.as_str())?;
     let credentials = security::for_client(&args.client)?;
     let directory = directory.map(create).transpose()?;
@@ -439,4 +441,50 @@ async fn first_group(cluster: &Cluster) -> Result<String, Failure> {
     first.ok_or_else(|| {
         Failure::Failed("the cluster has no groups: create one with gcache group apply".into())
     })
+}
+
+/// Returns the cluster, and whether it is known to run a debug build. Fills in `args.urls` if none was given.
+///
+/// Without seeds, uses the `gcache dev` that serves the first URL, or else that URL's host as the seed.
+async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failure> {
+    let operator = args.experiment.operator_args();
+    let has_seeds = operator.explicit_seeds().is_some();
+    let dev = match args.urls.first() {
+        _ if has_seeds => None,
+        Some(url) if is_resp_url(url) => {
+            let reason = "an experiment with a redis:// or rediss:// --url requires --seeds";
+            return Err(Failure::Usage(reason.into()));
+        }
+        Some(url) => Manifest::fetch(url).await,
+        None => Manifest::find().await,
+    };
+    if args.urls.is_empty() {
+        // Any local user can publish a manifest, and a server on another host may relay the token's proof.
+        let address = dev.as_ref().map(|dev| dev.http);
+        let address = address.filter(|it| UdpSocket::bind((it.ip(), 0)).is_ok());
+        let dev_url = address.map(|it| format!("http://{it}"));
+        args.urls
+            .push(dev_url.unwrap_or_else(|| DEFAULT_URL.into()));
+    }
+    if has_seeds {
+        return Ok((Cluster::from_args(&operator).await?, false));
+    }
+    if let Some(dev) = &dev {
+        return Ok((Cluster::for_dev(&operator, dev).await?, dev.is_debug));
+    }
+    let url = &args.urls[0];
+    let parsed = url.parse::<Uri>().ok();
+    let host = parsed.as_ref().and_then(Uri::host).ok_or_else(|| {
+        Failure::Usage(format!(
+            "--url is {url:?}; expected a URL such as {DEFAULT_URL}"
+        ))
+    })?;
+    let cluster = Cluster::from_seeds(&operator, "the host of --url", host, None).await?;
+    match cluster.newest().await {
+        Ok(_) => Ok((cluster, false)),
+        Err(failure) => Err(Failure::Failed(format!(
+            "no gcache dev responds at {url}: {START_HINT} ({})",
+            failure.text()
+        ))),
+    }
 }
