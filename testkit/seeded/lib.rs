@@ -88,8 +88,13 @@ fn peak_bytes(run: impl FnOnce()) -> usize {
     run();
     drop(span);
     let report = session.to_report();
-    let (_, measurement) = report.operations().next().unwrap();
-    measurement.peak_outstanding_bytes().unwrap() as usize
+    let (_, measurement) = report
+        .operations()
+        .next()
+        .expect("one operation was measured");
+    measurement
+        .peak_outstanding_bytes()
+        .expect("the allocator tracks the peak") as usize
 }
 
 #[cfg(test)]

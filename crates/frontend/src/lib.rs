@@ -197,13 +197,9 @@ pub fn spawn(config: &RuntimeConfig, context: FrontendContext) -> Frontend {
     let tracer = Tracer::spawn(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
     let probe = |seeds| {
-        probe(
-            routings.clone(),
-            isolation.clone(),
-            seeds,
-            shutdown.clone(),
-            drainer.clone(),
-        )
+        let (routings, isolation) = (routings.clone(), isolation.clone());
+        let (shutdown, drainer) = (shutdown.clone(), drainer.clone());
+        probe(routings, isolation, seeds, shutdown, drainer)
     };
     // The client-facing probe must not reveal the seeds.
     let (ready, ready_for_clients) = (probe(seeds), startup_gate(probe(None), startup, &routings));

@@ -136,7 +136,6 @@ fn request_seeds() -> Vec<Vec<u8>> {
             low: 2,
             span: 3,
         }],
-        ..PipelineRequest::default()
     };
     vec![message.encode_to_vec()]
 }

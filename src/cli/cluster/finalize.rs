@@ -20,7 +20,7 @@ pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Resul
             version,
             cluster_name,
         };
-        cluster.commit(&Command::Finalize(request).into()).await?;
+        cluster.commit(&Command::Finalize(request)).await?;
     }
     if operator.json {
         return print_json(&json!({

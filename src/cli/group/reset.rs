@@ -14,7 +14,7 @@ pub(super) async fn reset(name: &str, operator: &OperatorArgs) -> Result<(), Fai
     // Locates the leader with a read, which is safe to retry.
     cluster.state().await?;
     let command = Command::ResetGroup(GroupRef::Name(name.into()));
-    let epoch = Epoch(cluster.commit(&command.into()).await?.epoch);
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
     if operator.json {
         return print_json(&json!({ "group": name, "epoch": epoch.0 }));

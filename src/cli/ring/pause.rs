@@ -22,9 +22,7 @@ pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Resu
     let state = if is_unchanged {
         before
     } else {
-        cluster
-            .commit(&Command::SetPaused(is_paused).into())
-            .await?;
+        cluster.commit(&Command::SetPaused(is_paused)).await?;
         cluster.state_at_any_version().await?
     };
     let moving = moving(&state);

@@ -177,11 +177,8 @@ impl Lifecycle {
         tasks.spawn(finalizing);
         let collecting = collect(Arc::clone(shared), Arc::clone(&member), tasks.clone());
         tasks.spawn_critical("node directory cleanup", collecting);
-        tasks.spawn(record_peers(
-            self.path.clone(),
-            Arc::clone(&member),
-            tasks.clone(),
-        ));
+        let recording = record_peers(self.path.clone(), Arc::clone(&member), tasks.clone());
+        tasks.spawn(recording);
         if let Some(agent) = self.agent.clone() {
             let registry = self.registry.clone();
             let protecting = protect(agent, Arc::clone(&member), registry, tasks.clone());

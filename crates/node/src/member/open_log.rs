@@ -194,9 +194,7 @@ impl LogOpener<'_> {
                     seeds.len(),
                 ),
                 JoinStep::Found => return bootstrap_cluster(self.root, &mut disk, joiner),
-                JoinStep::Wait(reason) => {
-                    Obstacle::before_founding(reason, &addresses, seeds.len())
-                }
+                JoinStep::Wait(why) => Obstacle::before_founding(why, &addresses, seeds.len()),
                 JoinStep::Enter(cluster) => {
                     let join = Command::Join(joiner.clone());
                     let outcome =

@@ -306,7 +306,6 @@ mod tests {
                 answers,
                 values: values.into(),
                 draining: ping % 2 == 0,
-                ..PipelineReply::default()
             };
             let mut bytes = message.encode_to_vec();
             if !bytes.is_empty() {

@@ -293,7 +293,7 @@ impl Drop for Batch {
 }
 
 /// An in-flight call, which resolves to its response or to [`CallError::Lost`].
-pub(crate) struct InFlightCall<'a> {
+pub struct InFlightCall<'a> {
     ticket: Ticket<'a>,
     /// The start time, if the call is sampled for latency.
     timed: Option<Instant>,

@@ -90,7 +90,7 @@ pub(crate) struct ConnectionLimiter {
 }
 
 impl ConnectionLimiter {
-    pub(crate) fn new(capacity: Capacity, registry: &Registry) -> Arc<Self> {
+    pub(super) fn new(capacity: Capacity, registry: &Registry) -> Arc<Self> {
         let labels = [("group", ""), ("limit", "max_connections")];
         Arc::new(Self {
             capacity,

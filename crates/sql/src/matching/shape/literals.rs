@@ -172,7 +172,7 @@ impl<'a> Outline<'a> {
     }
 
     /// Whether a string is the name of a time zone, in the place of one.
-    fn is_zone(&self, index: usize) -> bool {
+    pub(super) fn is_zone(&self, index: usize) -> bool {
         let takes_zone = is_in("zone", self.before(index))
             || is_in("timezone date_trunc", self.brackets[index].owner);
         takes_zone && is_zone(self.at(index).trim_matches('\''))

@@ -47,6 +47,7 @@ pub(super) fn to_wire(command: &Command) -> pb::CommandEnvelope {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn payload_to_wire(command: &Command) -> Wire {
     match command {
         Command::Join(node) => Wire::Join(joiner_to_wire(node)),
