@@ -21,7 +21,7 @@ def dependencies(metadata: dict[str, Any]) -> list[dict[str, Any]]:
             if dependency["pkg"] not in found and any(kind["kind"] is None for kind in dependency["dep_kinds"]):
                 found.add(dependency["pkg"])
                 pending.append(dependency["pkg"])
-    packages = [package for package in metadata["packages"] if package["id"] in found]
+    packages = [package for package in metadata["packages"] if package["id"] in found and package["source"]]
     return sorted(packages, key=lambda package: (package["name"], package["version"]))
 
 

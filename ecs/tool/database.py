@@ -22,7 +22,7 @@ MAX_IDENTIFIER_BYTES = 63
 MAX_SECRET_BYTES = 65536
 
 # The checks of `gcache database-role`.
-ROLE_QUERIES = parameters.ECS.parent / "crates" / "postgres" / "src" / "role"
+ROLE_QUERIES = parameters.ECS.parent / "crates" / "postgres" / "src" / "setup" / "role"
 
 RDS_BUNDLE = parameters.ECS / "image" / "rds.pem"
 
