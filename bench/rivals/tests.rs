@@ -225,9 +225,9 @@ fn a_profile_divides_the_cpu_time_among_components_by_their_samples() {
     let script = "\
         7 ffffffff81a00010 rep_movs_alternative
         7 ffffffff81b00020 tcp_sendmsg_locked
-        7     55d0c0de0030 <gcache::rpc::body::Decoder as http_body::Body>::poll_frame
-        7     55d0c0de0040 gcache::near_cache::store::Store<V>::get
-        7     55d0c0de0044 gcache::near_cache::store::Store<V>::get
+        7     55d0c0de0030 <gcache_rpc::body::Decoder as http_body::Body>::poll_frame
+        7     55d0c0de0040 gcache_core::near_cache::store::Store<V>::get
+        7     55d0c0de0044 gcache_core::near_cache::store::Store<V>::get
         7     7f0000000050 [unknown]
         a warning";
     let samples: Vec<_> = script
@@ -244,7 +244,7 @@ fn a_profile_divides_the_cpu_time_among_components_by_their_samples() {
     results.comparisons[0].series[0].profiles.push(profile);
     let text = report::full(&results);
     assert!(
-        text.contains("| `gcache::near_cache::store::Store<V>::get` 1.00, "),
+        text.contains("| `gcache_core::near_cache::store::Store<V>::get` 1.00, "),
         "{text}"
     );
 }

@@ -24,11 +24,8 @@ const KERNEL_COPIES: [&str; 5] = ["_copy_", "copy_user", "rep_movs", "clear_page
 
 /// Parts of user-space symbols, with their component. The first match counts.
 const PATTERNS: [(usize, &[&str]); 5] = [
-    (4, &["gcache::cache", "near_cache", "rpc::lease", "hashlru"]),
-    (
-        3,
-        &["h2::", "tonic::", "prost", "gcache::rpc", "tokio_util"],
-    ),
+    (4, &["gcache_core::cache", "near_cache", "hashlru"]),
+    (3, &["h2::", "tonic::", "prost", "gcache_rpc", "tokio_util"]),
     (2, &["hyper", "http", "frontend::resp"]),
     (5, &["tokio", "mio::", "futures"]),
     (
