@@ -3,6 +3,8 @@
 //! The tests below check every property on a fixed sequence of inputs. `tests/fuzz/` runs the same properties under
 //! libFuzzer.
 
+#[cfg(test)]
+mod checker_tests;
 mod exposition;
 mod learning;
 mod settings;
