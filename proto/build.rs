@@ -20,14 +20,6 @@ fn main() {
 }
 
 fn build() -> Result<(), Box<dyn Error>> {
-    let os = env::var("CARGO_CFG_TARGET_OS")?;
-    if os != "linux" {
-        return Err(format!(
-            "gcache requires Linux, but the target is {os}; \
-             to run it in containers, use `docker compose up --build` in a checkout"
-        )
-        .into());
-    }
     record_commit()?;
     link_allocator_options()
 }
