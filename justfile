@@ -266,7 +266,7 @@ turns *ARGS:
 profile: dist-binary
     bench/profile "{{ dist_executable }}" docs/images/get.svg
 
-# Benchmark against other caches and PostgreSQL; takes up to 40 minutes, 6 with --quick, or 20 with --only hits
+# Benchmark against other caches and PostgreSQL; takes up to 20 minutes
 [group("benchmarks")]
 bench-rivals *ARGS:
     @case " $* " in *" --gcache"[\ =]* | *" --help "* | *" -h "*) cargo bench {{ optimized }} --bench rivals -- "$@" ;; \

@@ -4,45 +4,14 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use anyhow::{Context, ensure};
-use futures_util::future::try_join_all;
 
-use crate::testkit::http::{Connection, request};
 use crate::testkit::resp::{Client, Reply, shown};
-use crate::workload::{Data, path};
 
 /// Rows that are stored before their replies are read.
 const BATCH: usize = 1000;
 
-/// HTTP connections that read at once, and the requests in flight on each.
-const READERS: usize = 32;
-const DEPTH: usize = 32;
-
 /// A key and its value.
 type Row = (String, String);
-
-/// Reads every key over HTTP and checks its value. This fills a read-through cache.
-pub(crate) async fn fill_and_check(server: SocketAddr, data: Data) -> anyhow::Result<()> {
-    let reader = async |first| {
-        let mut connection = Connection::open(server).await?;
-        let keys: Vec<_> = (first..=data.keys)
-            .step_by(READERS)
-            .map(|number| data.key(number))
-            .collect();
-        for keys in keys.chunks(DEPTH) {
-            let requests = keys
-                .iter()
-                .flat_map(|key| request("GET", &path(key), &[], b""));
-            connection.send(&requests.collect::<Vec<_>>()).await?;
-            for key in keys {
-                let answer = connection.answer().await?;
-                let is_right = answer.status == 200 && answer.body == data.value(key).as_bytes();
-                ensure!(is_right, "{key} at {server}: {answer:?}");
-            }
-        }
-        Ok(())
-    };
-    try_join_all((0..READERS).map(reader)).await.map(drop)
-}
 
 /// Stores rows in memcached.
 pub(crate) fn memcached(server: SocketAddr, rows: impl Iterator<Item = Row>) -> anyhow::Result<()> {

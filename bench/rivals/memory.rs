@@ -6,7 +6,6 @@ use anyhow::ensure;
 use futures_util::future::try_join_all;
 use gcache_core::topology::view::fixed::CLUSTER;
 use gcache_runtime::shutdown::Shutdown;
-use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -34,7 +33,6 @@ const DEPTH: usize = 64;
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// Bytes per entry beyond key and value.
-#[derive(Serialize)]
 pub(crate) struct Measured {
     pub(crate) name: &'static str,
     /// From the growth of the resident set.

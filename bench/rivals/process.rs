@@ -3,6 +3,7 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -33,9 +34,24 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
     candidates.find(|path| path.is_file()).with_context(|| {
         format!(
             "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
-             Redis and wrk, and for --only hits also Valkey"
+             Redis and Valkey"
         )
     })
+}
+
+/// A program's output, such as its version, on one line.
+pub(crate) fn said(program: &str, args: &[&str]) -> String {
+    let output = find(program)
+        .ok()
+        .and_then(|path| Command::new(path).args(args).output().ok());
+    let Some(output) = output else {
+        return "not installed".to_owned();
+    };
+    // nginx prints its version on stderr.
+    let text = [output.stdout, output.stderr].concat();
+    String::from_utf8_lossy(&text)
+        .trim()
+        .replace(['\n', '\t'], " ")
 }
 
 impl Process {

@@ -9,17 +9,10 @@ use tokio::time::Instant;
 pub(crate) const WORKERS: [usize; 2] = [1, 2];
 
 /// The size of a run.
-#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Scale {
-    /// Rounds over all systems. A case without pairings has half as many.
+    /// Rounds over all systems.
     pub(crate) repeats: usize,
-    /// The duration of one sample.
-    pub(crate) seconds: u64,
-    pub(crate) wrk_threads: usize,
-    /// Whether only the cases with pairings are measured.
-    pub(crate) is_quick: bool,
     /// No measurement starts after this deadline.
-    #[serde(skip)]
     pub(crate) until: Instant,
 }
 

@@ -30,9 +30,6 @@ pub(crate) mod kind {
 pub(crate) const GROUPS: &str = "[groups.rows]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\n\
                                  content_type = 'text/plain'\nttl = '1h'\n";
 
-/// More memory than any dataset needs.
-pub(crate) const AMPLE_MEMORY: &str = "node.memory=4GiB";
-
 /// A running server: its address and its processes.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,

@@ -63,13 +63,7 @@ fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
 
 /// The turn numbers of three settings in two rounds with the deadline `until`.
 async fn turns(until: Instant) -> Vec<Vec<usize>> {
-    let scale = Scale {
-        repeats: 2,
-        seconds: 1,
-        wrk_threads: 1,
-        is_quick: true,
-        until,
-    };
+    let scale = Scale { repeats: 2, until };
     let mut turn = 0;
     let turns = scale.in_turns(2, 3, async |_| {
         turn += 1;
@@ -108,10 +102,10 @@ fn compared(pairing: Pairing, cpu_us: &[&[f64]]) -> Comparison {
     Comparison::new(case, cpu_us.iter().map(|it| rounds_of(it)).collect())
 }
 
-fn against_redis(measure: Measure) -> Comparison {
+fn against_nginx(measure: Measure) -> Comparison {
     let pairing = Pairing {
         subject: Role::Gcache,
-        peer: Role::Redis,
+        peer: Role::Nginx,
         measure,
     };
     compared(
@@ -129,7 +123,7 @@ fn outcome(comparison: &Comparison) -> Outcome<'_> {
 
 #[test]
 fn a_ratio_uses_the_peers_better_setting() {
-    let comparison = against_redis(Measure::ServerCpu);
+    let comparison = against_nginx(Measure::ServerCpu);
     let outcome = outcome(&comparison);
     assert_eq!(outcome.peer.contestant.workers, 2);
     assert_eq!(outcome.ratio.to_string(), "0.50 × (0.25 to 1.00)");
@@ -165,9 +159,7 @@ fn all_results() -> Results {
 
 #[test]
 fn every_case_has_its_own_name_and_a_section_in_the_report() {
-    let mut ids = cases::ids();
-    let others = [cases::wrk(1), cases::lookups(), cases::hot()].concat();
-    ids.extend(others.iter().map(|case| case.id));
+    let ids = cases::ids();
     assert_eq!(ids.iter().collect::<HashSet<_>>().len(), ids.len());
     let text = report::full(&all_results());
     for case in cases::all() {
@@ -179,7 +171,7 @@ fn every_case_has_its_own_name_and_a_section_in_the_report() {
 #[test]
 fn the_report_counts_the_samples_that_other_processes_disturbed() {
     let mut results = Results {
-        comparisons: vec![against_redis(Measure::ServerCpu)],
+        comparisons: vec![against_nginx(Measure::ServerCpu)],
         ..Results::default()
     };
     assert!(!report::full(&results).contains("**Unrelated"));
@@ -214,7 +206,7 @@ fn the_chart_places_a_ratio_on_a_logarithmic_axis_and_within_it() {
 
 #[test]
 fn the_chart_labels_each_ratio_with_its_range() {
-    let comparisons = [Measure::ServerCpu, Measure::Throughput].map(against_redis);
+    let comparisons = [Measure::ServerCpu, Measure::Throughput].map(against_nginx);
     let svg = chart::draw(&comparisons.each_ref().map(outcome));
     assert_eq!(svg.matches("<g class='ratio'").count(), 2);
     assert!(svg.contains(">0.50 × (0.25 to 1.00)<"), "{svg}");

@@ -27,10 +27,6 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const FILLERS: usize = 8;
 const FILL_BYTES: usize = 10_000;
 
-/// A dataset above this size, with this overhead per entry, gets more than the default `node.memory`.
-const MAX_DEFAULT_BYTES: usize = 128 << 20;
-const ENTRY_OVERHEAD_BYTES: usize = 200;
-
 /// Passes over all rows, after which the nodes must hold them all.
 const MAX_FILLS: usize = 5;
 
@@ -46,8 +42,6 @@ pub(super) struct Shape {
     pub(super) frontends: usize,
     pub(super) has_mtls: bool,
     pub(super) has_near_cache: bool,
-    /// Whether `hot.max_age` lets frontends serve hot keys.
-    pub(super) leases_hot_keys: bool,
 }
 
 impl Shape {
@@ -57,13 +51,11 @@ impl Shape {
         frontends: 1,
         has_mtls: false,
         has_near_cache: false,
-        leases_hot_keys: false,
     };
 }
 
 pub(super) struct Deployment {
     pub(super) processes: Processes,
-    pub(super) id: String,
     pub(super) shape: Shape,
 }
 
@@ -103,13 +95,8 @@ impl Deployment {
         if workers != DEFAULT_WORKERS {
             builder = builder.set(&[format!("process.workers={workers}")]);
         }
-        if shape.leases_hot_keys {
-            builder = builder.set(&["hot.max_age=500ms"]);
-        }
         if dataset.is_uncached {
             builder = builder.set_nodes(&[MINIMUM_MEMORY]);
-        } else if dataset.keys * (dataset.value_bytes + ENTRY_OVERHEAD_BYTES) > MAX_DEFAULT_BYTES {
-            builder = builder.set_nodes(&[servers::AMPLE_MEMORY]);
         }
         if shape.has_mtls {
             builder = builder.mtls();
@@ -127,12 +114,7 @@ impl Deployment {
             other => Err(other),
         })
         .await;
-        let id = processes.state().await.cluster().to_string();
-        Ok(Self {
-            processes,
-            id,
-            shape,
-        })
+        Ok(Self { processes, shape })
     }
 
     pub(super) async fn counters(&self) -> anyhow::Result<Counters> {

@@ -1,15 +1,13 @@
 //! Closed-loop clients, and the sample that is taken while they run.
 
 use std::cell::{Cell, RefCell};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use futures_util::future::try_join_all;
-use gcache_rpc::pipeline::Pipeline;
-use gcache_runtime::shutdown::Shutdown;
 use hdrhistogram::Histogram;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -20,7 +18,6 @@ use super::plan::Load;
 use super::results::Sample;
 use super::rows::Rows;
 use super::sql::Sql;
-use crate::node;
 
 const WARM_UP: Duration = Duration::from_millis(80);
 
@@ -34,11 +31,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) enum Endpoint {
     Http(SocketAddr),
     Resp(SocketAddr),
-    Pipeline {
-        node: SocketAddr,
-        cluster_id: String,
-        from: IpAddr,
-    },
     Postgres(String),
 }
 
@@ -73,7 +65,7 @@ pub(super) async fn run(turn: Turn) -> anyhow::Result<Outcome> {
     thread.await?
 }
 
-/// The state that the connections of the Rust client share.
+/// The state that the connections share.
 struct Shared {
     load: Load,
     rows: Arc<Rows>,
@@ -90,9 +82,8 @@ async fn measure(turn: &Turn) -> anyhow::Result<Outcome> {
         latencies_us: RefCell::new(Histogram::new(3)?),
         is_stopped: Cell::new(false),
     });
-    let shutdown = Shutdown::new();
     // All connect before any sends, so that the load does not slow down authentication.
-    let opening = (0..turn.load.connections).map(|_| Connection::open(turn, &shutdown));
+    let opening = (0..turn.load.connections).map(|_| Connection::open(turn));
     let mut clients = JoinSet::new();
     for connection in try_join_all(opening).await? {
         clients.spawn_local(connection.run(Rc::clone(&shared)));
@@ -110,7 +101,6 @@ async fn measure(turn: &Turn) -> anyhow::Result<Outcome> {
     while let Some(ended) = clients.join_next().await {
         ended??;
     }
-    shutdown.finish(Duration::from_secs(1)).await;
     Ok(Outcome {
         sample: Sample { p50_us, ..sample? },
         keys_read: shared.keys_read.get(),
@@ -120,20 +110,14 @@ async fn measure(turn: &Turn) -> anyhow::Result<Outcome> {
 enum Connection {
     Http(Http),
     Resp(Resp),
-    Pipeline(Pipeline),
     Postgres(Sql),
 }
 
 impl Connection {
-    async fn open(turn: &Turn, shutdown: &Shutdown) -> anyhow::Result<Self> {
+    async fn open(turn: &Turn) -> anyhow::Result<Self> {
         Ok(match &turn.endpoint {
             Endpoint::Http(address) => Self::Http(Http::open(*address).await?),
             Endpoint::Resp(address) => Self::Resp(Resp::open(*address, &turn.rows).await?),
-            Endpoint::Pipeline {
-                node,
-                cluster_id,
-                from,
-            } => Self::Pipeline(node::connect((*node, cluster_id), *from, shutdown).await?),
             Endpoint::Postgres(url) => Self::Postgres(Sql::open(url, turn.load).await?),
         })
     }
@@ -162,24 +146,10 @@ impl Connection {
                 (0..load.depth).for_each(|_| resp.queue_read(rows, chosen()));
                 resp.exchange().await.map(|()| keys)
             }
-            Self::Pipeline(pipeline) => {
-                let pipeline = &*pipeline;
-                let read = async |row| {
-                    let value = node::look_up(pipeline, rows.shared_key(row)).await?;
-                    check(rows, row, &value)
-                };
-                try_join_all((0..load.depth).map(|_| read(rows.choose()))).await?;
-                Ok(load.depth)
-            }
             Self::Postgres(sql) => {
                 (0..load.depth).for_each(|_| sql.queue_read(rows, chosen()));
                 sql.exchange().await.map(|()| keys)
             }
         }
     }
-}
-
-fn check(rows: &Rows, row: usize, value: &[u8]) -> anyhow::Result<()> {
-    ensure!(value == rows.value(row), "row {row} has a wrong value");
-    Ok(())
 }

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::results::Sample;
 use crate::servers::cores;
 use crate::testkit::proc;
-use crate::wrk::tools_cpu;
 
 /// The processes whose CPU time is measured. Children count with their parent.
 #[derive(Clone)]
@@ -26,8 +25,6 @@ pub(super) struct Meter<'a> {
     client: u32,
     began: Instant,
     machine: Duration,
-    /// Load generators that exit during the measurement count as the client.
-    tools: Duration,
     /// By process, so that a child that exits in between does not subtract its time from the others'.
     clocks: HashMap<u32, Duration>,
 }
@@ -50,7 +47,6 @@ impl<'a> Meter<'a> {
             processes,
             client,
             machine: proc::machine_used(),
-            tools: tools_cpu(),
             clocks: clocks.filter_map(|id| Some((id, cpu_clock(id)?))).collect(),
             began: Instant::now(),
         }
@@ -75,12 +71,11 @@ impl<'a> Meter<'a> {
         };
         let kinds = self.processes.servers.chunk_by(|a, b| a.0 == b.0);
         let kinds = kinds.map(|kind| (kind[0].0, kind.iter().map(|it| per_key(it.1)).sum()));
-        let tools_us = tools_cpu().saturating_sub(self.tools).as_secs_f64() * 1e6;
         let mut sample = Sample {
             keys_per_second: keys / elapsed.as_secs_f64(),
             p99_us,
             processes_cpu_us: kinds.collect(),
-            client_cpu_us: (self.used_us(self.client) + tools_us) / keys,
+            client_cpu_us: self.used_us(self.client) / keys,
             ..Sample::default()
         };
         let machine = proc::machine_used().saturating_sub(self.machine);

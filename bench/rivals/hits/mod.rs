@@ -17,7 +17,6 @@ mod results;
 mod rows;
 mod sql;
 mod systems;
-mod tools;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -26,16 +25,13 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::time::Instant;
 
-pub(crate) use self::plan::Case;
-use self::plan::{Client, Load, Measure, Role};
-pub(crate) use self::report::{details, full as markdown, ratios};
-pub(crate) use self::results::Comparison;
-use self::results::{Memory, Results, Sample, by_measure};
+use self::plan::{Case, Role};
+pub(crate) use self::report::full as markdown;
+use self::results::{Comparison, Memory, Results, Sample, by_measure};
 use self::systems::Systems;
 use crate::memory;
 use crate::place::Place;
-use crate::process::find;
-use crate::report::{Report, said};
+use crate::process::{find, said};
 use crate::rounds::{Scale, note};
 use crate::servers::cores;
 
@@ -45,8 +41,8 @@ pub(crate) const ROUNDS: usize = 5;
 /// A case with an unstable ratio gets more rounds, up to this multiple.
 const MAX_ROUNDS_FACTOR: usize = 2;
 
-/// A round of the Rust client consists of this many turns per system. The speed of a shared machine drifts within
-/// seconds, so short turns let it affect all systems alike.
+/// A round consists of this many turns per system. The speed of a shared machine drifts within seconds, so short turns
+/// let it affect all systems alike.
 const TURNS_PER_ROUND: u32 = 6;
 
 /// The default time for which each system is measured in a round.
@@ -57,9 +53,6 @@ const SAMPLES_PER_RETRY: usize = 6;
 
 /// The duration of the extra sample that is profiled.
 const PROFILE_DURATION: Duration = Duration::from_millis(1_200);
-
-/// A fixed rate is a multiple of this.
-const RATE_STEP: u64 = 1000;
 
 const PROGRAMS: [&str; 5] = [
     "setpriv",
@@ -102,11 +95,7 @@ pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
         ..Results::default()
     };
     let failures = &mut results.failures;
-    let mut selected = cases::all();
-    if !options.cases.is_empty() {
-        selected.extend(cases::optional());
-    }
-    for case in selected.into_iter().filter(|it| options.wants(it.id)) {
+    for case in cases::all().into_iter().filter(|it| options.wants(it.id)) {
         let id = case.id;
         let rounds = options.scale.repeats..=MAX_ROUNDS_FACTOR * options.scale.repeats;
         let comparing = compare(&mut systems, case, rounds, options);
@@ -123,55 +112,6 @@ pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
         results.memory = attempt(cases::MEMORY, failures, memory(options.gcache)).await;
     }
     Ok(results)
-}
-
-/// Measures the selected cases of the parts `lookups`, `hot` and `http`, as far as time allows.
-pub(crate) async fn compare_all(
-    mut cases: Vec<Case>,
-    options: &Options<'_>,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    cases.retain(|case| options.wants(case.id));
-    if cases.is_empty() {
-        return Ok(());
-    }
-    let (scale, mut systems) = (&options.scale, Systems::new(options.gcache)?);
-    for case in cases {
-        let (id, has_pairings) = (case.id, !case.pairings.is_empty());
-        if scale.is_over() || (scale.is_quick && !has_pairings) {
-            report.left_out.push(case.title.into());
-            continue;
-        }
-        let rounds = scale.repeats.div_ceil(if has_pairings { 1 } else { 2 });
-        let comparing = compare(&mut systems, case, rounds..=rounds, options);
-        let compared = attempt(id, &mut report.failures, comparing).await;
-        report.comparisons.extend(compared);
-    }
-    Ok(())
-}
-
-/// Runs wrk for a second against each contestant of an external load generator; the other clients warm up in each turn.
-/// Sets a fixed rate to half the throughput of the slowest role, so that none is saturated.
-async fn warm_up(systems: &Systems, case: &mut Case, threads: usize) -> anyhow::Result<()> {
-    if case.load.client == Client::Rust {
-        return Ok(());
-    }
-    let load = Load {
-        client: Client::Wrk { threads },
-        ..case.load
-    };
-    let mut samples = Vec::new();
-    for contestant in case.contestants() {
-        let sample = systems.sample(contestant, load, Duration::from_secs(1));
-        samples.push(vec![sample.await.with_context(|| contestant.label())?]);
-    }
-    let warm = Comparison::new(case.clone(), samples);
-    if let Client::Loadgen { rate } = &mut case.load.client {
-        let best = |&role| warm.best(role, Measure::Throughput).samples[0].keys_per_second as u64;
-        let slowest = case.roles.iter().map(best).min().unwrap_or(0);
-        *rate = (slowest / 2 / RATE_STEP).max(1) * RATE_STEP;
-    }
-    Ok(())
 }
 
 async fn attempt<T>(
@@ -192,19 +132,13 @@ async fn attempt<T>(
 /// Measures the fewest of `rounds`, and more while a ratio is unstable.
 async fn compare(
     systems: &mut Systems,
-    mut case: Case,
+    case: Case,
     rounds: RangeInclusive<usize>,
     options: &Options<'_>,
 ) -> anyhow::Result<Comparison> {
     systems.prepare(&case).await?;
-    warm_up(systems, &mut case, options.scale.wrk_threads).await?;
     let (scale, contestants, load) = (&options.scale, case.contestants(), case.load);
-    let turns = if load.client == Client::Rust {
-        TURNS_PER_ROUND
-    } else {
-        1
-    };
-    let (duration, turns) = (options.duration / turns, turns as usize);
+    let (duration, turns) = (options.duration / TURNS_PER_ROUND, TURNS_PER_ROUND as usize);
     let mut retries = (rounds.start() * turns * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
     let mut turn = async |index: usize| {
         let contestant = contestants[index];

@@ -7,15 +7,11 @@ use crate::rounds::Setting;
 /// The `workers` of a gcache with default settings, and of PostgreSQL, which has no such setting.
 pub(crate) const DEFAULT_WORKERS: usize = 0;
 
-/// The rows that a system holds, and how a client chooses among them.
+/// The rows that a system holds. A client chooses among them uniformly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct Dataset {
     pub(crate) keys: usize,
     pub(crate) value_bytes: usize,
-    /// Zipf with exponent 0.99, or else uniform. The Rust client is always uniform.
-    pub(crate) is_zipf: bool,
-    /// Whether zeros pad all keys to one length. The Rust client needs that, and `gcache loadgen` cannot do it.
-    pub(crate) is_padded: bool,
     /// Whether gcache gets so little memory that nearly every read is a miss.
     pub(crate) is_uncached: bool,
 }
@@ -24,19 +20,7 @@ pub(crate) struct Dataset {
 pub(crate) enum Protocol {
     Http,
     Resp,
-    /// The gRPC stream from a frontend to a node.
-    Pipeline,
     Postgres,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(crate) enum Client {
-    /// One thread of this process.
-    Rust,
-    /// One wrk for each frontend.
-    Wrk { threads: usize },
-    /// `gcache loadgen` in an open loop, at this many requests per second.
-    Loadgen { rate: u64 },
 }
 
 /// Every system gets the same load: PostgreSQL pipelines its statements too, and reads several keys with `= ANY($1)`.
@@ -45,14 +29,11 @@ pub(crate) struct Load {
     pub(crate) dataset: Dataset,
     /// The protocol of the contestants that have a choice.
     pub(crate) protocol: Protocol,
-    pub(crate) client: Client,
     pub(crate) connections: usize,
     /// Commands in flight on each connection.
     pub(crate) depth: usize,
     /// More than one makes the command an MGET, or an HTTP multi-get.
     pub(crate) keys_per_command: usize,
-    /// Whether wrk reads only one key of the dataset.
-    pub(crate) is_one_key: bool,
 }
 
 /// What a contestant stands for in a comparison.
@@ -65,14 +46,8 @@ pub(crate) enum Role {
     ThreeNodes,
     NearCache,
     TwelveNodes,
-    FixedNode,
-    MultiGet,
-    AllKeys,
-    OneKey,
-    OneKeyLeased,
     Nginx,
     Valkey,
-    Redis,
     Postgres,
 }
 
@@ -85,14 +60,8 @@ impl Role {
             Self::ThreeNodes => "3 nodes, mTLS",
             Self::NearCache => "3 nodes, mTLS, near cache",
             Self::TwelveNodes => "12 nodes, mTLS",
-            Self::FixedNode => "gcache node with fixed workers",
-            Self::MultiGet => "gcache, 100 keys per request",
-            Self::AllKeys => "gcache, all keys",
-            Self::OneKey => "gcache, one key",
-            Self::OneKeyLeased => "gcache, one key with hot.max_age",
             Self::Nginx => "nginx → memcached",
             Self::Valkey => "Valkey",
-            Self::Redis => "Redis",
             Self::Postgres => "PostgreSQL",
         }
     }
@@ -101,10 +70,8 @@ impl Role {
     fn workers(self) -> &'static [usize] {
         match self {
             // Valkey's I/O threads spin, which multiplies its CPU time.
-            Self::AllKeys | Self::OneKey | Self::OneKeyLeased | Self::Valkey => &[1],
-            Self::FixedWorkers | Self::FixedNode | Self::MultiGet | Self::Nginx | Self::Redis => {
-                &crate::rounds::WORKERS
-            }
+            Self::Valkey => &[1],
+            Self::FixedWorkers | Self::Nginx => &crate::rounds::WORKERS,
             _ => &[DEFAULT_WORKERS],
         }
     }
@@ -136,9 +103,6 @@ impl Contestant {
     pub(crate) fn adapt(self, mut load: Load) -> Load {
         match self.role {
             Role::Nginx => load.protocol = Protocol::Http,
-            Role::MultiGet => load.keys_per_command = 100,
-            Role::OneKey | Role::OneKeyLeased => load.is_one_key = true,
-            Role::FixedNode => load.protocol = Protocol::Pipeline,
             Role::Postgres => load.protocol = Protocol::Postgres,
             _ => {}
         }
@@ -153,8 +117,6 @@ pub(crate) enum Measure {
     ServerCpu,
     /// Keys per second.
     Throughput,
-    /// The inverse of the p99 latency.
-    Latency,
 }
 
 impl Measure {
@@ -162,7 +124,6 @@ impl Measure {
         match self {
             Self::ServerCpu => "Keys per CPU second of the servers",
             Self::Throughput => "Throughput",
-            Self::Latency => "Inverse of the p99 latency",
         }
     }
 }

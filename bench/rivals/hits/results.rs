@@ -67,7 +67,6 @@ impl Sample {
         match measure {
             Measure::ServerCpu => 1e6 / self.servers_cpu_us(),
             Measure::Throughput => self.keys_per_second,
-            Measure::Latency => 1.0 / self.p99_us,
         }
     }
 }

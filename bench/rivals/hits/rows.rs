@@ -1,40 +1,29 @@
 //! The client's copy of a dataset, laid out for fast lookups.
 
-use bytes::Bytes;
-
 use super::plan::Dataset;
 use crate::workload::{Data, ROWS};
 
 pub(super) const KEY_BYTES: usize = ROWS.start.len() + ROWS.digits;
 
-/// Most of its first 10,000 keys are as long as padded ones.
-const UNPADDED: Data = Data {
-    start: "key-00000000",
-    digits: 1,
-    ..ROWS
-};
-
 pub(super) struct Rows {
     pub(super) dataset: Dataset,
-    keys: Bytes,
+    keys: Vec<u8>,
     values: Vec<u8>,
 }
 
 /// The keys and values of a dataset.
 pub(super) fn data(dataset: Dataset) -> Data {
-    let format = if dataset.is_padded { ROWS } else { UNPADDED };
     Data {
         // It is the number of the last row.
         keys: dataset.keys - 1,
         value_bytes: dataset.value_bytes,
-        ..format
+        ..ROWS
     }
 }
 
 /// The dataset's table in PostgreSQL.
 pub(super) fn table(dataset: Dataset) -> String {
-    let digits = data(dataset).digits;
-    format!("rows_{}_{}_{digits}", dataset.keys, dataset.value_bytes)
+    format!("rows_{}_{}", dataset.keys, dataset.value_bytes)
 }
 
 /// The key under which every RESP server has a row.
@@ -59,10 +48,6 @@ impl Rows {
 
     pub(super) fn key(&self, row: usize) -> &[u8] {
         &self.keys[row * KEY_BYTES..][..KEY_BYTES]
-    }
-
-    pub(super) fn shared_key(&self, row: usize) -> Bytes {
-        self.keys.slice_ref(self.key(row))
     }
 
     pub(super) fn value(&self, row: usize) -> &[u8] {

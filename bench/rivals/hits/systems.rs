@@ -1,7 +1,6 @@
 //! Starts the systems that a case compares, each on its own addresses, and samples one of them under load.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +12,10 @@ use super::cluster::{Deployment, Shape};
 use super::load::{self, Endpoint, Outcome, Turn};
 use super::meter::Processes;
 use super::perf;
-use super::plan::{Case, Client, Contestant, Dataset, Load, Protocol, Role};
+use super::plan::{Case, Contestant, Dataset, Load, Protocol, Role};
 use super::profile::Profile;
 use super::results::Sample;
 use super::rows::{self, Rows, redis_key};
-use super::tools;
 use crate::fill;
 use crate::place::Place;
 use crate::servers::{self, Server};
@@ -28,14 +26,12 @@ use crate::testkit::postgres::Postgres;
 const POSTGRES_SETTINGS: [&str; 2] = ["max_connections=400", "pg_stat_statements.track=none"];
 
 const VALKEY: &str = "valkey-server";
-const REDIS: &str = "redis-server";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Software {
     Gcache(Shape),
     Nginx,
     Valkey,
-    Redis,
     Postgres,
 }
 
@@ -55,9 +51,7 @@ impl Spec {
             ..Shape::PLAIN
         };
         let software = match contestant.role {
-            Role::Gcache | Role::FixedWorkers | Role::MultiGet | Role::FixedNode => {
-                Software::Gcache(Shape::PLAIN)
-            }
+            Role::Gcache | Role::FixedWorkers => Software::Gcache(Shape::PLAIN),
             Role::Serve => Software::Gcache(Shape {
                 frontends: 0,
                 ..Shape::PLAIN
@@ -68,15 +62,8 @@ impl Spec {
                 ..secured(3)
             }),
             Role::TwelveNodes => Software::Gcache(secured(12)),
-            Role::AllKeys | Role::OneKey | Role::OneKeyLeased => Software::Gcache(Shape {
-                nodes: 3,
-                frontends: 2,
-                leases_hot_keys: contestant.role == Role::OneKeyLeased,
-                ..Shape::PLAIN
-            }),
             Role::Nginx => Software::Nginx,
             Role::Valkey => Software::Valkey,
-            Role::Redis => Software::Redis,
             Role::Postgres => Software::Postgres,
         };
         Self {
@@ -98,22 +85,13 @@ enum System {
 }
 
 impl System {
-    /// Where an HTTP load generator connects.
-    fn http(&self) -> Vec<SocketAddr> {
-        match self {
-            Self::Gcache(cluster) => cluster.processes.all_http(),
-            Self::Peer { server, .. } => vec![server.address],
-            Self::Postgres => Vec::new(),
-        }
-    }
-
-    /// Pauses or resumes Valkey and Redis, whose I/O threads can spin on a whole core long after a load has ended.
+    /// Pauses or resumes Valkey, whose I/O threads can spin on a whole core long after a load has ended.
     fn signal_spinning(&self, signal: Signal) {
         let Self::Peer { server, .. } = self else {
             return;
         };
         for process in &server.processes {
-            if [VALKEY, REDIS].contains(&process.name()) {
+            if process.name() == VALKEY {
                 process.signal(signal);
             }
         }
@@ -123,7 +101,7 @@ impl System {
 pub(super) struct Systems {
     gcache: PathBuf,
     running: Vec<(Spec, System)>,
-    /// The client's copies of the padded datasets.
+    /// The client's copies of the datasets.
     rows: HashMap<Dataset, Arc<Rows>>,
     postgres: Postgres,
     place: Place,
@@ -155,12 +133,6 @@ impl Systems {
             if self.running.iter().all(|(running, _)| *running != spec) {
                 let started = self.start(spec).await;
                 let system = started.with_context(|| format!("cannot start {spec:?}"))?;
-                // External load generators do not check values.
-                if !spec.dataset.is_padded {
-                    for server in system.http() {
-                        fill::fill_and_check(server, rows::data(spec.dataset)).await?;
-                    }
-                }
                 system.signal_spinning(Signal::SIGSTOP);
                 self.running.push((spec, system));
             }
@@ -172,7 +144,7 @@ impl Systems {
         self.running.clear();
     }
 
-    /// The rows of a padded dataset, whose table this creates if needed.
+    /// The rows of a dataset, whose table this creates if needed.
     pub(super) fn rows(&mut self, dataset: Dataset) -> Arc<Rows> {
         if let Some(rows) = self.rows.get(&dataset) {
             return Arc::clone(rows);
@@ -208,27 +180,20 @@ impl Systems {
     }
 
     async fn start(&mut self, spec: Spec) -> anyhow::Result<System> {
-        if spec.dataset.is_padded {
-            self.rows(spec.dataset);
-        } else {
-            self.create_table(spec.dataset);
-        }
+        let rows = self.rows(spec.dataset);
         let data = rows::data(spec.dataset);
         let place = Place::claim(&self.gcache)?;
         let server = match spec.software {
             Software::Gcache(shape) => {
                 let cluster = self.cluster(shape, spec.workers, spec.dataset).await?;
-                if let Some(rows) = self.rows.get(&spec.dataset)
-                    && !spec.dataset.is_uncached
-                {
-                    cluster.fill(rows).await?;
+                if !spec.dataset.is_uncached {
+                    cluster.fill(&rows).await?;
                 }
                 return Ok(System::Gcache(Box::new(cluster)));
             }
             Software::Postgres => return Ok(System::Postgres),
             Software::Nginx => servers::nginx(&place, data, spec.workers).await?,
-            Software::Valkey => filled(&place, VALKEY, spec).await?,
-            Software::Redis => filled(&place, REDIS, spec).await?,
+            Software::Valkey => valkey(&place, spec).await?,
         };
         Ok(System::Peer {
             server,
@@ -278,27 +243,14 @@ impl Systems {
         load: Load,
         duration: Duration,
     ) -> anyhow::Result<Outcome> {
-        let external = || tools::Turn {
-            place: &self.place,
+        let turn = Turn {
             load,
-            servers: system.http(),
+            rows: Arc::clone(&self.rows[&load.dataset]),
+            endpoint: self.endpoint(system, load.protocol),
             processes: self.processes(system, role, load),
-            seconds: duration.as_secs(),
+            duration,
         };
-        match load.client {
-            Client::Wrk { threads } => external().wrk(threads),
-            Client::Loadgen { rate } => external().loadgen(rate),
-            Client::Rust => {
-                let turn = Turn {
-                    load,
-                    rows: Arc::clone(&self.rows[&load.dataset]),
-                    endpoint: self.endpoint(system, load.protocol),
-                    processes: self.processes(system, role, load),
-                    duration,
-                };
-                load::run(turn).await
-            }
-        }
+        load::run(turn).await
     }
 
     /// Takes a sample under perf.
@@ -325,11 +277,6 @@ impl Systems {
     fn endpoint(&self, system: &System, protocol: Protocol) -> Endpoint {
         match (system, protocol) {
             (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.address(HTTP)),
-            (System::Gcache(cluster), Protocol::Pipeline) => Endpoint::Pipeline {
-                node: cluster.processes.grpc(0),
-                cluster_id: cluster.id.clone(),
-                from: self.place.client(),
-            },
             (System::Gcache(cluster), _) => Endpoint::Resp(cluster.address(RESP)),
             (System::Peer { server, .. }, Protocol::Http) => Endpoint::Http(server.address),
             (System::Peer { server, .. }, _) => Endpoint::Resp(server.address),
@@ -350,7 +297,6 @@ impl Systems {
                 let nodes = nodes.map(|it| (name, it.id()));
                 let frontends = cluster.processes.frontends.iter();
                 let frontends = frontends.map(|it| ("gcache frontend", it.id()));
-                let frontends = frontends.filter(|_| role != Role::FixedNode);
                 let origin = load.dataset.is_uncached.then_some(("PostgreSQL", postgres));
                 frontends.chain(nodes).chain(origin).collect()
             }
@@ -365,9 +311,9 @@ impl Systems {
     }
 }
 
-/// Redis or Valkey with all rows.
-async fn filled(place: &Place, program: &'static str, spec: Spec) -> anyhow::Result<Server> {
-    let server = servers::redis_compatible(place, program, spec.workers).await?;
+/// Valkey with all rows.
+async fn valkey(place: &Place, spec: Spec) -> anyhow::Result<Server> {
+    let server = servers::redis_compatible(place, VALKEY, spec.workers).await?;
     let rows = rows::data(spec.dataset).rows();
     fill::redis(
         server.address,
