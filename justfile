@@ -282,11 +282,6 @@ bench-control *ARGS: dist-binary
 bench-follow *ARGS: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- follow "$@"
 
-# Measure how far a scan, a connection leak and a client that never reads affect another client
-[group("benchmarks")]
-bench-isolation: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- isolation
-
 # Measure statement groups and the proxy; ARGS select parts: oscar, machina, vendure, redmine, dashboard, relay, obsolete, joins, hits, learning, setup or unfavorable
 [group("benchmarks")]
 bench-statements *ARGS: dist-binary

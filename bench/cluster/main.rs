@@ -1,11 +1,10 @@
-//! Benchmarks local clusters of real processes: the control plane, invalidation from the WAL, and client isolation.
+//! Benchmarks local clusters of real processes: the control plane, and invalidation from the WAL.
 //!
-//! `just bench-control`, `just bench-follow` and `just bench-isolation` run its parts. Each starts processes on its own
-//! block of loopback addresses, with the same test kit as `tests/it`.
+//! `just bench-control` and `just bench-follow` run its parts. Each starts processes on its own block of loopback
+//! addresses, with the same test kit as `tests/it`.
 
 mod control;
 mod follow;
-mod isolation;
 #[expect(dead_code, reason = "tests have more to do with it")]
 #[path = "../../testkit/mod.rs"]
 mod testkit;
@@ -20,15 +19,12 @@ enum Part {
     Control(control::Args),
     /// Measure invalidation from PostgreSQL's WAL (./justw bench-follow)
     Follow(follow::Args),
-    /// Measure how far greedy clients affect another one (./justw bench-isolation)
-    Isolation(isolation::Args),
 }
 
 fn main() -> anyhow::Result<()> {
     match Part::parse() {
         Part::Control(args) => control::measure(args),
         Part::Follow(args) => follow::measure(&args),
-        Part::Isolation(args) => isolation::measure(&args),
     }
 }
 
