@@ -7,8 +7,6 @@ mod large_transaction;
 mod latency;
 mod offload;
 mod rate;
-mod resets;
-mod schemas;
 mod testbed;
 mod valkey;
 mod workload;
@@ -35,10 +33,6 @@ pub(crate) struct Args {
 enum Part {
     /// PostgreSQL's CPU without a cache, with Valkey and with gcache
     Offload,
-    /// PostgreSQL's CPU, starts and takeovers with 200 tables and 2,000 partitions
-    Schemas,
-    /// Near-cache hits while another group is reset every second
-    Resets,
     /// Time from a write to its invalidation
     Latency,
     /// Sustained invalidations per second
@@ -66,8 +60,6 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
         for part in Part::value_variants().iter().filter(selected) {
             match part {
                 Part::Offload => Box::pin(offload::measure(args.rounds)).await?,
-                Part::Schemas => Box::pin(schemas::measure()).await?,
-                Part::Resets => resets::measure().await?,
                 Part::Latency => latency::measure().await?,
                 Part::Rate => rate::measure(args.rounds).await?,
                 Part::LargeTransaction => large_transaction::measure().await?,
