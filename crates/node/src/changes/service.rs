@@ -218,7 +218,6 @@ impl Changes for Service {
         let meter = self.timelines.as_ref().map(Timelines::meter);
         let costs = wire::NodeCosts {
             own_queries: meter.map_or(0, |it| it.own_queries(minutes)),
-            ..wire::NodeCosts::default()
         };
         Ok(Response::new(wire::GroupUsage {
             costs: Some(costs),
