@@ -4,7 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use gcache_core::cache::{Entry, Fill, Freshness, LoadOutcome, Loaded, LookupResult, Role};
+use gcache_core::cache::{
+    Entry, Fill, Freshness, LoadOutcome, Loaded, LookupResult, Retention, Role,
+};
 use gcache_core::ownership::Authority;
 use gcache_core::ownership::read_action::{ReadAction, answer};
 use gcache_core::topology::view::Route;
@@ -36,7 +38,7 @@ impl World {
             ReadAction::LookUp(role, detail) => (role, Detail::of(role, detail)),
             ReadAction::CachedOrLastResort(role) => {
                 let request = self.request(member, call.key, &bytes, role);
-                if let Some(entry) = cache.get(&request) {
+                if let Some(entry) = cache.get(&request, Retention::NONE) {
                     return self.answer(&call, &entry, Detail::Isolated);
                 }
                 (Role::Standby, Detail::Isolated)

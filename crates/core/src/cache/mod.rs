@@ -266,12 +266,7 @@ impl Cache {
     /// Returns a fresh entry without starting a load. Used by isolated nodes; for diagnostics, use
     /// [`peek`](Self::peek).
     #[must_use]
-    pub fn get(&self, request: &Request<'_>) -> Option<Entry> {
-        self.get_with(request, Retention::NONE)
-    }
-
-    /// As [`get`](Self::get), for a group that may have retained entries.
-    pub fn get_with(&self, request: &Request<'_>, retention: Retention) -> Option<Entry> {
+    pub fn get(&self, request: &Request<'_>, retention: Retention) -> Option<Entry> {
         let mut shard = self.shard(request.hash);
         match shard.lookup(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => Some(entry),

@@ -107,7 +107,11 @@ impl Fixture {
     }
 
     fn get(&self, key: &str) -> Option<Entry> {
-        self.cache.get(&self.request(key))
+        self.get_request(&self.request(key))
+    }
+
+    fn get_request(&self, request: &Request<'_>) -> Option<Entry> {
+        self.cache.get(request, Retention::NONE)
     }
 
     /// Asserts a miss that opens a flight.

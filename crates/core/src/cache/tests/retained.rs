@@ -18,7 +18,7 @@ impl Fixture {
     }
 
     fn find(&self, key: &str, retention: Retention) -> Option<Entry> {
-        self.cache.get_with(&self.request(key), retention)
+        self.cache.get(&self.request(key), retention)
     }
 
     fn revalidate(&self, key: &str) -> Option<LoadPermit> {

@@ -170,8 +170,8 @@ fn colliding_keys_are_distinct() {
     };
     load("a");
     load("b");
-    assert_eq!(fixture.cache.get(&collide("a")).unwrap().value(), b"a");
-    assert_eq!(fixture.cache.get(&collide("b")).unwrap().value(), b"b");
+    assert_eq!(fixture.get_request(&collide("a")).unwrap().value(), b"a");
+    assert_eq!(fixture.get_request(&collide("b")).unwrap().value(), b"b");
     assert!(fixture.cache.delete(GROUP, b"a", hash("a")).found);
     assert!(
         !fixture
@@ -179,7 +179,7 @@ fn colliding_keys_are_distinct() {
             .expire(GROUP, b"a", hash("a"), fixture.now)
             .found
     );
-    assert!(fixture.cache.get(&collide("b")).is_some());
+    assert!(fixture.get_request(&collide("b")).is_some());
     fixture.assert_settled();
 }
 
@@ -191,7 +191,7 @@ fn equal_keys_in_different_groups_are_distinct() {
         group: GroupId(2),
         ..fixture.request("k")
     };
-    assert!(fixture.cache.get(&other).is_none(), "even with one hash");
+    assert!(fixture.get_request(&other).is_none(), "even with one hash");
 }
 
 #[test]

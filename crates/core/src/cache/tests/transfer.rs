@@ -338,12 +338,12 @@ fn a_transferred_entry_does_not_block_standby_loads_and_survives_their_failures(
     let mut next_owner = fixture.request("a");
     (next_owner.role, next_owner.stamps.tenure) = (Role::Owner, NEXT);
     assert_eq!(
-        fixture.cache.get(&next_owner).unwrap().value(),
+        fixture.get_request(&next_owner).unwrap().value(),
         b"sent ahead"
     );
     assert!(fixture.load_value("a", "loaded").stored);
     assert_eq!(fixture.get("a").unwrap().value(), b"loaded", "not reloaded");
-    assert!(fixture.cache.get(&next_owner).is_none());
+    assert!(fixture.get_request(&next_owner).is_none());
     fixture.assert_settled();
 }
 

@@ -73,10 +73,7 @@ impl ReadPath {
             }
             ReadAction::CachedOrLastResort(role) => {
                 lookup.request.role = role;
-                if let Some(entry) = context
-                    .cache
-                    .get_with(&lookup.request, lookup.policy.retention)
-                {
+                if let Some(entry) = context.cache.get(&lookup.request, lookup.policy.retention) {
                     return Dispatch::Now(self.hit(lookup, entry, Detail::Isolated));
                 }
                 match (role, lookup.call.op()) {
@@ -205,7 +202,7 @@ impl ReadPath {
         let applies = lookup.kind == EntryKind::Version
             && lookup.request.role == Role::Owner
             && retention.from < lookup.request.stamps.generation;
-        applies.then(|| self.context().cache.get_with(&lookup.request, retention))?
+        applies.then(|| self.context().cache.get(&lookup.request, retention))?
     }
 
     /// Serves an entry that is within its TTL.
@@ -260,10 +257,7 @@ impl ReadPath {
     #[cold]
     fn cached(&self, lookup: &Lookup<'_>, detail: Detail) -> ResponseItem {
         let context = self.context();
-        match context
-            .cache
-            .get_with(&lookup.request, lookup.policy.retention)
-        {
+        match context.cache.get(&lookup.request, lookup.policy.retention) {
             Some(entry) => self.hit(lookup, entry, detail),
             None => {
                 let mut refusal = self.not_cached(lookup);
