@@ -101,6 +101,7 @@ pub fn context_of(trace: &Trace) -> SpanContext {
 impl Frame for PipelineRequest {
     type Item = CallItem;
 
+    #[inline]
     fn weight(item: &CallItem) -> usize {
         RECORD_BYTES + item.key.len()
     }
@@ -136,6 +137,7 @@ impl Frame for PipelineRequest {
 impl Frame for PipelineReply {
     type Item = ResponseItem;
 
+    #[inline]
     fn weight(item: &ResponseItem) -> usize {
         RECORD_BYTES + item.answer.message.len() + item.bytes().len()
     }
@@ -207,6 +209,7 @@ pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = ReceivedCa
 }
 
 /// Checks that the calls of a message use exactly its key bytes.
+#[inline]
 pub fn check_keys(message: &PipelineRequest) -> Result<(), Malformed> {
     let lengths = message.calls.iter().map(|call| call.key_bytes as usize);
     check(lengths.sum(), message.keys.len())

@@ -320,12 +320,14 @@ impl Entry {
 
     /// The remaining TTL in milliseconds; negative after expiry.
     #[must_use]
+    #[inline]
     pub fn ttl_left_ms(&self, now: Millis) -> i64 {
         i64::from(self.fresh_ms()).saturating_sub_unsigned(self.age_ms(now))
     }
 
     /// Returns the entry's freshness at `now`.
     #[must_use]
+    #[inline]
     pub fn phase(&self, now: Millis) -> Phase {
         let (age, fresh_ms) = (self.age_ms(now), self.fresh_ms());
         let is_within = |window_ms| age < u64::from(fresh_ms.saturating_add(window_ms));
@@ -383,6 +385,7 @@ impl Entry {
     }
 
     /// Compares the full key, to rule out a hash collision.
+    #[inline]
     pub(super) fn is_for(&self, group: GroupId, key: &[u8]) -> bool {
         self.shared().group == group && self.key() == key
     }

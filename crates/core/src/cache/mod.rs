@@ -331,6 +331,7 @@ impl Cache {
         }
     }
 
+    #[inline]
     fn shard(&self, hash: KeyHash) -> MutexGuard<'_, Shard> {
         self.inner.shards[hash.shard()].lock()
     }

@@ -109,6 +109,7 @@ impl Pipeline {
 
     /// Whether the node is reachable, according to recent pings.
     #[must_use]
+    #[inline]
     pub fn is_reachable(&self) -> bool {
         self.shared.pending.is_open()
     }

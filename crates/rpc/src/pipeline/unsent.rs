@@ -50,6 +50,7 @@ impl Unsent {
     }
 
     /// Returns the current queue limit of one pipeline, in bytes.
+    #[inline]
     pub(crate) fn allowance(&self) -> usize {
         let queued = self.0.queued.load(Ordering::Relaxed);
         self.0.max.saturating_sub(queued).max(MIN_ALLOWANCE)

@@ -180,6 +180,7 @@ impl Connected for Accepted {
 }
 
 impl AsyncRead for Accepted {
+    #[inline]
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -251,6 +251,7 @@ impl MobileStream {
 }
 
 impl AsyncRead for MobileStream {
+    #[inline]
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

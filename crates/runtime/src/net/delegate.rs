@@ -10,6 +10,7 @@ macro_rules! delegate_writes {
             use std::task::{Context, Poll};
 
             impl tokio::io::AsyncWrite for $wrapper {
+                #[inline]
                 fn poll_write(
                     mut self: Pin<&mut Self>,
                     cx: &mut Context<'_>,
@@ -18,6 +19,7 @@ macro_rules! delegate_writes {
                     Pin::new(&mut self.stream).poll_write(cx, buf)
                 }
 
+                #[inline]
                 fn poll_flush(
                     mut self: Pin<&mut Self>,
                     cx: &mut Context<'_>,
@@ -32,6 +34,7 @@ macro_rules! delegate_writes {
                     Pin::new(&mut self.stream).poll_shutdown(cx)
                 }
 
+                #[inline]
                 fn poll_write_vectored(
                     mut self: Pin<&mut Self>,
                     cx: &mut Context<'_>,

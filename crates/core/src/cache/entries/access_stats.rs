@@ -181,6 +181,7 @@ fn stamp(tick: Tick) -> u16 {
 }
 
 /// Adds one access to a logarithmic counter: `8 · log2(1 + 2^(x/8))`, where `x` is its decayed value.
+#[inline]
 fn increment(count: u8, decay: u32, random: u32) -> u32 {
     let decayed = i32::from(count) - decay as i32;
     let distance = decayed.unsigned_abs() as usize;

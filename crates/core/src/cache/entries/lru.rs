@@ -20,6 +20,7 @@ impl LruList {
         self.0.insert(tag, ()).is_none()
     }
 
+    #[inline]
     pub(super) fn touch(&mut self, tag: u32) {
         // Skip hashing for a single-entry list, such as a small shard's window.
         if self.0.len() > 1 {

@@ -266,6 +266,7 @@ impl View {
 
     /// Looks up a group by ID, using binary search.
     #[must_use]
+    #[inline]
     pub fn cache_group(&self, id: GroupId) -> Option<&Arc<CacheGroup>> {
         let position = self
             .groups
