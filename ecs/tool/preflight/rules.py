@@ -293,7 +293,7 @@ def check_access(context: Context) -> None:
     elif context.values["Scheme"] == "internet-facing":
         context.refuse("Access", f"{access} would let anyone on the internet read every cached row; {remedy}")
     else:
-        context.warnings.append(f"Access={access} lets anyone who reaches a load balancer read every cached row; {remedy}")
+        context.warnings.append(f"Access={access} lets anyone reaching a load balancer read every cached row; {remedy}")
 
 
 def check_nlb(context: Context) -> None:
