@@ -123,14 +123,17 @@ impl Run {
         }
     }
 
-    /// Like [`run`], but also supports the failover client.
+    /// Runs the plan until it ends or shutdown begins.
+    ///
+    /// # Errors
+    /// No frontend is reachable, or a worker cannot be started. Failed requests are not an error.
     pub async fn execute(self) -> anyhow::Result<Outcome> {
         let progress = Progress::new(self.plan.end());
         execute(self, progress).await
     }
 }
 
-/// Like [`run`], without a progress display.
+/// Like [`Run::execute`], without a progress display.
 async fn run_part(
     (plan, visitor): (Plan, ClientCredentials),
     shutdown: Shutdown,
@@ -139,7 +142,7 @@ async fn run_part(
     Ok(execute(run, Progress::silent()).await?.report)
 }
 
-/// Executes a run and shows its progress. Fails as [`run`] does.
+/// Executes a run and shows its progress. Fails as [`Run::execute`] does.
 async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     let Run {
         plan,

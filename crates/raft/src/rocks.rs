@@ -145,7 +145,7 @@ pub struct RocksDisk {
 
 impl RocksDisk {
     /// Opens or creates the database, and reads all of it to detect corruption early. If another process holds the
-    /// lock, waits up to [`LOCK_PATIENCE`] or until `shutdown` begins.
+    /// lock, waits up to `LOCK_PATIENCE` or until `shutdown` begins.
     ///
     /// Cancel-safe: an attempt in progress finishes in the background and closes the database.
     ///

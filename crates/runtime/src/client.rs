@@ -147,7 +147,7 @@ pub(crate) async fn send_json(
     send_text(method, url, body.to_string(), limits).await
 }
 
-/// Like [`send_json`], with a body that is already serialized.
+/// Like `send_json`, with a body that is already serialized.
 ///
 /// # Errors
 /// [`ClientError`]. A response with an error status is returned as `Ok`.

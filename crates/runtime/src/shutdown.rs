@@ -313,7 +313,7 @@ impl Signals {
         Ok(signals)
     }
 
-    /// Returns the name of the next signal, including one received before the call. Duplicates within [`REPEAT_MAX`] of
+    /// Returns the name of the next signal, including one received before the call. Duplicates within `REPEAT_MAX` of
     /// the first signal are ignored.
     pub async fn next(&mut self) -> &'static str {
         loop {

@@ -93,7 +93,7 @@ pub struct Batch {
     pub items: Vec<Item>,
     /// The sequence number of the last invalidation in this or an earlier batch; 0 if there is none.
     pub mark: u64,
-    /// Up to [`USED_AT_ONCE`] recently accessed keys, unordered.
+    /// Up to `USED_AT_ONCE` recently accessed keys, unordered.
     pub used: Vec<KeyHash>,
 }
 

@@ -32,12 +32,12 @@ pub enum Fallback {
 pub struct LoadError {
     /// The category, which determines whether a retry can help.
     pub kind: LoadErrorKind,
-    /// A human-readable message of at most [`MAX_MESSAGE_BYTES`].
+    /// A human-readable message of at most `MAX_MESSAGE_BYTES`.
     pub message: String,
 }
 
 impl LoadError {
-    /// Creates an error, truncating the message to [`MAX_MESSAGE_BYTES`] at a character boundary.
+    /// Creates an error, truncating the message to `MAX_MESSAGE_BYTES` at a character boundary.
     #[must_use]
     pub fn new(kind: LoadErrorKind, message: impl Into<String>) -> Self {
         let mut message = message.into();

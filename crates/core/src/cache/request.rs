@@ -23,11 +23,11 @@ pub enum Role {
     /// This node owns the key.
     Owner,
     /// This node substitutes for an unreachable owner, and serves copies of the owner's entries and its own loads. It
-    /// caches its loads for [`STANDBY_MS`] from their start, without stale windows, and does not join flights older
+    /// caches its loads for `STANDBY_MS` from their start, without stale windows, and does not join flights older
     /// than that. A copy past its TTL is served only if the origin fails. An isolated node caches in this role too.
     Standby,
     /// The owner and standby are unreachable, or the read must bypass the cache. Loads are coalesced, but the cache is neither
-    /// read nor filled. Flights older than [`STANDBY_MS`] are not joined.
+    /// read nor filled. Flights older than `STANDBY_MS` are not joined.
     LastResort,
 }
 

@@ -23,7 +23,7 @@ pub enum ReadPlan {
     },
     /// Use an ordinary lookup, and mark the response `behind`. Entries from before a gap are served too.
     Behind,
-    /// Wait for a barrier, for at most `changes.wait`, then call [`Coverage::plan_after_barrier`].
+    /// Wait for a barrier, for at most `changes.wait`, then call `Coverage::plan_after_barrier`.
     AwaitBarrier,
     /// Query the primary. The query must start after the read arrived.
     Primary,

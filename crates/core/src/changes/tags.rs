@@ -143,7 +143,7 @@ impl TagLog {
         xxh3_64(parts.map(u64::to_be_bytes).as_flattened())
     }
 
-    /// The changes after `since`, including those beyond any barrier. At most twice [`MAX_TAGS`].
+    /// The changes after `since`, including those beyond any barrier. At most twice `MAX_TAGS`.
     pub fn changes_after(&self, group: GroupId, since: Lsn) -> Vec<Change> {
         let logged = self.committed.get(&group).map_or(&[][..], Vec::as_slice);
         let mut changes = after(logged, since).to_vec();

@@ -86,7 +86,7 @@ pub(super) async fn transfer(active_member: &ActiveMember, to: NodeId) -> Transf
     reply
 }
 
-/// On the leader, removes member `id`. Takes up to [`REMOVAL_MAX_MS`](gcache_core::topology::leader::REMOVAL_MAX_MS), plus
+/// On the leader, removes member `id`. Takes up to `REMOVAL_MAX_MS`, plus
 /// the time to finish a step in progress.
 ///
 /// Cancellation stops the removal without undoing any step; a second request resumes it.

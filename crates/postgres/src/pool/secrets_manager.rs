@@ -23,7 +23,7 @@ impl Secret {
         }
     }
 
-    /// Returns the content of the version labeled `stage`, within [`aws::CALL_TIMEOUT`].
+    /// Returns the content of the version labeled `stage`, within `aws::CALL_TIMEOUT`.
     ///
     /// # Errors
     /// The cause and remedy. Clients may see them, so they name neither the secret nor the role.

@@ -54,7 +54,7 @@ impl Guard<'_> {
         ]
     }
 
-    /// An SQL condition that holds if the guard is [current](GuardState::Current).
+    /// An SQL condition that holds if the guard is current.
     fn is_current(&self) -> String {
         let name = self.name();
         format!(

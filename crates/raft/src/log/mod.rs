@@ -94,7 +94,7 @@ impl<D: Disk> Log<D> {
         )
     }
 
-    /// Reads and validates the log, and [increments the incarnation](Self::count_start).
+    /// Reads and validates the log, and increments the incarnation.
     ///
     /// # Errors
     /// [`OpenError::Empty`] if [`Log::found`] or [`Log::join`] must be called first. Any other error means that the log

@@ -4,7 +4,7 @@
 //! file system must not block the tasks that serve reads. All input goes through one bounded inbox. When it is full,
 //! messages are dropped and requests are rejected.
 //!
-//! The thread terminates permanently on a [`Fatal`](super::driver::Fatal) error, a panic, a write that blocks for
+//! The thread terminates permanently on a [`Fatal`] error, a panic, a write that blocks for
 //! [`STALL_MAX`], or a stop request. It sends no messages afterwards, and [`ExitReason`] gives the reason.
 
 mod handle;

@@ -101,7 +101,7 @@ impl Cores {
         })
     }
 
-    /// As [`Self::start`], but only the first thread serves connections until the [`Placement`] activates more.
+    /// As [`Self::start`], but only the first thread serves connections until the `Placement` activates more.
     pub fn start_adaptive(count: usize) -> io::Result<Self> {
         Ok(Self {
             placement: (count > 1).then(|| Arc::new(Placement::new(count))),

@@ -67,7 +67,7 @@ struct Minute {
     fastest: Option<u64>,
 }
 
-/// The last hour of a node's own queries, and its recent loads. Each map is cleared at [`MAX_STATEMENTS`].
+/// The last hour of a node's own queries, and its recent loads. Each map is cleared at `MAX_STATEMENTS`.
 #[derive(Debug, Default)]
 pub struct CostEstimator {
     minutes: VecDeque<Minute>,

@@ -1,6 +1,6 @@
 //! Ownership leases, which determine when a member may act as an owner and when the leader may fail it over. Pure.
 //!
-//! [`Lease`] is the member's side, and [`LeaseTable`] is the leader's.
+//! [`Lease`] is the member's side, and `LeaseTable` is the leader's.
 //!
 //! # Mutual exclusion
 //!
@@ -24,7 +24,7 @@
 //! - A shorter down timeout takes two entries. The first lowers only the lease duration, and the second lowers the down
 //!   timeout. The leader proposes the second only when all leases from before the first have expired. For previous
 //!   leaders' leases, that is one down timeout after the first commit of its term. For its own, it is one down timeout
-//!   after a round at or after the first entry's epoch ([`LeaseTable::are_older_over`]). All remaining leases then have
+//!   after a round at or after the first entry's epoch (`LeaseTable::are_older_over`). All remaining leases then have
 //!   the shorter duration. The second entry carries the epoch of the first, and is refused if the timing changed in
 //!   between.
 //!

@@ -29,7 +29,7 @@ pub struct Database {
 /// The known system identifiers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Databases {
-    /// In the order in which they were first seen; at most [`MAX_DATABASES`].
+    /// In the order in which they were first seen; at most `MAX_DATABASES`.
     pub known: Vec<Database>,
     /// The number of accepted restores. An observation is valid only if it was made at the current count.
     pub restores: u64,

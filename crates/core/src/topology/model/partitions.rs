@@ -119,7 +119,7 @@ impl PartitionTable {
         self.0[usize::from(partition.0)] = assignment;
     }
 
-    /// The latest [`acts_since`](Assignment::acts_since) among the partitions that `member` owns; 0 if it
+    /// The latest `acts_since` among the partitions that `member` owns; 0 if it
     /// owns none.
     #[must_use]
     pub fn latest_since(&self, member: NodeId) -> Epoch {

@@ -63,7 +63,7 @@ pub struct GroupsRevision {
 pub struct BootstrapParams {
     /// A randomly generated ID.
     pub cluster: ClusterId,
-    /// The clusters that this one supersedes, oldest first. Only the last [`KEPT_SUPERSEDED`] are retained.
+    /// The clusters that this one supersedes, oldest first. Only the last `KEPT_SUPERSEDED` are retained.
     pub supersedes: Vec<ClusterId>,
     /// The settings that all processes must share.
     pub settings: SharedSettings,
@@ -327,7 +327,7 @@ impl State {
         (BOOTSTRAP_ID..self.next_node).contains(&id) && !self.members.contains_key(&id)
     }
 
-    /// The last [`KEPT_TOMBSTONES`] removed members, oldest first.
+    /// The last `KEPT_TOMBSTONES` removed members, oldest first.
     #[must_use]
     pub fn tombstones(&self) -> &[Tombstone] {
         &self.tombstones
@@ -358,7 +358,7 @@ impl State {
             .any(|group| group.definition.copies > 1)
     }
 
-    /// Up to [`KEPT_REVISIONS`] recent revisions of the groups, oldest first.
+    /// Up to `KEPT_REVISIONS` recent revisions of the groups, oldest first.
     #[must_use]
     pub fn group_revisions(&self) -> &[GroupsRevision] {
         &self.revisions

@@ -33,7 +33,7 @@ impl State {
     /// Groups, their IDs and revisions, the pause flag and cluster-wide settings are preserved. Every group's
     /// generation is incremented, which invalidates all entries cached by the old cluster. The bootstrap node gets a
     /// new ID and becomes the only member: it is up, votes and owns every partition. Nodes and frontends of the old
-    /// cluster find its ID in [`supersedes`](State::supersedes), which retains the last [`KEPT_SUPERSEDED`].
+    /// cluster find its ID in [`supersedes`](State::supersedes), which retains the last `KEPT_SUPERSEDED`.
     ///
     /// # Errors
     /// Fails if the bootstrap node is invalid or incompatible, or a group's generation would overflow.

@@ -120,7 +120,7 @@ impl State {
     }
 
     /// Checks that the version of `command` is enabled: every member supports it and, if it is above
-    /// [`UNFINALIZED_VERSION`], the operator has finalized it.
+    /// `UNFINALIZED_VERSION`, the operator has finalized it.
     ///
     /// # Errors
     /// Fails if the version is unsupported or not finalized, or if `command` is an unnecessary finalization.

@@ -17,7 +17,7 @@ pub const CLUSTER: &str = "static";
 /// Builds a view of these members and groups. Groups are numbered in order, starting at 1.
 ///
 /// # Errors
-/// Returns a [`ViewError`] with all validation errors.
+/// Returns a `ViewError` with all validation errors.
 pub fn static_view(
     members: Vec<Member>,
     groups: Vec<(String, GroupDefinition)>,

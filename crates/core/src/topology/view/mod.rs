@@ -381,7 +381,7 @@ impl View {
     }
 
     /// Selects the member that loads a key when its owner and standby are both unreachable: the reachable member with
-    /// the highest [score](rendezvous::score), preferring members that are up.
+    /// the highest score, preferring members that are up.
     ///
     /// A member that is not up is used if no other is reachable, as when it is on the frontend's side of a network
     /// partition. This is safe because a last resort never caches values.

@@ -1,7 +1,7 @@
 //! Renders an experiment's results as Markdown, HTML and SVG.
 //!
-//! Every report has the same parts: the result in one sentence and a chart ([`summary`]), one row per hypothesis
-//! ([`hypotheses`]), the cases that were excluded, the measurements ([`tables`]) and the setup.
+//! Every report has the same parts: the result in one sentence and a chart (`summary`), one row per hypothesis
+//! (`hypotheses`), the cases that were excluded, the measurements (`tables`) and the setup.
 
 mod bars;
 pub(crate) mod chart;

@@ -1,7 +1,7 @@
 //! The frontend's end of the near cache: its entries, and the lease stream of each pipeline.
 //!
 //! [`gcache_core::near_cache`] has the protocol. A read is served from the [`NearCache`] without a pipeline. A miss registers
-//! a [`Fill`] with the [`Lessee`] of the owner's pipeline, whose connection task runs the [`Session`] that renews the
+//! a [`Fill`] with the `Lessee` of the owner's pipeline, whose connection task runs the `Session` that renews the
 //! lease and applies recalls.
 
 mod entries;

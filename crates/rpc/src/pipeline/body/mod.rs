@@ -39,7 +39,7 @@ const PREFIX_BYTES: usize = 5;
 #[derive(Clone)]
 struct Replacement(Arc<Mutex<Option<Body>>>);
 
-/// The response that opens a pipeline on a node. The server must pass it through [`install`].
+/// The response that opens a pipeline on a node. The server must pass it through `install`.
 pub fn respond(
     sending: OutboxStream<PipelineReply>,
 ) -> tonic::Response<BoxStream<'static, Result<PipelineReply, Status>>> {

@@ -317,7 +317,7 @@ sections! {
 
     /// The frontend: HTTP and its limits.
     frontend: FrontendConfig {
-        /// The bind address of the client ports, if it differs from [`ProcessConfig::address`].
+        /// The bind address of the client ports, if it differs from `ProcessConfig::address`.
         host: Option<IpAddr> = OPTIONAL_ADDRESS;
         /// The HTTP port; 0 selects a free port.
         port: u16 = PORT;

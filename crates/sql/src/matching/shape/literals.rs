@@ -251,7 +251,7 @@ pub(crate) fn has_private_literals(tokens: &[Token<'_>]) -> bool {
     (0..tokens.len()).any(|index| outline.is_private(index))
 }
 
-/// Like [`has_private_literals`], for a text that an older release may have offered or learned.
+/// Like `has_private_literals`, for a text that an older release may have offered or learned.
 pub fn is_private(sql: &str) -> bool {
     tokens(sql).is_some_and(|it| has_private_literals(&it))
 }
