@@ -246,7 +246,7 @@ fn request(input: &[u8]) {
     let Some(message) = decode::<PipelineRequest>(input) else {
         return;
     };
-    let hashes: Vec<KeyHash> = wire::hashes(&message).collect();
+    let hashes: Vec<KeyHash> = key_hashes(&message).collect();
     let Ok(calls) = wire::calls(message.clone()) else {
         return;
     };
@@ -435,4 +435,14 @@ fn age(mut input: &[u8]) {
             sent.serves_on_error(sender_now)
         );
     }
+}
+
+/// The hashes of a message's keys.
+fn key_hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
+    let mut keys = &message.keys[..];
+    message.calls.iter().map_while(move |call| {
+        let (key, tail) = keys.split_at_checked(call.key_bytes as usize)?;
+        keys = tail;
+        Some(KeyHash::of(GroupId(call.group), key))
+    })
 }

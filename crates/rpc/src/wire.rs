@@ -10,8 +10,7 @@ use tokio::time::Instant;
 
 use super::proto::{Answer, Call, PipelineReply, PipelineRequest, Trace};
 use gcache_core::cache::Entry;
-use gcache_types::hash::KeyHash;
-use gcache_types::ids::{GroupId, SpanContext};
+use gcache_types::ids::SpanContext;
 
 /// Approximate size of a record, excluding its key, value and text.
 pub(super) const RECORD_BYTES: usize = 32;
@@ -215,20 +214,11 @@ pub fn check_keys(message: &PipelineRequest) -> Result<(), Malformed> {
     check(lengths.sum(), message.keys.len())
 }
 
-/// The hashes of a message's keys.
-pub(crate) fn hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
-    let mut keys = &message.keys[..];
-    message.calls.iter().map_while(move |call| {
-        let (key, tail) = keys.split_at_checked(call.key_bytes as usize)?;
-        keys = tail;
-        Some(KeyHash::of(GroupId(call.group), key))
-    })
-}
-
 /// Returns the responses in a message, each with its value.
 ///
 /// # Errors
 /// [`Malformed`]: the whole message is rejected.
+#[cfg(any(test, feature = "testing"))]
 pub(crate) fn replies(message: PipelineReply) -> Result<impl Iterator<Item = Reply>, Malformed> {
     check_values(&message.answers, message.values.len())?;
     let mut values = message.values;
