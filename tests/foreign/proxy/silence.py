@@ -60,11 +60,17 @@ def exchange(wire, *messages):
     return replies
 
 
+ACCEPTING = threading.Lock()
+
+
 def stall_login(listener, port, greeting):
     """Returns all that a client gets if the server sends only `greeting`."""
     with socket.create_connection((HOST, port), TIMEOUT_SECONDS) as client:
-        client.sendall(pack("!ii", 18, 3 << 16) + b"user\0app\0\0")
-        with listener.accept()[0] as server:
+        # Otherwise this thread could accept another login's connection, and close it before that one times out.
+        with ACCEPTING:
+            client.sendall(pack("!ii", 18, 3 << 16) + b"user\0app\0\0")
+            server = listener.accept()[0]
+        with server:
             server.sendall(greeting)
             return client.makefile("rb").read()
 
