@@ -38,9 +38,6 @@ struct Args {
     /// Run only these cases
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(hits::cases::ids()))]
     case: Vec<String>,
-    /// Also profile the servers with perf
-    #[arg(long)]
-    profile: bool,
     /// Executable to measure
     #[arg(long, value_name = "PATH", default_value = *GCACHE, value_parser = executable, overrides_with = "gcache")]
     gcache: PathBuf,
@@ -97,7 +94,6 @@ async fn measure_hits(args: &Args) -> anyhow::Result<()> {
             until: Instant::now() + TIME_LIMIT,
         },
         duration: args.seconds.unwrap_or(hits::DURATION),
-        is_profiled: args.profile,
     };
     let results = hits::measure(&options).await?;
     print(&hits::markdown(&results));

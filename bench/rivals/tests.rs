@@ -6,7 +6,6 @@ mod hits {
     pub(crate) mod cases;
     pub(crate) mod chart;
     pub(crate) mod plan;
-    pub(crate) mod profile;
     pub(crate) mod report;
     pub(crate) mod results;
 }
@@ -18,7 +17,7 @@ use std::time::Duration;
 
 use hits::plan::{Case, Measure, Pairing, Role};
 use hits::results::{Comparison, Outcome, Results, Sample};
-use hits::{cases, chart, profile, report};
+use hits::{cases, chart, report};
 use rounds::{Contest, Ratio, Scale, Setting};
 use tokio::time::Instant;
 
@@ -210,33 +209,4 @@ fn the_chart_labels_each_ratio_with_its_range() {
     let svg = chart::draw(&comparisons.each_ref().map(outcome));
     assert_eq!(svg.matches("<g class='ratio'").count(), 2);
     assert!(svg.contains(">0.50 × (0.25 to 1.00)<"), "{svg}");
-}
-
-#[test]
-fn a_profile_divides_the_cpu_time_among_components_by_their_samples() {
-    let script = "\
-        7 ffffffff81a00010 rep_movs_alternative
-        7 ffffffff81b00020 tcp_sendmsg_locked
-        7     55d0c0de0030 <gcache_rpc::body::Decoder as http_body::Body>::poll_frame
-        7     55d0c0de0040 gcache_core::near_cache::store::Store<V>::get
-        7     55d0c0de0044 gcache_core::near_cache::store::Store<V>::get
-        7     7f0000000050 [unknown]
-        a warning";
-    let samples: Vec<_> = script
-        .lines()
-        .filter_map(profile::parse)
-        .map(|it| it.1)
-        .collect();
-    let profile = profile::Profile::new("gcache frontend", 3.0, &samples);
-    assert_eq!(profile.components, [0.5, 0.5, 0.0, 0.5, 1.0, 0.0, 0.0, 0.5]);
-    assert_eq!(profile.functions.len(), 2);
-
-    let mut results = all_results();
-    assert!(!report::full(&results).contains("Top functions"));
-    results.comparisons[0].series[0].profiles.push(profile);
-    let text = report::full(&results);
-    assert!(
-        text.contains("| `gcache_core::near_cache::store::Store<V>::get` 1.00, "),
-        "{text}"
-    );
 }

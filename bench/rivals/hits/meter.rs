@@ -34,7 +34,7 @@ fn cpu_clock(process: u32) -> Option<Duration> {
     Some(clock.now().ok()?.into())
 }
 
-pub(super) fn with_children(process: u32) -> impl Iterator<Item = u32> {
+fn with_children(process: u32) -> impl Iterator<Item = u32> {
     std::iter::once(process).chain(proc::children(process))
 }
 

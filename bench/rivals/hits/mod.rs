@@ -9,9 +9,7 @@ mod connection;
 mod invalidation;
 mod load;
 mod meter;
-mod perf;
 mod plan;
-mod profile;
 mod report;
 mod results;
 mod rows;
@@ -25,7 +23,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::time::Instant;
 
-use self::plan::{Case, Role};
+use self::plan::Case;
 pub(crate) use self::report::full as markdown;
 use self::results::{Comparison, Memory, Results, Sample, by_measure};
 use self::systems::Systems;
@@ -51,9 +49,6 @@ pub(crate) const DURATION: Duration = Duration::from_millis(2_400);
 /// A case may repeat one in this many samples because of interference, which limits the run time on a busy machine.
 const SAMPLES_PER_RETRY: usize = 6;
 
-/// The duration of the extra sample that is profiled.
-const PROFILE_DURATION: Duration = Duration::from_millis(1_200);
-
 const PROGRAMS: [&str; 5] = [
     "setpriv",
     "nginx",
@@ -68,8 +63,6 @@ pub(crate) struct Options<'a> {
     pub(crate) cases: &'a [String],
     pub(crate) scale: Scale,
     pub(crate) duration: Duration,
-    /// Whether to profile the servers after the rounds of each case.
-    pub(crate) is_profiled: bool,
 }
 
 impl Options<'_> {
@@ -82,9 +75,6 @@ impl Options<'_> {
 pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
     for program in PROGRAMS {
         find(program)?;
-    }
-    if options.is_profiled {
-        find("perf")?;
     }
     let mut systems = Systems::new(options.gcache)?;
     let mut results = Results {
@@ -169,9 +159,6 @@ async fn compare(
         }
         done *= 2;
     }
-    if options.is_profiled {
-        profile(systems, &mut comparison).await?;
-    }
     for outcome in comparison.outcomes() {
         note(&format!(
             "{} against {}, {:?}: {}",
@@ -182,22 +169,6 @@ async fn compare(
         ));
     }
     Ok(comparison)
-}
-
-/// Profiles the contestants of the pairings. PostgreSQL is left out, because its processes start with the load.
-async fn profile(systems: &Systems, comparison: &mut Comparison) -> anyhow::Result<()> {
-    let outcomes = comparison.outcomes();
-    let counted: Vec<_> = outcomes
-        .flat_map(|it| [it.subject.contestant, it.peer.contestant])
-        .collect();
-    for series in &mut comparison.series {
-        let contestant = series.contestant;
-        if counted.contains(&contestant) && contestant.role != Role::Postgres {
-            let profiling = systems.profile(contestant, comparison.case.load, PROFILE_DURATION);
-            series.profiles = profiling.await.with_context(|| contestant.label())?;
-        }
-    }
-    Ok(())
 }
 
 async fn memory(gcache: &Path) -> anyhow::Result<Memory> {

@@ -3,7 +3,6 @@
 use anyhow::Context;
 
 use super::plan::{Measure, Role};
-use super::profile::COMPONENTS;
 use super::results::{
     Comparison, MAX_OTHER_CPU_PERCENT, Memory, Outcome, Results, Sample, Series, by_measure,
 };
@@ -261,37 +260,11 @@ fn details(comparison: &Comparison) -> String {
     let case = &comparison.case;
     let dataset = case.load.dataset;
     format!(
-        "\n## {}\n\n`--case {}`: {} keys of {} B, uniform. Unrelated processes used up to {other:.0}% of the machine.\n\n{}{}",
+        "\n## {}\n\n`--case {}`: {} keys of {} B, uniform. Unrelated processes used up to {other:.0}% of the machine.\n\n{}",
         case.title,
         case.id,
         dataset.keys,
         dataset.value_bytes,
         table(&columns, rows),
-        profiles(comparison)
-    )
-}
-
-fn profiles(comparison: &Comparison) -> String {
-    let mut rows = Vec::new();
-    for series in &comparison.series {
-        for profile in &series.profiles {
-            let process = profile.process.trim_start_matches("gcache ");
-            let functions = profile.functions.iter();
-            let functions: Vec<_> = functions
-                .map(|(name, time)| format!("`{name}` {}", figure(*time)))
-                .collect();
-            let mut row = vec![series.contestant.label(), process.to_owned()];
-            row.extend(profile.components.map(figure));
-            row.push(functions.join(", "));
-            rows.push(row);
-        }
-    }
-    if rows.is_empty() {
-        return String::new();
-    }
-    let columns = [&["System", "Process"], &COMPONENTS[..], &["Top functions"]].concat();
-    format!(
-        "\nProfile of one more sample, in µs per key:\n\n{}",
-        table(&columns, rows.into_iter())
     )
 }

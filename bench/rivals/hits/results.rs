@@ -3,7 +3,6 @@
 use serde::Serialize;
 
 use super::plan::{Case, Contestant, Measure, Pairing, Role};
-use super::profile::Profile;
 use crate::rounds::{Contest, Ratio, median};
 
 /// The share of the machine that unrelated processes may use during a sample.
@@ -77,9 +76,6 @@ pub(crate) struct Series {
     #[serde(flatten)]
     pub(crate) contestant: Contestant,
     pub(crate) samples: Vec<Sample>,
-    /// By kind of server process. Empty if it was not profiled.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) profiles: Vec<Profile>,
 }
 
 impl Series {
@@ -123,7 +119,6 @@ impl Comparison {
         let series = series.map(|(contestant, samples)| Series {
             contestant,
             samples,
-            profiles: Vec::new(),
         });
         Self {
             series: series.collect(),

@@ -11,9 +11,7 @@ use nix::sys::signal::Signal;
 use super::cluster::{Deployment, Shape};
 use super::load::{self, Endpoint, Outcome, Turn};
 use super::meter::Processes;
-use super::perf;
 use super::plan::{Case, Contestant, Dataset, Load, Protocol, Role};
-use super::profile::Profile;
 use super::results::Sample;
 use super::rows::{self, Rows, redis_key};
 use crate::fill;
@@ -251,22 +249,6 @@ impl Systems {
             duration,
         };
         load::run(turn).await
-    }
-
-    /// Takes a sample under perf.
-    pub(super) async fn profile(
-        &self,
-        contestant: Contestant,
-        load: Load,
-        duration: Duration,
-    ) -> anyhow::Result<Vec<Profile>> {
-        let processes = self.processes(
-            self.system(Spec::of(contestant, load))?,
-            contestant.role,
-            load,
-        );
-        let sampling = self.sample(contestant, load, duration);
-        perf::profile(&processes, self.place.folder(), sampling).await
     }
 
     fn system(&self, spec: Spec) -> anyhow::Result<&System> {
