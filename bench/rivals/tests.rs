@@ -4,7 +4,6 @@
 
 mod hits {
     pub(crate) mod cases;
-    pub(crate) mod chart;
     pub(crate) mod plan;
     pub(crate) mod report;
     pub(crate) mod results;
@@ -17,7 +16,7 @@ use std::time::Duration;
 
 use hits::plan::{Case, Measure, Pairing, Role};
 use hits::results::{Comparison, Outcome, Results, Sample};
-use hits::{cases, chart, report};
+use hits::{cases, report};
 use rounds::{Contest, Ratio, Scale, Setting};
 use tokio::time::Instant;
 
@@ -193,20 +192,4 @@ fn a_run_replaces_only_the_generated_block_of_the_manual() {
     assert!(updated.contains("\n## Cost of a statement hit\n"));
     assert!(updated.contains("| GET | 12 nodes, mTLS | 1.00 × (1.00 to 1.00) | 1.00 × (1.00 to 1.00) | 2.00 (frontend 1.50, node 0.50) |"));
     assert!(report::update_page("# No markers\n", &results).is_err());
-}
-
-#[test]
-fn the_chart_places_a_ratio_on_a_logarithmic_axis_and_within_it() {
-    let [lowest, equal, highest] = [0.25, 1.0, 4.0].map(chart::position);
-    assert!(lowest < equal && (lowest + highest - 2.0 * equal).abs() < 1e-9);
-    assert!((chart::position(0.0) - lowest).abs() < 1e-9);
-    assert!((chart::position(1e9) - highest).abs() < 1e-9);
-}
-
-#[test]
-fn the_chart_labels_each_ratio_with_its_range() {
-    let comparisons = [Measure::ServerCpu, Measure::Throughput].map(against_nginx);
-    let svg = chart::draw(&comparisons.each_ref().map(outcome));
-    assert_eq!(svg.matches("<g class='ratio'").count(), 2);
-    assert!(svg.contains(">0.50 × (0.25 to 1.00)<"), "{svg}");
 }

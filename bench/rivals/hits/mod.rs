@@ -3,7 +3,6 @@
 //! The main measure is keys per CPU second, which depends less than throughput on how clients and servers share the cores.
 
 pub(crate) mod cases;
-mod chart;
 mod cluster;
 mod connection;
 mod invalidation;
@@ -25,7 +24,7 @@ use tokio::time::Instant;
 
 use self::plan::Case;
 pub(crate) use self::report::full as markdown;
-use self::results::{Comparison, Memory, Results, Sample, by_measure};
+use self::results::{Comparison, Memory, Results, Sample};
 use self::systems::Systems;
 use crate::memory;
 use crate::place::Place;
@@ -204,17 +203,13 @@ pub(crate) fn is_complete(results: &Results) -> bool {
         && results.memory.is_some()
 }
 
-/// Writes `hits.md`, `hits.json` and `hits.svg`.
+/// Writes `hits.md` and `hits.json`.
 pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)
         .with_context(|| format!("cannot create {}", folder.display()))?;
     let json = serde_json::to_string(results)? + "\n";
     std::fs::write(folder.join("hits.json"), json)?;
     std::fs::write(folder.join("hits.md"), markdown(results))?;
-    std::fs::write(
-        folder.join("hits.svg"),
-        chart::draw(&by_measure(&results.comparisons)),
-    )?;
     note(&format!("written to {}", folder.display()));
     Ok(())
 }
