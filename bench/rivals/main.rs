@@ -32,7 +32,7 @@ use crate::testkit::process::GCACHE;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Compare gcache with nginx → memcached, Redis, Valkey and PostgreSQL on this machine.
+/// Compare gcache with Valkey, PostgreSQL, Redis and memcached on this machine.
 #[derive(Debug, Parser)]
 struct Args {
     /// Run only these cases

@@ -49,11 +49,4 @@ impl Place {
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
-
-    /// Writes a file into the temporary directory.
-    pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<PathBuf> {
-        let path = self.folder().join(name);
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(path)
-    }
 }

@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Poll interval.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A running process. Dropping it also stops its children, because nginx stops its workers on SIGTERM.
+/// A running process.
 pub(crate) struct Process {
     name: &'static str,
     process: process::Process,
@@ -33,7 +33,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
     let mut candidates = folders.map(|folder| folder.join(name));
     candidates.find(|path| path.is_file()).with_context(|| {
         format!(
-            "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
+            "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install memcached, \
              Redis and Valkey"
         )
     })
@@ -47,9 +47,7 @@ pub(crate) fn said(program: &str, args: &[&str]) -> String {
     let Some(output) = output else {
         return "not installed".to_owned();
     };
-    // nginx prints its version on stderr.
-    let text = [output.stdout, output.stderr].concat();
-    String::from_utf8_lossy(&text)
+    String::from_utf8_lossy(&output.stdout)
         .trim()
         .replace(['\n', '\t'], " ")
 }

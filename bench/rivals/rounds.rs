@@ -5,23 +5,12 @@ use std::fmt;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// Cores per server process. Every system is measured with each setting, and the better one counts.
-pub(crate) const WORKERS: [usize; 2] = [1, 2];
-
 /// The size of a run.
 pub(crate) struct Scale {
     /// Rounds over all systems.
     pub(crate) repeats: usize,
     /// No measurement starts after this deadline.
     pub(crate) until: Instant,
-}
-
-/// A compared system with one worker setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Setting {
-    pub(crate) name: &'static str,
-    /// The cores of each of its processes.
-    pub(crate) workers: usize,
 }
 
 /// The median and quartiles of the per-round ratios of two measurements.
@@ -32,66 +21,33 @@ pub(crate) struct Ratio {
     pub(crate) upper: f64,
 }
 
-/// One value per setting and round. Higher is better.
-pub(crate) struct Contest {
-    settings: Vec<Setting>,
-    numbers: Vec<Vec<f64>>,
-}
-
 impl Scale {
     /// Whether the deadline has passed.
     pub(crate) fn is_over(&self) -> bool {
         Instant::now() >= self.until
     }
 
-    /// Calls `slot` for each setting in each round, reversing the order in every other round. Returns the samples by
-    /// setting and round. The first round always runs; no other starts after the deadline.
+    /// Calls `slot` for each system in each round, reversing the order in every other round. Returns the samples by
+    /// system and round. The first round always runs; no other starts after the deadline.
     pub(crate) async fn in_turns<S>(
         &self,
         rounds: usize,
-        settings: usize,
+        systems: usize,
         mut slot: impl AsyncFnMut(usize) -> anyhow::Result<S>,
     ) -> anyhow::Result<Vec<Vec<S>>> {
-        let mut samples: Vec<Vec<S>> = (0..settings).map(|_| Vec::new()).collect();
+        let mut samples: Vec<Vec<S>> = (0..systems).map(|_| Vec::new()).collect();
         for round in 0..rounds.max(1) {
             if round > 0 && self.is_over() {
                 break;
             }
-            for turn in 0..settings {
+            for turn in 0..systems {
                 let is_back = round % 2 == 1;
-                let at = if is_back { settings - 1 - turn } else { turn };
+                let at = if is_back { systems - 1 - turn } else { turn };
                 let sample = slot(at).await?;
                 samples[at].push(sample);
             }
         }
         Ok(samples)
-    }
-}
-
-impl Contest {
-    /// Extracts one value from each sample.
-    pub(crate) fn new<S>(
-        settings: &[Setting],
-        samples: &[Vec<S>],
-        number: impl Fn(&S) -> f64,
-    ) -> Self {
-        let numbers = |rounds: &Vec<S>| -> Vec<f64> { rounds.iter().map(&number).collect() };
-        Self {
-            settings: settings.to_vec(),
-            numbers: samples.iter().map(numbers).collect(),
-        }
-    }
-
-    /// The median of a setting.
-    pub(crate) fn median(&self, at: usize) -> f64 {
-        median(self.numbers[at].iter().copied())
-    }
-
-    /// The index of the setting of `name` with the highest median.
-    pub(crate) fn better(&self, name: &str) -> usize {
-        let own = (0..self.settings.len()).filter(|at| self.settings[*at].name == name);
-        let better = own.max_by(|a, b| self.median(*a).total_cmp(&self.median(*b)));
-        better.expect("whoever is named has a setting")
     }
 }
 

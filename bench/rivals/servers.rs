@@ -8,7 +8,6 @@ use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
-use crate::fill;
 use crate::place::Place;
 use crate::process::{Process, find};
 use crate::testkit::address::GRPC;
@@ -16,12 +15,10 @@ use crate::testkit::builder::Builder;
 use crate::testkit::process::Bond;
 use crate::testkit::processes::{Processes, Seeds, name};
 use crate::testkit::wait::PATIENCE;
-use crate::workload::{Data, path};
 
 /// The kinds of address in a block. Within a kind, the number of cores selects the address.
 pub(crate) mod kind {
     pub(super) const MEMCACHED: u8 = 3;
-    pub(super) const NGINX: u8 = 4;
     pub(super) const REDIS: u8 = 7;
     pub(super) const MADE_UP: u8 = 8;
 }
@@ -109,38 +106,6 @@ pub(crate) async fn memcached(place: &Place, workers: usize) -> anyhow::Result<S
         address,
         processes: vec![process],
     })
-}
-
-/// The limit of nginx's buffer for memcached responses. Smaller responses are read at once.
-const BUFFER_KIB_MAX: usize = 64;
-
-/// Starts nginx with `workers` workers, in front of a filled memcached with as many threads.
-pub(crate) async fn nginx(place: &Place, data: Data, workers: usize) -> anyhow::Result<Server> {
-    let behind = memcached(place, workers).await?;
-    let rows = data.rows().map(|(key, value)| (path(&key), value));
-    fill::memcached(behind.address, rows)?;
-    let address = place.address(kind::NGINX, workers, 8080);
-    let dir = tempfile::tempdir_in(place.folder())?.keep();
-    let dir = dir.display().to_string();
-    // The response header is under 1 KiB, and nginx's default buffer is 4 KiB.
-    let buffer_kib = (data.value_bytes / 1024 + 4).min(BUFFER_KIB_MAX);
-    let user = if is_root() { "user root;" } else { "" };
-    let config = include_str!("nginx.conf")
-        .replace("@USER@", user)
-        .replace("@WORKERS@", &workers.to_string())
-        .replace("@BUFFER@", &format!("{buffer_kib}k"))
-        .replace("@DIR@", &dir)
-        .replace("@MEMCACHED@", &behind.address.to_string())
-        .replace("@LISTEN@", &address.to_string());
-    let name = format!("nginx-{workers}.conf");
-    let config = place.write(&name, &config)?.display().to_string();
-    let errors = format!("{dir}/nginx.error.log");
-    let args = ["-p", &dir, "-c", &config, "-e", &errors];
-    let mut process = Process::start(place, "nginx", "nginx", &args)?;
-    process.listens(address).await?;
-    let mut processes = vec![process];
-    processes.extend(behind.processes);
-    Ok(Server { address, processes })
 }
 
 /// Starts Redis without persistence. One thread executes all commands; additional workers are I/O threads.

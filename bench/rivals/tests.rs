@@ -17,30 +17,8 @@ use std::time::Duration;
 use hits::plan::{Case, Measure, Pairing, Role};
 use hits::results::{Comparison, Outcome, Results, Sample};
 use hits::{cases, report};
-use rounds::{Contest, Ratio, Scale, Setting};
+use rounds::{Ratio, Scale};
 use tokio::time::Instant;
-
-const fn setting(name: &'static str, workers: usize) -> Setting {
-    Setting { name, workers }
-}
-
-const SETTINGS: [Setting; 3] = [setting("ours", 1), setting("ours", 2), setting("theirs", 1)];
-
-fn contest() -> Contest {
-    let rounds = [
-        vec![10.0, 90.0, 20.0],
-        vec![20.0, 40.0, 30.0],
-        vec![10.0, 10.0, 30.0],
-    ];
-    Contest::new(&SETTINGS, &rounds, |number| *number)
-}
-
-#[test]
-fn each_system_uses_its_setting_with_the_higher_median() {
-    let contest = contest();
-    assert_eq!(contest.better("ours"), 1);
-    assert_eq!(contest.better("theirs"), 2);
-}
 
 #[test]
 fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
@@ -50,7 +28,7 @@ fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
         upper: 4.0,
     };
     let pairing = Pairing {
-        subject: Role::Gcache,
+        subject: Role::Serve,
         peer: Role::Postgres,
         measure: Measure::Throughput,
     };
@@ -59,7 +37,7 @@ fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
     assert_eq!(ratio.to_string(), "2.00 × (1.00 to 4.00)");
 }
 
-/// The turn numbers of three settings in two rounds with the deadline `until`.
+/// The turn numbers of three systems in two rounds with the deadline `until`.
 async fn turns(until: Instant) -> Vec<Vec<usize>> {
     let scale = Scale { repeats: 2, until };
     let mut turn = 0;
@@ -92,24 +70,12 @@ fn rounds_of(cpu_us: &[f64]) -> Vec<Sample> {
     cpu_us.iter().map(sample).collect()
 }
 
-/// A case with one pairing, and the CPU times of its contestants.
+/// A case with one pairing, and the CPU times of its systems.
 fn compared(pairing: Pairing, cpu_us: &[&[f64]]) -> Comparison {
     let case = Case::new("case", "Load", cases::all()[0].load);
     let case = case.pair(pairing.subject, pairing.peer, pairing.measure);
-    assert_eq!(case.contestants().len(), cpu_us.len());
+    assert_eq!(case.roles.len(), cpu_us.len());
     Comparison::new(case, cpu_us.iter().map(|it| rounds_of(it)).collect())
-}
-
-fn against_nginx(measure: Measure) -> Comparison {
-    let pairing = Pairing {
-        subject: Role::Gcache,
-        peer: Role::Nginx,
-        measure,
-    };
-    compared(
-        pairing,
-        &[&[8.0, 10.0, 4.0], &[1.0, 9.0, 9.0], &[2.0, 5.0, 4.0]],
-    )
 }
 
 fn outcome(comparison: &Comparison) -> Outcome<'_> {
@@ -117,14 +83,6 @@ fn outcome(comparison: &Comparison) -> Outcome<'_> {
         .outcomes()
         .next()
         .expect("the case has a pairing")
-}
-
-#[test]
-fn a_ratio_uses_the_peers_better_setting() {
-    let comparison = against_nginx(Measure::ServerCpu);
-    let outcome = outcome(&comparison);
-    assert_eq!(outcome.peer.contestant.workers, 2);
-    assert_eq!(outcome.ratio.to_string(), "0.50 × (0.25 to 1.00)");
 }
 
 #[test]
@@ -146,7 +104,7 @@ fn the_cpu_time_of_a_round_is_that_of_all_its_keys() {
 /// Every real case, with equal samples.
 fn all_results() -> Results {
     let comparisons = cases::all().into_iter().map(|case| {
-        let samples = vec![rounds_of(&[2.0, 4.0]); case.contestants().len()];
+        let samples = vec![rounds_of(&[2.0, 4.0]); case.roles.len()];
         Comparison::new(case, samples)
     });
     Results {
@@ -168,13 +126,14 @@ fn every_case_has_its_own_name_and_a_section_in_the_report() {
 
 #[test]
 fn the_report_counts_the_samples_that_other_processes_disturbed() {
+    let pairing = cases::all()[0].pairings[0];
     let mut results = Results {
-        comparisons: vec![against_nginx(Measure::ServerCpu)],
+        comparisons: vec![compared(pairing, &[&[8.0, 10.0, 4.0], &[2.0, 5.0, 4.0]])],
         ..Results::default()
     };
     assert!(!report::full(&results).contains("**Unrelated"));
     results.comparisons[0].series[1].samples[2].other_cpu_percent = 50.0;
-    assert!(report::full(&results).contains("in 1 of 9 samples.**"));
+    assert!(report::full(&results).contains("in 1 of 6 samples.**"));
 }
 
 #[test]

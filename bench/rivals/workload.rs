@@ -1,6 +1,6 @@
 //! The workload: rows whose values are derived from their keys.
 
-/// The path of the rows on every HTTP server.
+/// The path of the rows over HTTP.
 const ROWS_PATH: &str = "/v1/rows";
 
 /// Rows numbered from 0 to `keys` inclusive, because some tools count from 0 and others from 1.

@@ -1,10 +1,8 @@
 //! The cases and their pairings. Neighbors share most of their systems, which saves restarts. Pure.
 
 use super::plan::Measure::{ServerCpu, Throughput};
-use super::plan::Role::{
-    FixedWorkers, Gcache, NearCache, Nginx, Postgres, Serve, ThreeNodes, TwelveNodes, Valkey,
-};
-use super::plan::{Case, Dataset, Load, Protocol};
+use super::plan::Role::{NearCache, Postgres, Serve, ThreeNodes, TwelveNodes, Valkey};
+use super::plan::{Case, Dataset, Load};
 
 /// The parts that are not comparisons under a load, by their names for `--case`.
 pub(crate) const INVALIDATION: &str = "invalidation";
@@ -26,7 +24,6 @@ const UNCACHED: Dataset = Dataset {
 
 const GET: Load = Load {
     dataset: SMALL,
-    protocol: Protocol::Resp,
     connections: 64,
     depth: 1,
     keys_per_command: 1,
@@ -34,10 +31,6 @@ const GET: Load = Load {
 const PIPELINED: Load = Load { depth: 16, ..GET };
 const MGET: Load = Load {
     keys_per_command: 100,
-    ..GET
-};
-const HTTP: Load = Load {
-    protocol: Protocol::Http,
     ..GET
 };
 
@@ -58,10 +51,6 @@ pub(crate) fn all() -> Vec<Case> {
         connections: 1,
         ..GET
     };
-    let crowd = Load {
-        connections: 256,
-        ..HTTP
-    };
     vec![
         Case::new("get", "GET", GET).pair_all(
             &[Serve, ThreeNodes, NearCache, TwelveNodes],
@@ -71,12 +60,6 @@ pub(crate) fn all() -> Vec<Case> {
         hits("pipelined", "Depth 16", PIPELINED, ServerCpu),
         hits("mget", "MGET of 100", MGET, ServerCpu),
         hits("lone", "Lone hit", lone, Throughput),
-        Case::new("http", "HTTP GET", HTTP).pair(Serve, Nginx, ServerCpu),
-        Case::new("http-256", "HTTP GET, 256 connections", crowd).pair(
-            Gcache,
-            FixedWorkers,
-            Throughput,
-        ),
         misses("miss", "GET, miss", GET, ServerCpu),
         misses("lone-miss", "Lone miss", lone, Throughput),
     ]

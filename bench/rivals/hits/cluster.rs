@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use super::connection::Resp;
-use super::plan::{DEFAULT_WORKERS, Dataset};
+use super::plan::Dataset;
 use super::rows::{self, Rows};
 use crate::node;
 use crate::place::Place;
@@ -87,14 +87,10 @@ impl Deployment {
     pub(super) async fn start(
         place: &Place,
         shape: Shape,
-        workers: usize,
         origin: &str,
         dataset: Dataset,
     ) -> anyhow::Result<Self> {
         let mut builder = servers::gcache(place, shape.nodes, origin).set(&[ENABLE]);
-        if workers != DEFAULT_WORKERS {
-            builder = builder.set(&[format!("process.workers={workers}")]);
-        }
         if dataset.is_uncached {
             builder = builder.set_nodes(&[MINIMUM_MEMORY]);
         }

@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout};
 use super::cases::SMALL;
 use super::cluster::Shape;
 use super::connection::Http;
-use super::plan::DEFAULT_WORKERS;
 use super::results::Invalidation;
 use super::rows::Rows;
 use super::systems::Systems;
@@ -33,7 +32,7 @@ pub(super) async fn measure(
     duration: Duration,
 ) -> anyhow::Result<Vec<Invalidation>> {
     let rows = systems.rows(SMALL);
-    let cluster = systems.cluster(SHAPE, DEFAULT_WORKERS, SMALL).await?;
+    let cluster = systems.cluster(SHAPE, SMALL).await?;
     let rounds = scale.in_turns(scale.repeats, HOLDERS.len(), async |index| {
         let open = |frontend| Http::open(cluster.processes.http(frontend));
         let holders = try_join_all((0..HOLDERS[index]).map(open)).await?;

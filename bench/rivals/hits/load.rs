@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::connection::{Http, Resp};
+use super::connection::Resp;
 use super::meter::{Meter, Processes};
 use super::plan::Load;
 use super::results::Sample;
@@ -21,20 +21,15 @@ use super::sql::Sql;
 
 const WARM_UP: Duration = Duration::from_millis(80);
 
-/// This many connections can saturate a worker, and gcache needs this long to activate another.
-const CROWD: usize = 256;
-const CROWD_WARM_UP: Duration = Duration::from_millis(600);
-
 /// The time that a sample may take beyond its duration.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) enum Endpoint {
-    Http(SocketAddr),
     Resp(SocketAddr),
     Postgres(String),
 }
 
-/// One contestant's turn.
+/// One system's turn.
 pub(super) struct Turn {
     pub(super) load: Load,
     pub(super) rows: Arc<Rows>,
@@ -88,8 +83,7 @@ async fn measure(turn: &Turn) -> anyhow::Result<Outcome> {
     for connection in try_join_all(opening).await? {
         clients.spawn_local(connection.run(Rc::clone(&shared)));
     }
-    let is_crowd = turn.load.connections >= CROWD;
-    sleep(if is_crowd { CROWD_WARM_UP } else { WARM_UP }).await;
+    sleep(WARM_UP).await;
     shared.latencies_us.borrow_mut().reset();
     let meter = Meter::start(&turn.processes, std::process::id());
     let keys_before = shared.keys_read.get();
@@ -108,7 +102,6 @@ async fn measure(turn: &Turn) -> anyhow::Result<Outcome> {
 }
 
 enum Connection {
-    Http(Http),
     Resp(Resp),
     Postgres(Sql),
 }
@@ -116,7 +109,6 @@ enum Connection {
 impl Connection {
     async fn open(turn: &Turn) -> anyhow::Result<Self> {
         Ok(match &turn.endpoint {
-            Endpoint::Http(address) => Self::Http(Http::open(*address).await?),
             Endpoint::Resp(address) => Self::Resp(Resp::open(*address, &turn.rows).await?),
             Endpoint::Postgres(url) => Self::Postgres(Sql::open(url, turn.load).await?),
         })
@@ -141,7 +133,6 @@ impl Connection {
         let keys = load.depth * load.keys_per_command;
         let chosen = || (0..load.keys_per_command).map(|_| rows.choose());
         match self {
-            Self::Http(http) => http.read(rows, rows.choose()).await.map(|_| 1),
             Self::Resp(resp) => {
                 (0..load.depth).for_each(|_| resp.queue_read(rows, chosen()));
                 resp.exchange().await.map(|()| keys)

@@ -1,4 +1,4 @@
-//! The cost of a hit and of a miss in the usual topologies, against Valkey, PostgreSQL and nginx with memcached.
+//! The cost of a hit and of a miss in the usual topologies, against Valkey and PostgreSQL.
 //!
 //! The main measure is keys per CPU second, which depends less than throughput on how clients and servers share the cores.
 
@@ -48,13 +48,7 @@ pub(crate) const DURATION: Duration = Duration::from_millis(2_400);
 /// A case may repeat one in this many samples because of interference, which limits the run time on a busy machine.
 const SAMPLES_PER_RETRY: usize = 6;
 
-const PROGRAMS: [&str; 5] = [
-    "setpriv",
-    "nginx",
-    "memcached",
-    "valkey-server",
-    "redis-server",
-];
+const PROGRAMS: [&str; 4] = ["setpriv", "memcached", "valkey-server", "redis-server"];
 
 pub(crate) struct Options<'a> {
     pub(crate) gcache: &'a Path,
@@ -126,14 +120,14 @@ async fn compare(
     options: &Options<'_>,
 ) -> anyhow::Result<Comparison> {
     systems.prepare(&case).await?;
-    let (scale, contestants, load) = (&options.scale, case.contestants(), case.load);
+    let (scale, roles, load) = (&options.scale, case.roles.clone(), case.load);
     let (duration, turns) = (options.duration / TURNS_PER_ROUND, TURNS_PER_ROUND as usize);
-    let mut retries = (rounds.start() * turns * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
+    let mut retries = (rounds.start() * turns * roles.len()).div_ceil(SAMPLES_PER_RETRY);
     let mut turn = async |index: usize| {
-        let contestant = contestants[index];
+        let role = roles[index];
         loop {
-            let sample = systems.sample(contestant, load, duration);
-            let sample = sample.await.with_context(|| contestant.label())?;
+            let sample = systems.sample(role, load, duration);
+            let sample = sample.await.with_context(|| role.name())?;
             if !sample.is_disturbed() || retries == 0 {
                 return anyhow::Ok(sample);
             }
@@ -142,7 +136,7 @@ async fn compare(
     };
     let mut measure = async |rounds: usize| {
         let all = scale
-            .in_turns(rounds * turns, contestants.len(), &mut turn)
+            .in_turns(rounds * turns, roles.len(), &mut turn)
             .await?;
         let combine =
             |own: &Vec<Sample>| own.chunks(turns).map(Sample::of_turns).collect::<Vec<_>>();
@@ -162,7 +156,7 @@ async fn compare(
         note(&format!(
             "{} against {}, {:?}: {}",
             outcome.title(),
-            outcome.peer.contestant.label(),
+            outcome.peer.role.name(),
             outcome.pairing.measure,
             outcome.ratio,
         ));
@@ -186,7 +180,6 @@ async fn memory(gcache: &Path) -> anyhow::Result<Memory> {
 fn versions(gcache: &Path, postgres: String) -> Vec<(&'static str, String)> {
     vec![
         ("gcache", said(&gcache.to_string_lossy(), &["--version"])),
-        ("nginx", said("nginx", &["-v"])),
         ("memcached", said("memcached", &["-V"])),
         ("Valkey", said("valkey-server", &["--version"])),
         ("Redis", said("redis-server", &["--version"])),

@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-use super::plan::{Case, Contestant, Measure, Pairing, Role};
-use crate::rounds::{Contest, Ratio, median};
+use super::plan::{Case, Measure, Pairing, Role};
+use crate::rounds::{Ratio, median};
 
 /// The share of the machine that unrelated processes may use during a sample.
 pub(crate) const MAX_OTHER_CPU_PERCENT: f64 = 15.0;
 
-/// One contestant in one round. CPU times are per key read.
+/// One system in one round. CPU times are per key read.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Sample {
     pub(crate) keys_per_second: f64,
@@ -70,11 +70,10 @@ impl Sample {
     }
 }
 
-/// The samples of one contestant, by round.
+/// The samples of one system, by round.
 #[derive(Debug, Serialize)]
 pub(crate) struct Series {
-    #[serde(flatten)]
-    pub(crate) contestant: Contestant,
+    pub(crate) role: Role,
     pub(crate) samples: Vec<Sample>,
 }
 
@@ -96,7 +95,7 @@ pub(crate) struct Comparison {
     pub(crate) series: Vec<Series>,
 }
 
-/// A pairing, with the contestants that count for it and their ratio.
+/// A pairing, with the samples of its systems and their ratio.
 pub(crate) struct Outcome<'a> {
     pub(crate) case: &'a Case,
     pub(crate) pairing: Pairing,
@@ -113,31 +112,25 @@ impl Outcome<'_> {
 }
 
 impl Comparison {
-    /// `samples` is by contestant and then by round.
+    /// `samples` is by role and then by round.
     pub(crate) fn new(case: Case, samples: Vec<Vec<Sample>>) -> Self {
-        let series = case.contestants().into_iter().zip(samples);
-        let series = series.map(|(contestant, samples)| Series {
-            contestant,
-            samples,
-        });
+        let series = case.roles.iter().zip(samples);
+        let series = series.map(|(&role, samples)| Series { role, samples });
         Self {
             series: series.collect(),
             case,
         }
     }
 
-    /// The worker setting of a role that has the highest median of the measure.
-    pub(crate) fn best(&self, role: Role, measure: Measure) -> &Series {
-        let series = self.series.iter();
-        let settings: Vec<_> = series.clone().map(|it| it.contestant.setting()).collect();
-        let samples: Vec<_> = series.map(|it| it.samples.clone()).collect();
-        let contest = Contest::new(&settings, &samples, |sample| sample.measure(measure));
-        &self.series[contest.better(role.name())]
+    /// The samples of one of the case's roles.
+    pub(crate) fn series(&self, role: Role) -> &Series {
+        let found = self.series.iter().find(|it| it.role == role);
+        found.expect("every role of the case is measured")
     }
 
     /// The ratio of two roles in each round.
     fn ratios(&self, subject: Role, peer: Role, measure: Measure) -> impl Iterator<Item = f64> {
-        let [subject, peer] = [subject, peer].map(|role| &self.best(role, measure).samples);
+        let [subject, peer] = [subject, peer].map(|role| &self.series(role).samples);
         let rounds = subject.iter().zip(peer);
         rounds.map(move |(subject, peer)| subject.measure(measure) / peer.measure(measure))
     }
@@ -148,8 +141,8 @@ impl Comparison {
             Outcome {
                 case: &self.case,
                 pairing,
-                subject: self.best(pairing.subject, pairing.measure),
-                peer: self.best(pairing.peer, pairing.measure),
+                subject: self.series(pairing.subject),
+                peer: self.series(pairing.peer),
                 ratio: Ratio::of(ratios),
             }
         })
@@ -195,14 +188,9 @@ impl Results {
     }
 }
 
-/// All outcomes by measure, with the comparisons of worker settings after the others.
+/// All outcomes by measure.
 pub(crate) fn by_measure(comparisons: &[Comparison]) -> Vec<Outcome<'_>> {
     let mut outcomes: Vec<_> = comparisons.iter().flat_map(Comparison::outcomes).collect();
-    outcomes.sort_by_key(|it| {
-        (
-            it.pairing.measure as u8,
-            it.pairing.peer == Role::FixedWorkers,
-        )
-    });
+    outcomes.sort_by_key(|it| it.pairing.measure as u8);
     outcomes
 }

@@ -11,13 +11,13 @@ use nix::sys::signal::Signal;
 use super::cluster::{Deployment, Shape};
 use super::load::{self, Endpoint, Outcome, Turn};
 use super::meter::Processes;
-use super::plan::{Case, Contestant, Dataset, Load, Protocol, Role};
+use super::plan::{Case, Dataset, Load, Role};
 use super::results::Sample;
 use super::rows::{self, Rows, redis_key};
 use crate::fill;
 use crate::place::Place;
 use crate::servers::{self, Server};
-use crate::testkit::address::{HTTP, RESP};
+use crate::testkit::address::RESP;
 use crate::testkit::postgres::Postgres;
 
 /// Allows the connections of all clusters and two samples, and omits statistics that production may not collect.
@@ -28,28 +28,25 @@ const VALKEY: &str = "valkey-server";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Software {
     Gcache(Shape),
-    Nginx,
     Valkey,
     Postgres,
 }
 
-/// What identifies a running system. Contestants with the same one share it.
+/// What identifies a running system. Roles with the same one share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Spec {
     software: Software,
-    workers: usize,
     dataset: Dataset,
 }
 
 impl Spec {
-    fn of(contestant: Contestant, load: Load) -> Self {
+    fn of(role: Role, load: Load) -> Self {
         let secured = |nodes| Shape {
             nodes,
             has_mtls: true,
             ..Shape::PLAIN
         };
-        let software = match contestant.role {
-            Role::Gcache | Role::FixedWorkers => Software::Gcache(Shape::PLAIN),
+        let software = match role {
             Role::Serve => Software::Gcache(Shape {
                 frontends: 0,
                 ..Shape::PLAIN
@@ -60,14 +57,12 @@ impl Spec {
                 ..secured(3)
             }),
             Role::TwelveNodes => Software::Gcache(secured(12)),
-            Role::Nginx => Software::Nginx,
             Role::Valkey => Software::Valkey,
             Role::Postgres => Software::Postgres,
         };
         Self {
             software,
-            workers: contestant.workers,
-            dataset: contestant.adapt(load).dataset,
+            dataset: load.dataset,
         }
     }
 }
@@ -124,8 +119,11 @@ impl Systems {
 
     /// Starts and fills the systems of a case, and stops all others.
     pub(super) async fn prepare(&mut self, case: &Case) -> anyhow::Result<()> {
-        let contestants = case.contestants().into_iter();
-        let specs: Vec<_> = contestants.map(|it| Spec::of(it, case.load)).collect();
+        let specs: Vec<_> = case
+            .roles
+            .iter()
+            .map(|it| Spec::of(*it, case.load))
+            .collect();
         self.running.retain(|(spec, _)| specs.contains(spec));
         for spec in specs {
             if self.running.iter().all(|(running, _)| *running != spec) {
@@ -171,26 +169,23 @@ impl Systems {
     pub(super) async fn cluster(
         &self,
         shape: Shape,
-        workers: usize,
         dataset: Dataset,
     ) -> anyhow::Result<Deployment> {
-        Deployment::start(&self.place, shape, workers, self.postgres.url(), dataset).await
+        Deployment::start(&self.place, shape, self.postgres.url(), dataset).await
     }
 
     async fn start(&mut self, spec: Spec) -> anyhow::Result<System> {
         let rows = self.rows(spec.dataset);
-        let data = rows::data(spec.dataset);
         let place = Place::claim(&self.gcache)?;
         let server = match spec.software {
             Software::Gcache(shape) => {
-                let cluster = self.cluster(shape, spec.workers, spec.dataset).await?;
+                let cluster = self.cluster(shape, spec.dataset).await?;
                 if !spec.dataset.is_uncached {
                     cluster.fill(&rows).await?;
                 }
                 return Ok(System::Gcache(Box::new(cluster)));
             }
             Software::Postgres => return Ok(System::Postgres),
-            Software::Nginx => servers::nginx(&place, data, spec.workers).await?,
             Software::Valkey => valkey(&place, spec).await?,
         };
         Ok(System::Peer {
@@ -199,15 +194,15 @@ impl Systems {
         })
     }
 
-    /// Measures one contestant of the case that was prepared last.
+    /// Measures one system of the case that was prepared last.
     pub(super) async fn sample(
         &self,
-        contestant: Contestant,
+        role: Role,
         load: Load,
         duration: Duration,
     ) -> anyhow::Result<Sample> {
-        let system = self.system(Spec::of(contestant, load))?;
-        let running = self.run(system, contestant.role, contestant.adapt(load), duration);
+        let system = self.system(Spec::of(role, load))?;
+        let running = self.run(system, role, load, duration);
         let System::Gcache(cluster) = system else {
             system.signal_spinning(Signal::SIGCONT);
             let outcome = running.await;
@@ -244,7 +239,7 @@ impl Systems {
         let turn = Turn {
             load,
             rows: Arc::clone(&self.rows[&load.dataset]),
-            endpoint: self.endpoint(system, load.protocol),
+            endpoint: self.endpoint(system),
             processes: self.processes(system, role, load),
             duration,
         };
@@ -256,13 +251,11 @@ impl Systems {
         Ok(&found.context("the case was not prepared")?.1)
     }
 
-    fn endpoint(&self, system: &System, protocol: Protocol) -> Endpoint {
-        match (system, protocol) {
-            (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.address(HTTP)),
-            (System::Gcache(cluster), _) => Endpoint::Resp(cluster.address(RESP)),
-            (System::Peer { server, .. }, Protocol::Http) => Endpoint::Http(server.address),
-            (System::Peer { server, .. }, _) => Endpoint::Resp(server.address),
-            (System::Postgres, _) => Endpoint::Postgres(self.postgres.url().to_owned()),
+    fn endpoint(&self, system: &System) -> Endpoint {
+        match system {
+            System::Gcache(cluster) => Endpoint::Resp(cluster.address(RESP)),
+            System::Peer { server, .. } => Endpoint::Resp(server.address),
+            System::Postgres => Endpoint::Postgres(self.postgres.url().to_owned()),
         }
     }
 
@@ -295,7 +288,7 @@ impl Systems {
 
 /// Valkey with all rows.
 async fn valkey(place: &Place, spec: Spec) -> anyhow::Result<Server> {
-    let server = servers::redis_compatible(place, VALKEY, spec.workers).await?;
+    let server = servers::redis_compatible(place, VALKEY, 1).await?;
     let rows = rows::data(spec.dataset).rows();
     fill::redis(
         server.address,
