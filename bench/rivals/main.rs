@@ -9,7 +9,6 @@ mod markdown;
 mod memory;
 mod node;
 mod place;
-mod process;
 mod rounds;
 mod servers;
 #[expect(dead_code, reason = "tests have more to do with it")]

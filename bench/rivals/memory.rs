@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use gcache_core::topology::view::fixed::CLUSTER;
 use gcache_runtime::shutdown::Shutdown;
@@ -13,7 +13,8 @@ use crate::fill;
 use crate::node;
 use crate::place::Place;
 use crate::rounds::note;
-use crate::servers::{self, Server, cores};
+use crate::servers::{self, Server};
+use crate::testkit::proc;
 use crate::workload::{Data, ROWS};
 
 /// Number of entries.
@@ -52,7 +53,7 @@ pub(crate) async fn measure(place: &Place) -> anyhow::Result<Vec<Measured>> {
 
 async fn resident(server: &Server) -> anyhow::Result<u64> {
     sleep(SETTLE).await;
-    server.processes[0].resident_bytes()
+    proc::resident_bytes(server.process.id()).context("the server has exited")
 }
 
 fn measured(name: &'static str, resident: u64, counted: u64) -> Measured {
@@ -103,7 +104,7 @@ async fn gcache(place: &Place) -> anyhow::Result<Measured> {
 }
 
 async fn redis(place: &Place) -> anyhow::Result<Measured> {
-    let server = servers::redis(place, 1).await?;
+    let server = servers::redis(place, "redis-server").await?;
     let counted = || fill::redis_info(server.address, "used_memory");
     let (before, counted_before) = (resident(&server).await?, counted()?);
     fill::redis(server.address, DATA.rows()).await?;
@@ -116,7 +117,7 @@ async fn redis(place: &Place) -> anyhow::Result<Measured> {
 }
 
 async fn memcached(place: &Place) -> anyhow::Result<Measured> {
-    let server = servers::memcached(place, cores()).await?;
+    let server = servers::memcached(place).await?;
     let before = resident(&server).await?;
     fill::memcached(server.address, DATA.rows())?;
     let after = resident(&server).await?;

@@ -1,22 +1,23 @@
-//! Configures and starts each compared server, with its best settings and a given number of cores per process. Servers
-//! with different numbers of cores can run side by side.
+//! Finds, configures and starts the compared servers. Each is killed when its handle is dropped, or when this process
+//! exits for any reason.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
 use crate::place::Place;
-use crate::process::{Process, find};
 use crate::testkit::address::GRPC;
 use crate::testkit::builder::Builder;
-use crate::testkit::process::Bond;
+use crate::testkit::process::{Bond, Process, Start};
 use crate::testkit::processes::{Processes, Seeds, name};
-use crate::testkit::wait::PATIENCE;
+use crate::testkit::wait::{PATIENCE, until};
 
-/// The kinds of address in a block. Within a kind, the number of cores selects the address.
+/// The kinds of address in a block.
 pub(crate) mod kind {
     pub(super) const MEMCACHED: u8 = 3;
     pub(super) const REDIS: u8 = 7;
@@ -27,10 +28,64 @@ pub(crate) mod kind {
 pub(crate) const GROUPS: &str = "[groups.rows]\ntable = 'rows'\nkey_column = 'k'\nvalue_column = 'v'\n\
                                  content_type = 'text/plain'\nttl = '1h'\n";
 
-/// A running server: its address and its processes.
+/// A running server: its address and its process.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    pub(crate) processes: Vec<Process>,
+    pub(crate) process: Process,
+}
+
+impl Server {
+    /// Starts `program`, and waits until `address` accepts connections.
+    async fn start(
+        place: &Place,
+        program: &Path,
+        args: &[&str],
+        address: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let start = Start::new("server", place.folder()).bond(Bond::Thread(Signal::SIGKILL));
+        let mut process = start.program(program, args);
+        let listening = until("the server listens", async || {
+            process
+                .status()
+                .map_or_else(|| TcpStream::connect(address).map(drop), |_| Ok(()))
+        });
+        // Expires before testkit's wait panics, so that the other cases still run.
+        let is_listening = timeout(PATIENCE.mul_f64(0.9), listening).await.is_ok();
+        ensure!(
+            is_listening && process.status().is_none(),
+            "{} does not listen on {address}:\n{}{}",
+            program.display(),
+            process.stdout(),
+            process.stderr()
+        );
+        Ok(Self { address, process })
+    }
+}
+
+/// Finds an executable, including in directories that are only in root's PATH.
+pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
+    let mut candidates = folders.map(|folder| folder.join(name));
+    candidates.find(|path| path.is_file()).with_context(|| {
+        format!(
+            "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install memcached, \
+             Redis and Valkey"
+        )
+    })
+}
+
+/// A program's output, such as its version, on one line.
+pub(crate) fn said(program: &str, args: &[&str]) -> String {
+    let output = find(program)
+        .ok()
+        .and_then(|path| Command::new(path).args(args).output().ok());
+    let Some(output) = output else {
+        return "not installed".to_owned();
+    };
+    String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .replace(['\n', '\t'], " ")
 }
 
 /// The number of available cores.
@@ -83,66 +138,26 @@ pub(crate) async fn made_up_node(place: &Place) -> anyhow::Result<Server> {
     let address = place.address(kind::MADE_UP, 1, GRPC);
     let own = std::env::current_exe().context("this executable has a path")?;
     let args = ["--serve-node", &address.to_string()];
-    let mut process = Process::start(place, "gcache node", &own.display().to_string(), &args)?;
-    process.listens(address).await?;
-    Ok(Server {
-        address,
-        processes: vec![process],
-    })
+    Server::start(place, &own, &args, address).await
 }
 
-/// Starts memcached with `workers` threads and ample memory.
-pub(crate) async fn memcached(place: &Place, workers: usize) -> anyhow::Result<Server> {
-    let address = place.address(kind::MEMCACHED, workers, 11211);
-    let (host, threads) = (address.ip().to_string(), workers.to_string());
+/// Starts memcached with a thread per core and ample memory.
+pub(crate) async fn memcached(place: &Place) -> anyhow::Result<Server> {
+    let address = place.address(kind::MEMCACHED, 1, 11211);
+    let (host, threads) = (address.ip().to_string(), cores().to_string());
     let mut args = vec!["-l", &host, "-p", "11211", "-U", "0", "-m", "4096"];
     args.extend(["-c", "4096", "-t", &threads]);
     if is_root() {
         args.extend(["-u", "root"]);
     }
-    let mut process = Process::start(place, "memcached", "memcached", &args)?;
-    process.listens(address).await?;
-    Ok(Server {
-        address,
-        processes: vec![process],
-    })
+    Server::start(place, &find("memcached")?, &args, address).await
 }
 
-/// Starts Redis without persistence. One thread executes all commands; additional workers are I/O threads.
-pub(crate) async fn redis(place: &Place, workers: usize) -> anyhow::Result<Server> {
-    redis_compatible(place, "redis-server", workers).await
-}
-
-/// As [`redis`], with another program that takes the same options.
-pub(crate) async fn redis_compatible(
-    place: &Place,
-    program: &'static str,
-    workers: usize,
-) -> anyhow::Result<Server> {
-    let address = place.address(kind::REDIS, workers, 6379);
-    let (host, threads) = (address.ip().to_string(), workers.to_string());
-    let args = [
-        "--bind",
-        &host,
-        "--port",
-        "6379",
-        "--save",
-        "",
-        "--protected-mode",
-        "no",
-        "--appendonly",
-        "no",
-        "--dir",
-        ".",
-        "--io-threads",
-        &threads,
-        "--io-threads-do-reads",
-        "yes",
-    ];
-    let mut process = Process::disposable(place, program, &find(program)?, &args);
-    process.listens(address).await?;
-    Ok(Server {
-        address,
-        processes: vec![process],
-    })
+/// Starts `program`, Redis or Valkey, with one thread and without persistence.
+pub(crate) async fn redis(place: &Place, program: &str) -> anyhow::Result<Server> {
+    let address = place.address(kind::REDIS, 1, 6379);
+    let host = address.ip().to_string();
+    let mut args = vec!["--bind", &host, "--port", "6379", "--protected-mode", "no"];
+    args.extend(["--save", "", "--appendonly", "no", "--dir", "."]);
+    Server::start(place, &find(program)?, &args, address).await
 }

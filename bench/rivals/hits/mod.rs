@@ -28,9 +28,8 @@ use self::results::{Comparison, Memory, Results, Sample};
 use self::systems::Systems;
 use crate::memory;
 use crate::place::Place;
-use crate::process::{find, said};
 use crate::rounds::{Scale, note};
-use crate::servers::cores;
+use crate::servers::{cores, find, said};
 
 /// The default number of rounds, and the fewest that are published.
 pub(crate) const ROUNDS: usize = 5;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use nix::sys::signal::Signal;
 
 use super::cluster::{Deployment, Shape};
 use super::load::{self, Endpoint, Outcome, Turn};
@@ -77,20 +76,6 @@ enum System {
     Postgres,
 }
 
-impl System {
-    /// Pauses or resumes Valkey, whose I/O threads can spin on a whole core long after a load has ended.
-    fn signal_spinning(&self, signal: Signal) {
-        let Self::Peer { server, .. } = self else {
-            return;
-        };
-        for process in &server.processes {
-            if process.name() == VALKEY {
-                process.signal(signal);
-            }
-        }
-    }
-}
-
 pub(super) struct Systems {
     gcache: PathBuf,
     running: Vec<(Spec, System)>,
@@ -129,7 +114,6 @@ impl Systems {
             if self.running.iter().all(|(running, _)| *running != spec) {
                 let started = self.start(spec).await;
                 let system = started.with_context(|| format!("cannot start {spec:?}"))?;
-                system.signal_spinning(Signal::SIGSTOP);
                 self.running.push((spec, system));
             }
         }
@@ -204,10 +188,7 @@ impl Systems {
         let system = self.system(Spec::of(role, load))?;
         let running = self.run(system, role, load, duration);
         let System::Gcache(cluster) = system else {
-            system.signal_spinning(Signal::SIGCONT);
-            let outcome = running.await;
-            system.signal_spinning(Signal::SIGSTOP);
-            return Ok(outcome?.sample);
+            return Ok(running.await?.sample);
         };
         let before = cluster.counters().await?;
         let outcome = running.await?;
@@ -275,11 +256,7 @@ impl Systems {
                 let origin = load.dataset.is_uncached.then_some(("PostgreSQL", postgres));
                 frontends.chain(nodes).chain(origin).collect()
             }
-            System::Peer { server, .. } => server
-                .processes
-                .iter()
-                .map(|it| (it.name(), it.id()))
-                .collect(),
+            System::Peer { server, .. } => vec![(VALKEY, server.process.id())],
             System::Postgres => vec![("postgres", postgres)],
         };
         Processes { servers }
@@ -288,7 +265,7 @@ impl Systems {
 
 /// Valkey with all rows.
 async fn valkey(place: &Place, spec: Spec) -> anyhow::Result<Server> {
-    let server = servers::redis_compatible(place, VALKEY, 1).await?;
+    let server = servers::redis(place, VALKEY).await?;
     let rows = rows::data(spec.dataset).rows();
     fill::redis(
         server.address,
