@@ -1,4 +1,4 @@
-//! Fills servers with rows, and reads the statistics of memcached and Redis.
+//! Fills servers with rows, and counts those in memcached.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -53,26 +53,16 @@ fn batches(mut commands: impl Iterator<Item = String>) -> impl Iterator<Item = V
         .take_while(|batch| !batch.is_empty())
 }
 
-/// A value from memcached's `stats`.
-pub(crate) fn memcached_stat(server: SocketAddr, name: &str) -> anyhow::Result<u64> {
-    told(server, b"stats\r\n", &format!("STAT {name} "))
-}
-
-/// A value from Redis's `INFO`.
-pub(crate) fn redis_info(server: SocketAddr, name: &str) -> anyhow::Result<u64> {
-    told(server, b"INFO\r\n", &format!("{name}:"))
-}
-
-/// Sends `question`, and returns the number after `prefix` in the response.
-fn told(server: SocketAddr, question: &[u8], prefix: &str) -> anyhow::Result<u64> {
+/// The number of entries in memcached.
+pub(crate) fn memcached_entries(server: SocketAddr) -> anyhow::Result<u64> {
     let mut stream = TcpStream::connect(server)?;
-    stream.write_all(question)?;
-    // Neither server closes the connection after responding, so a missing line would block forever.
+    stream.write_all(b"stats\r\n")?;
+    // The server does not close the connection after responding, so a missing line would block forever.
     stream.set_read_timeout(Some(std::time::Duration::from_secs(5)))?;
     for line in BufReader::new(stream).lines() {
-        if let Some(number) = line?.strip_prefix(prefix) {
+        if let Some(number) = line?.strip_prefix("STAT curr_items ") {
             return number.trim().parse().context("a number");
         }
     }
-    anyhow::bail!("{server} does not report {prefix}")
+    anyhow::bail!("{server} does not report curr_items")
 }

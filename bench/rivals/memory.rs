@@ -12,7 +12,6 @@ use tokio::time::sleep;
 use crate::fill;
 use crate::node;
 use crate::place::Place;
-use crate::rounds::note;
 use crate::servers::{self, Server};
 use crate::testkit::proc;
 use crate::workload::{Data, ROWS};
@@ -33,45 +32,18 @@ const DEPTH: usize = 64;
 /// Time for allocators to release unused memory.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// Bytes per entry beyond key and value.
-pub(crate) struct Measured {
-    pub(crate) name: &'static str,
-    /// From the growth of the resident set.
-    pub(crate) resident: f64,
-    /// From the server's own accounting.
-    pub(crate) counted: f64,
-}
-
-/// Measures all three servers.
-pub(crate) async fn measure(place: &Place) -> anyhow::Result<Vec<Measured>> {
-    Ok(vec![
-        gcache(place).await?,
-        redis(place).await?,
-        memcached(place).await?,
-    ])
-}
-
 async fn resident(server: &Server) -> anyhow::Result<u64> {
     sleep(SETTLE).await;
     proc::resident_bytes(server.process.id()).context("the server has exited")
 }
 
-fn measured(name: &'static str, resident: u64, counted: u64) -> Measured {
+/// The bytes per entry beyond key and value, for this growth of the resident set.
+fn overhead(growth: u64) -> f64 {
     let payload = DATA.key(0).len() + DATA.value_bytes;
-    let beyond = |bytes: u64| bytes as f64 / ENTRIES as f64 - payload as f64;
-    let measured = Measured {
-        name,
-        resident: beyond(resident),
-        counted: beyond(counted),
-    };
-    note(&format!(
-        "memory: {name} {:.1} B per entry, {:.1} by its own count",
-        measured.resident, measured.counted
-    ));
-    measured
+    growth as f64 / ENTRIES as f64 - payload as f64
 }
 
-async fn gcache(place: &Place) -> anyhow::Result<Measured> {
+pub(crate) async fn gcache(place: &Place) -> anyhow::Result<f64> {
     let server = servers::made_up_node(place).await?;
     let shutdown = Shutdown::new();
     let pipeline = node::connect((server.address, CLUSTER), place.client(), &shutdown).await?;
@@ -98,31 +70,24 @@ async fn gcache(place: &Place) -> anyhow::Result<Measured> {
     let metrics = node::above(server.address);
     let entries = node::metric(metrics, "gcache_cache_entries").await?;
     ensure!(entries == ENTRIES as u64, "gcache holds {entries}");
-    let counted = node::metric(metrics, "gcache_cache_memory_bytes").await?;
     shutdown.finish(Duration::from_secs(1)).await;
-    Ok(measured("gcache", after - before, counted))
+    Ok(overhead(after - before))
 }
 
-async fn redis(place: &Place) -> anyhow::Result<Measured> {
+pub(crate) async fn redis(place: &Place) -> anyhow::Result<f64> {
     let server = servers::redis(place, "redis-server").await?;
-    let counted = || fill::redis_info(server.address, "used_memory");
-    let (before, counted_before) = (resident(&server).await?, counted()?);
+    let before = resident(&server).await?;
     fill::redis(server.address, DATA.rows()).await?;
     let after = resident(&server).await?;
-    Ok(measured(
-        "Redis",
-        after - before,
-        counted()? - counted_before,
-    ))
+    Ok(overhead(after - before))
 }
 
-async fn memcached(place: &Place) -> anyhow::Result<Measured> {
+pub(crate) async fn memcached(place: &Place) -> anyhow::Result<f64> {
     let server = servers::memcached(place).await?;
     let before = resident(&server).await?;
     fill::memcached(server.address, DATA.rows())?;
     let after = resident(&server).await?;
-    let stat = |name| fill::memcached_stat(server.address, name);
-    let (entries, counted) = (stat("curr_items")?, stat("bytes")?);
+    let entries = fill::memcached_entries(server.address)?;
     ensure!(entries == ENTRIES as u64, "memcached holds {entries}");
-    Ok(measured("memcached", after - before, counted))
+    Ok(overhead(after - before))
 }

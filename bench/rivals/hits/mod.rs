@@ -164,15 +164,11 @@ async fn compare(
 }
 
 async fn memory(gcache: &Path) -> anyhow::Result<Memory> {
-    let measured = memory::measure(&Place::claim(gcache)?).await?;
-    let resident = |name| {
-        let found = measured.iter().find(|it| it.name == name);
-        found.map(|it| it.resident).context(name)
-    };
+    let place = Place::claim(gcache)?;
     Ok(Memory {
-        gcache: resident("gcache")?,
-        redis: resident("Redis")?,
-        memcached: resident("memcached")?,
+        gcache: memory::gcache(&place).await?,
+        redis: memory::redis(&place).await?,
+        memcached: memory::memcached(&place).await?,
     })
 }
 
