@@ -272,7 +272,7 @@ bench-rivals *ARGS:
     @case " $* " in *" --gcache"[\ =]* | *" --help "* | *" -h "*) cargo bench {{ optimized }} --bench rivals -- "$@" ;; \
         *) just dist-binary && cargo bench {{ optimized }} --bench rivals -- --gcache "{{ dist_executable }}" "$@" ;; esac
 
-# Measure Raft commit latency and idle load on three nodes
+# Measure Raft commit latency on three nodes
 [group("benchmarks")]
 bench-control *ARGS: dist-binary
     GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- control "$@"

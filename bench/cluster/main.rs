@@ -15,7 +15,7 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo bench --bench cluster --")]
 enum Part {
-    /// Measure Raft commit latency and idle CPU usage of three nodes (./justw bench-control)
+    /// Measure Raft commit latency on three nodes (./justw bench-control)
     Control(control::Args),
     /// Measure invalidation from PostgreSQL's WAL (./justw bench-follow)
     Follow(follow::Args),

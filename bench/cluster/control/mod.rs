@@ -1,7 +1,7 @@
-//! Measures the cost of the control plane with three real nodes on this machine, on a disk that honors fsync.
+//! Measures Raft commits on three real nodes on this machine, on a disk that honors fsync.
 //!
-//! `just bench-control [--commits N] [--folder DIR]` prints Markdown: commit latency at the client and at the leader,
-//! the disk's own fsync latency, the CPU usage of idle nodes, and the size of the replicated state.
+//! `just bench-control [--commits N] [--folder DIR]` prints Markdown: commit latency at the client, and the disk's
+//! own fsync latency.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -10,38 +10,27 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use gcache_core::topology::commands::{
-    COMMAND_VERSION, Command, Joiner, Resume, SetStatus, SharedSettings,
-};
-use gcache_core::topology::model::member::{MemberStatus, Zone};
-use gcache_core::topology::state::{BootstrapParams, State};
+use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::model::member::Zone;
 use gcache_rpc::control_proto::EnterRequest;
 use gcache_rpc::control_proto::control_client::ControlClient;
 use gcache_rpc::control_proto::enter_reply::Outcome;
 use gcache_runtime::net::{Caller, DEFAULT_CLUSTER};
-use gcache_types::ids::{ClusterId, Incarnation, NodeId};
-use tokio::time::{Instant, sleep};
+use gcache_types::ids::{Incarnation, NodeId};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::testkit::builder::Builder;
-use crate::testkit::metrics::sum;
 use crate::testkit::place::Place;
-use crate::testkit::proc::used;
 use crate::testkit::processes::Processes;
 
 const NODES: usize = 3;
-
-/// How long idle CPU usage is measured.
-const IDLE: Duration = Duration::from_secs(20);
 
 /// Number of synced writes in the disk baseline.
 const SYNCS: usize = 500;
 
 /// Size of each write, roughly that of a commit.
 const SYNC_BYTES: usize = 400;
-
-/// Number of members in the state whose size is reported.
-const MEMBERS: u64 = 12;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -82,28 +71,9 @@ pub(crate) async fn measure(args: Args) -> anyhow::Result<()> {
     let row_file = "{\"k\":\"a\",\"v\":\"b\"}\n";
     let nodes = builder.file("rows.jsonl", row_file).start().await;
     nodes.until_balanced().await;
-    let idle = idle(&nodes).await?;
     let leader = nodes.leader().await;
-    let before = syncs_of(&nodes, leader).await;
     let took = commit(&nodes, leader, commits).await?;
-    let synced = syncs_of(&nodes, leader).await - before;
     report += &row("commit, as its client sees it", &took);
-    report += &leaders_view(&nodes.node_metrics(leader).await);
-    let after = self::idle(&nodes).await?;
-    report += &format!(
-        "\n| CPU of one core over {} s, % | n1 | n2 | n3 |\n|---|---|---|---|\n",
-        IDLE.as_secs()
-    );
-    report += &format!("| idle | {} |\n", idle.join(" | "));
-    report += &format!(
-        "| idle, with a member that cannot be reached | {} |\n",
-        after.join(" | ")
-    );
-    report += &format!("\nn{} leads; it synced {synced} batches. ", leader + 1);
-    report += &format!(
-        "The state of {MEMBERS} members has {} bytes.\n",
-        state_bytes()?
-    );
     crate::print(&report);
     Ok(())
 }
@@ -119,18 +89,6 @@ fn syncs(folder: &Path) -> anyhow::Result<Vec<Duration>> {
         Ok(began.elapsed())
     };
     (0..SYNCS).map(|_| sync()).collect()
-}
-
-/// The number of batches that a node has synced to its Raft log so far.
-async fn syncs_of(nodes: &Processes, node: usize) -> u64 {
-    let text = nodes.node_metrics(node).await;
-    sum(&text, "gcache_raft_synced_batches_total", &[]) as u64
-}
-
-/// The CPU time that each node has used so far.
-fn cpu(nodes: &Processes) -> anyhow::Result<Vec<Duration>> {
-    let used = (0..NODES).map(|node| used(nodes.process(node).id()));
-    used.collect::<Option<_>>().context("a node has ended")
 }
 
 /// Commits `commits` commands sequentially through the leader, on one connection.
@@ -182,38 +140,6 @@ fn joiner(name: &str, incarnation: u64) -> Joiner {
     }
 }
 
-/// The idle CPU usage of each process, in percent of a core.
-async fn idle(nodes: &Processes) -> anyhow::Result<Vec<String>> {
-    let (began, before) = (Instant::now(), cpu(nodes)?);
-    sleep(IDLE).await;
-    let after = cpu(nodes)?;
-    let elapsed = began.elapsed().as_secs_f64();
-    let percent = |node: usize| {
-        let used = after[node].saturating_sub(before[node]);
-        format!("{:.2}", used.as_secs_f64() / elapsed * 100.0)
-    };
-    Ok((0..NODES).map(percent).collect())
-}
-
-/// Commit latency quantiles, as bucket limits of the leader's histogram.
-fn leaders_view(metrics: &str) -> String {
-    let buckets = crate::testkit::metrics::parse(metrics)
-        .filter(|it| it.name == "gcache_raft_commit_seconds_bucket");
-    let buckets: Vec<(f64, f64)> = buckets
-        .filter_map(|it| Some((it.label("le").parse().ok()?, it.value)))
-        .collect();
-    let all = buckets.last().map_or(0.0, |(_, count)| *count);
-    let within = |share: f64| {
-        let bucket = buckets.iter().find(|(_, count)| *count >= all * share);
-        bucket.map_or("?".into(), |(bound, _)| format!("≤ {}", bound * 1e3))
-    };
-    let shares = [0.5, 0.9, 0.99, 1.0].map(within);
-    format!(
-        "| commit, `gcache_raft_commit_seconds` of the leader | {} |\n",
-        shares.join(" | ")
-    )
-}
-
 fn row(name: &str, took: &[Duration]) -> String {
     let mut sorted = took.to_vec();
     sorted.sort();
@@ -226,28 +152,6 @@ fn row(name: &str, took: &[Duration]) -> String {
     };
     let shares = [0.5, 0.9, 0.99, 1.0].map(at);
     format!("| {name} | {} |\n", shares.join(" | "))
-}
-
-/// The encoded size of the cluster state with all partitions assigned.
-fn state_bytes() -> anyhow::Result<usize> {
-    let mut state = State::found(BootstrapParams {
-        cluster: ClusterId(1),
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: joiner("node-1", 1),
-    });
-    for number in 2..=MEMBERS {
-        state.apply(&Command::Join(joiner(&format!("node-{number}"), 1)))?;
-        state.apply(&Command::SetStatus(SetStatus {
-            id: NodeId(number),
-            status: MemberStatus::Up,
-            incarnation: Incarnation(1),
-        }))?;
-        if let Some(plan) = state.plan_assign() {
-            state.apply(&plan)?;
-        }
-    }
-    Ok(state.encode().len())
 }
 
 fn machine() -> String {
