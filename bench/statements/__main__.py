@@ -2,9 +2,7 @@
 
 import sys
 
-from testkit import Supervisor
-
-from . import comparison, dashboard, hits, joins, machina, obsolete, oscar, redmine, vendure
+from . import comparison, dashboard, hits, joins, machina, oscar, redmine, vendure
 from .options import parse
 from .report import header, progress
 
@@ -12,7 +10,7 @@ APPLICATIONS = [oscar.APPLICATION, machina.APPLICATION, vendure.APPLICATION]
 
 
 def main() -> None:
-    options, sections, wrong = parse([*(application.name for application in APPLICATIONS), "obsolete"]), [], []
+    options, sections, wrong = parse([application.name for application in APPLICATIONS]), [], []
     options.out.parent.mkdir(parents=True, exist_ok=True)
 
     def publish(section: str) -> None:
@@ -26,10 +24,6 @@ def main() -> None:
             text, is_correct = comparison.report(application, options)
             publish(f"## {application.title}\n\n{text}")
             wrong += [] if is_correct else [application.name]
-    if "obsolete" in options.parts:
-        with Supervisor() as supervisor:
-            text = obsolete.report(options.gcache, supervisor.directory, options.memory, options.live)
-        publish(f"## Obsolete results\n\n{text}")
     if "hits" in options.parts:
         publish(f"## Cost of a hit\n\n{hits.report(options.gcache)}")
     progress(f"wrote {options.out}")

@@ -15,8 +15,7 @@ from psycopg.conninfo import conninfo_to_dict
 from testkit import HOST, TIMEOUT_SECONDS, Failure, Gcache, Postgres, Supervisor, free_ports, run
 
 from .network import Network
-from .obsolete import TOKEN
-from .servers import cpu_seconds, start_database, start_hosts
+from .servers import TOKEN, cpu_seconds, start_database, start_hosts
 from .vendure.server import PACKAGES, install
 
 CONNECTIONS = 16

@@ -77,15 +77,13 @@ class Options:
     rate: float | None
     round_trip: float
     seed: int
-    memory: int
-    live: float
     details: Path
     out: Path
 
 
 def parse(default_parts: list[str]) -> Options:
     all_parts = [*default_parts, "joins", "hits", *PROXY_PARTS]
-    description = "Measures statement groups under unmodified applications, and with a cache full of obsolete results."
+    description = "Measures statement groups under unmodified applications."
     parser = argparse.ArgumentParser("bench/statements/run", description=description)
     parser.epilog = (
         "More parts run only when named, with their own options: GCACHE learning|relay|setup|unfavorable --help"
@@ -111,8 +109,6 @@ def parse(default_parts: list[str]) -> Options:
     add("--rate", type=float, help="limit of measured requests per second (none)")
     add("--round-trip", type=float, default=0, metavar="MS", help="round trip to the database and nodes (0)")
     add("--seed", type=int, default=1, help="seed of the trace; the recording uses the next one (%(default)s)")
-    add("--memory", type=int, default=1, help="obsolete: MiB per node of the small cache (%(default)s)")
-    add("--live", type=float, default=0.5, help="obsolete: share of the small cache with live values (%(default)s)")
     add("--details", type=Path, help="directory for per-statement tables and logs (target/bench-statements)")
     add("--out", type=Path, help="report file (report.md in that directory)")
     if (parts := parser.parse_intermixed_args().parts) == ["joins"]:
@@ -136,8 +132,8 @@ def parse(default_parts: list[str]) -> Options:
             parser.error(f"unknown {kind} '{unknown[0]}'; choose from {', '.join(known)}")
     if options.requests < 2 or min(options.warmup or 0, options.max_warmup, options.checks) < 0:
         parser.error("--requests must be at least 2, and --warmup, --max-warmup and --checks at least 0")
-    if min(options.record, options.clients, options.memory) < 1 or (options.rate is not None and options.rate <= 0):
-        parser.error("--record, --clients, --memory and --rate must be positive")
+    if min(options.record, options.clients) < 1 or (options.rate is not None and options.rate <= 0):
+        parser.error("--record, --clients and --rate must be positive")
     if options.runs < 1 or options.runs % 2 == 0:
         parser.error("--runs must be positive and odd")
     if options.workers is not None and (options.workers < 1 or options.clients > 1):
@@ -148,6 +144,4 @@ def parse(default_parts: list[str]) -> Options:
         parser.error("--round-trip must be from 0 to 100")
     if options.round_trip and "cachalot" in options.sides:
         parser.error("--round-trip does not delay Valkey; choose --sides without cachalot")
-    if not 0.1 <= options.live <= 1:
-        parser.error("--live must be from 0.1 to 1")
     return options

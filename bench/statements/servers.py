@@ -12,6 +12,7 @@ from .network import Network
 ROLES = """CREATE ROLE app LOGIN PASSWORD 'gcache'; CREATE ROLE cache LOGIN PASSWORD 'gcache';
     GRANT CREATE ON SCHEMA public TO app;
     ALTER DEFAULT PRIVILEGES FOR ROLE app GRANT SELECT ON TABLES TO cache"""
+TOKEN = "SELECT left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) || ':' || pg_current_wal_insert_lsn()"
 
 
 def own_seconds(pid: int) -> float:

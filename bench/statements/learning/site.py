@@ -11,8 +11,7 @@ from testkit import HOST, TIMEOUT_SECONDS, Supervisor
 
 from .. import guide
 from ..network import Network
-from ..obsolete import TOKEN
-from ..servers import start_database
+from ..servers import TOKEN, start_database
 
 ROWS = 20_000
 QUIET_ROWS = 100
