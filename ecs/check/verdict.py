@@ -24,16 +24,3 @@ def problems(result: Mapping[str, Any]) -> Iterator[str]:
         yield f"{name}: {result['failed']} of {result['requests']} requests failed"
     if result.get("failed of them"):
         yield f"{name}: {result['failed of them']} requests of the additional load failed"
-
-
-def experiment_problems(report: Mapping[str, Any]) -> Iterator[str]:
-    """The same for an experiment's report. Stretch targets do not count; only zone faults may fail requests."""
-    name = report["experiment"]
-    if report["is_interrupted"] or not report["steps"]:
-        yield f"{name}: the experiment did not finish"
-    for verdict in report["verdicts"]:
-        if verdict["of"] == "literal" and verdict["verdict"] != "held":
-            yield f"{name}: requirement {verdict['verdict']}: {verdict['hypothesis']}"
-    for step in report["steps"]:
-        if step["since"]["failed"] and name != "zone":
-            yield f"{name}: {step['since']['failed']} requests failed in the step '{step['what']}'"

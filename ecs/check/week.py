@@ -22,7 +22,7 @@ from local.ask import call
 from tool import aws, stacks
 
 from .load import GROUPS, Load, Watch, metrics, secret, tasks
-from .verdict import experiment_problems, problems
+from .verdict import problems
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "bench/results/ecs"
@@ -272,9 +272,6 @@ class Week:
 
 PARTS = ["deploy", "deploy_sigterm_first", "larger", "larger_sigterm_first", "rollovers", "database", "recover", "restore", "rest", "frontends", "slow"]
 
-# Names that run an experiment, with the arguments of `just experiment`.
-EXPERIMENTS = {"scale": "scaling", "spot": "fault", "killed": "fault", "killed_like_ecs": "fault --like-ecs", "zone": "zone"}
-
 
 def part(week, name):
     """Runs one part, under load unless it is about rest."""
@@ -332,23 +329,11 @@ def live(gcache, names, options, keep):
             subprocess.run([sys.executable, "-m", "local", "down"], cwd=ROOT / "ecs", stderr=subprocess.DEVNULL, check=False)
 
 
-def experiment(gcache, words):
-    """Runs an experiment and returns its problems. Its exit code would also count the stretch targets."""
-    print(f"this scenario is part of an experiment; running './justw experiment {words}'", file=sys.stderr)
-    report = ROOT / f"experiment-{words.split()[0]}" / "report.json"
-    report.unlink(missing_ok=True)
-    subprocess.run([sys.executable, "-m", "check.experiment", gcache, *words.split(), "--out", report.parent], check=False)
-    return list(experiment_problems(json.loads(report.read_text()))) if report.exists() else [f"experiment {words} wrote no report"]
-
-
 def main():
     gcache, *names = sys.argv[1:]
-    if unknown := set(names) - {*PARTS, *EXPERIMENTS}:
+    if unknown := set(names) - set(PARTS):
         sys.exit(f"unknown scenario {', '.join(unknown)}; expected one of {', '.join(PARTS)}")
-    found = []
-    for words in dict.fromkeys(EXPERIMENTS[name] for name in names if name in EXPERIMENTS):
-        found += experiment(gcache, words)
-    names = [name for name in names or PARTS if name in PARTS]
+    names = names or PARTS
     RESULTS.mkdir(parents=True, exist_ok=True)
     file, environment = RESULTS / "week.json", ROOT / "ecs/env/local.json"
     kept = {each["name"]: each for each in json.loads(file.read_text())} if file.exists() else {}
@@ -368,7 +353,7 @@ def main():
             live(gcache, list(some), options, keep)
     finally:
         environment.write_text(written)
-    found += [problem for name in names for problem in problems(kept[name])]
+    found = [problem for name in names for problem in problems(kept[name])]
     if found:
         sys.exit("\n".join(found))
 
