@@ -7,15 +7,10 @@ from typing import Any
 # timeout if service does not return.
 FAILURE_LIMITS = {"recover": 1.0, "restore": 1.0}
 
-# Parts that run without load.
-IDLE = {"rest"}
-
 
 def problems(result: Mapping[str, Any]) -> Iterator[str]:
     """Yields each reason why a part's result is a failure."""
     name = result["name"]
-    if name in IDLE:
-        return
     if not result["requests"] or not result["verified_keys"]:
         yield f"{name}: no response was verified"
     if result["different"]:

@@ -252,33 +252,14 @@ class Week:
         until("rows are served", lambda: rows.answers(1), 180)
         return {"the snapshot": f"{name}, {size} bytes", "serves after, s": round(time.monotonic() - begun, 1)}
 
-    def rest(self):
-        """50 frontends and 12 nodes, without load."""
-        self.tool("scale", "local", "nodes=12")
-        self.tool("deploy", "local", f"Image={ask('image', self.gcache)}", "FrontendsMin=50", "FrontendsMax=50")
-        until("all run", lambda: is_whole(12) and len(tasks("frontends")) == 50, 300)
-        time.sleep(30)
-        found = tasks("nodes", "spot-nodes", "frontends").values()
 
-        def spent():
-            return sum(metrics(address)["process_cpu_seconds_total"] for address in found)
-
-        before, begun = spent(), time.monotonic()
-        time.sleep(60)
-        return {"cores in all": round((spent() - before) / (time.monotonic() - begun), 3)}
-
-    rest.is_quiet = True
-
-
-PARTS = ["deploy", "deploy_sigterm_first", "larger", "larger_sigterm_first", "rollovers", "database", "recover", "restore", "rest", "frontends", "slow"]
+PARTS = ["deploy", "deploy_sigterm_first", "larger", "larger_sigterm_first", "rollovers", "database", "recover", "restore", "frontends", "slow"]
 
 
 def part(week, name):
-    """Runs one part, under load unless it is about rest."""
+    """Runs one part under load."""
     work = getattr(Week, name)
     what = {"name": name, "what": work.__doc__.splitlines()[0]}
-    if hasattr(work, "is_quiet"):
-        return {**what, **work(week)}
     load = Load(week.gcache, getattr(work, "rate", RATE))
     try:
         load.warm()
@@ -307,9 +288,8 @@ def table(results):
 
 
 def surroundings(name):
-    """What a part needs of the local ECS: parts that need the same one after the other share it. One at rest changes it."""
-    work = getattr(Week, name)
-    return getattr(work, "up", []), name if hasattr(work, "is_quiet") else None
+    """What a part needs of the local ECS: parts that need the same one after the other share it."""
+    return getattr(getattr(Week, name), "up", [])
 
 
 def live(gcache, names, options, keep):
@@ -347,7 +327,7 @@ def main():
         (RESULTS / "week.md").write_text(f"# An ordinary week on the local ECS\n\n`just ecs-week`; [check/week.py](../../../ecs/check/week.py) says what each line does.\n\n{table(results)}")
 
     try:
-        for (options, _), some in itertools.groupby(names, surroundings):
+        for options, some in itertools.groupby(names, surroundings):
             # `scale` writes to it.
             environment.write_text(written)
             live(gcache, list(some), options, keep)
