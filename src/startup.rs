@@ -115,7 +115,7 @@ impl Resources {
             initial_members: node.initial_members,
             shares_cores: node.shares_cores,
         };
-        let (node, service) = gcache_node::spawn_with_service(config, context);
+        let (node, service) = gcache_node::spawn(config, context);
         (node, LocalNode { address, service })
     }
 

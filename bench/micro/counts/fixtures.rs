@@ -81,7 +81,7 @@ pub(crate) fn serve(
         initial_members: None,
         shares_cores: false,
     };
-    let (_node, service) = gcache_node::spawn_with_service(config, context);
+    let (_node, service) = gcache_node::spawn(config, context);
     let context = FrontendContext {
         listener: ports.http,
         cores: Cores::default(),

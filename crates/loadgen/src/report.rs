@@ -184,12 +184,6 @@ impl Report {
             Some(format!("the timeline file is incomplete: {reason}"))
         })
     }
-
-    /// The report as JSON, with a trailing newline.
-    #[must_use]
-    pub fn json(&self) -> String {
-        json(self)
-    }
 }
 
 /// Returns a report as indented JSON with a final newline.
@@ -324,7 +318,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_json_has_units_in_its_names_and_the_plan() {
-        let json: serde_json::Value = serde_json::from_str(&sample_report().json()).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&json(&sample_report())).unwrap();
         for (path, expected) in [
             ("/plan/urls/0", "\"http://127.0.0.1:9999\""),
             ("/plan/pacing", "\"open\""),

@@ -87,19 +87,11 @@ pub struct Node {
     pub targets: Option<Targets>,
 }
 
-/// Starts a node's tasks.
+/// Starts a node's tasks. Also returns the service for a frontend in the same process.
 ///
 /// The node is ready from the time it first becomes `up` until shutdown begins. A failing group or origin is reported
 /// by the probe, but does not make the node unready, because other groups are still served.
-pub fn spawn(config: &RuntimeConfig, context: NodeContext) -> Node {
-    spawn_with_service(config, context).0
-}
-
-/// As [`spawn`], and also returns the service for a frontend in the same process.
-pub fn spawn_with_service(
-    config: &RuntimeConfig,
-    context: NodeContext,
-) -> (Node, Arc<dyn LocalService>) {
+pub fn spawn(config: &RuntimeConfig, context: NodeContext) -> (Node, Arc<dyn LocalService>) {
     let NodeContext {
         initial_members,
         place,

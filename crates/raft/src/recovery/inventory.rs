@@ -115,12 +115,6 @@ impl LogInventory {
         }
     }
 
-    /// The cluster that the data directory's latch names, if any.
-    #[must_use]
-    pub fn latched(&self) -> Option<ClusterId> {
-        self.latched
-    }
-
     /// All logs, including quarantined ones, sorted by directory name.
     #[must_use]
     pub fn found(&self) -> &[DiscoveredLog] {
