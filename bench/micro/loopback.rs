@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gcache_core::topology::view::fixed::{CLUSTER, static_view};
-use gcache_core::topology::{Member, MemberStatus, View, Zone};
+use gcache_core::topology::{Member, View};
 use gcache_postgres::memory::Faults;
 use gcache_rpc::pipeline::{Metrics, Pipeline, Target};
 use gcache_rpc::proto::Call;
@@ -54,13 +54,9 @@ pub(crate) fn view_with(port: u16, fields: &str) -> View {
         text: &format!("{GROUPS}{fields}"),
     });
     let member = Member {
-        id: NodeId(1),
         name: "bench".into(),
-        host: "127.0.0.1".into(),
         grpc_port: port,
-        zone: Zone::new("default"),
-        weight: 1,
-        status: MemberStatus::Up,
+        ..Member::up(1, "default")
     };
     static_view(vec![member], groups.expect("valid")).expect("valid")
 }

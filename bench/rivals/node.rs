@@ -70,13 +70,10 @@ pub(crate) async fn serve(address: SocketAddr) -> anyhow::Result<()> {
     };
     let config: RuntimeConfig = load_layers(&layers)?.config;
     let member = Member {
-        id: NodeId(1),
         name: "made-up".into(),
         host: address.ip().to_string().into(),
         grpc_port: address.port(),
-        zone: Zone::new("default"),
-        weight: 1,
-        status: MemberStatus::Up,
+        ..Member::up(1, "default")
     };
     let groups = parse_groups(SourceFile {
         name: "groups",

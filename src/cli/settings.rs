@@ -277,9 +277,7 @@ fn list(rows: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gcache_core::topology::commands::SharedSettings;
     use gcache_core::topology::fixtures::named;
-    use gcache_core::topology::state::BootstrapParams;
     use gcache_types::ids::ClusterId;
     use gcache_types::property::{Property, texts};
 
@@ -290,12 +288,7 @@ mod tests {
 
     /// A single-member cluster with these timing changes applied in order.
     fn state(times: &[(u64, u64)]) -> State {
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: named("n1"),
-        });
+        let mut state = State::founded(ClusterId(1), named("n1"));
         for (lease_ms, down_ms) in times {
             let set = Command::SetTiming(SetTiming {
                 expected: state.timing().since,

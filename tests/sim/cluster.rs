@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use gcache_core::topology::KeyType;
 use gcache_core::topology::commands::{
-    Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetGroups, SetStatus, SharedSettings,
+    Assign, COMMAND_VERSION, Command, GroupRef, Joiner, Run, SetStatus,
 };
-use gcache_core::topology::model::group::{
-    GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
-};
+use gcache_core::topology::fixtures::{named, table_spec};
+use gcache_core::topology::model::group::{GroupDefinition, GroupSource, GroupValue};
 use gcache_core::topology::model::member::{MemberStatus, Zone};
 use gcache_core::topology::model::quorum::Quorum;
-use gcache_core::topology::state::{BootstrapParams, State};
+use gcache_core::topology::state::State;
 use gcache_types::ids::{Incarnation, NodeId, Partition};
 
 use crate::dice::Dice;
@@ -23,20 +22,11 @@ const GROUPS: [&str; 3] = ["accounts", "scores", "users"];
 /// The join request of the node with this number.
 pub(crate) fn joiner(number: u64) -> Joiner {
     Joiner {
-        name: format!("n{number}").into(),
         host: format!("n{number}.example").into(),
-        raft_port: 7000,
-        grpc_port: 8001,
-        admin_port: 2112,
         zone: Zone::new(format!("z{}", number % 3)),
-        weight: 1,
-        incarnation: Incarnation(1),
-        version: COMMAND_VERSION,
-        settings: SharedSettings::ours(),
         nonce: number,
-        leaves_on_term: false,
         cluster_name: Some("gcache".into()),
-        votes_last: false,
+        ..named(&format!("n{number}"))
     }
 }
 
@@ -61,12 +51,7 @@ pub(crate) fn service(members: u64, leaves_on_term: bool) -> State {
             joiner(number)
         }
     };
-    let mut state = State::found(BootstrapParams {
-        cluster: CLUSTER,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: task(1),
-    });
+    let mut state = State::founded(CLUSTER, task(1));
     for number in 2..=members {
         let joined = state.apply(&Command::Join(task(number)));
         joined.expect("the initial members are compatible");
@@ -91,12 +76,7 @@ pub(crate) fn founding_of(members: u64, in_use: u32, version: impl Fn(u64) -> u3
         version: version(number),
         ..joiner(number)
     };
-    let mut state = State::found(BootstrapParams {
-        cluster: CLUSTER,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: joiner(1),
-    });
+    let mut state = State::founded(CLUSTER, joiner(1));
     state.set_version(in_use);
     for number in 2..=members {
         let join = Command::Join(joiner(number)).for_version(in_use);
@@ -130,13 +110,7 @@ pub(crate) fn group_command(dice: &mut Dice, state: &State) -> Command {
 }
 
 fn set_groups(dice: &mut Dice, state: &State) -> Command {
-    Command::SetGroups(SetGroups {
-        expected: state.revision(),
-        upserts: vec![(group(dice).into(), spec(dice))],
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
-    })
+    Command::upsert(state.revision(), vec![(group(dice).into(), spec(dice))])
 }
 
 fn set_status(dice: &mut Dice, state: &State) -> Command {
@@ -183,22 +157,9 @@ fn spec(dice: &mut Dice) -> GroupDefinition {
         ttl: Duration::from_secs(dice.within(1..60)),
         ttl_jitter: 0.25,
         stale: Duration::ZERO,
-        stale_if_error: Duration::ZERO,
         negative_ttl: Duration::from_secs(1),
         error_ttl: Duration::from_millis(200),
-        max_value_bytes: 1 << 20,
-        on_isolated: OnIsolated::Serve,
-        copies: 1,
-        max_age: Duration::ZERO,
-        admission: Default::default(),
-        on_oversize: OnOversize::Serve,
-        on_primary_down: OnPrimaryDown::Fail,
-        memory_share: 1.0,
-        follow: None,
-        near_cache: false,
-        tokens: Vec::new(),
-        uuid_columns: 0,
-        has_extended_syntax: false,
+        ..table_spec("t", 60)
     }
 }
 
@@ -220,13 +181,7 @@ pub(crate) fn share(state: &mut State) {
 
 /// The command that creates the first group, with this name.
 pub(crate) fn one_group(name: &str) -> Command {
-    Command::SetGroups(SetGroups {
-        expected: 0,
-        upserts: vec![(name.into(), spec(&mut Dice::new(0)))],
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
-    })
+    Command::upsert(0, vec![(name.into(), spec(&mut Dice::new(0)))])
 }
 
 /// A command that always applies, to check that the cluster still commits.

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::commands::{Command, Joiner, Resume};
+use gcache_core::topology::fixtures::named;
 use gcache_core::topology::model::member::Zone;
 use gcache_rpc::control_proto::EnterRequest;
 use gcache_rpc::control_proto::control_client::ControlClient;
@@ -123,20 +124,11 @@ async fn commit(nodes: &Processes, leader: usize, commits: u64) -> anyhow::Resul
 /// An unreachable member: nothing listens on its local address.
 fn joiner(name: &str, incarnation: u64) -> Joiner {
     Joiner {
-        name: name.into(),
         host: "127.255.255.1".into(),
-        raft_port: 7000,
-        grpc_port: 8001,
-        admin_port: 2112,
         zone: Zone::new("default"),
-        weight: 1,
         incarnation: Incarnation(incarnation),
-        version: COMMAND_VERSION,
-        settings: SharedSettings::ours(),
-        nonce: 0,
-        leaves_on_term: false,
         cluster_name: Some("gcache".into()),
-        votes_last: false,
+        ..named(name)
     }
 }
 

@@ -4,9 +4,9 @@ use std::hint::black_box;
 
 use futures_util::FutureExt;
 use gcache_core::cache::{Cache, Loaded, LookupResult, Request, Waiter};
-use gcache_core::topology::{Member, MemberStatus, View, Zone, place};
+use gcache_core::topology::{Member, View, place};
 use gcache_types::hash::KeyHash;
-use gcache_types::ids::{Epoch, GroupId, NodeId};
+use gcache_types::ids::{Epoch, GroupId};
 
 use crate::measure::Meter;
 use crate::requests::{Key, VALUE_BYTES, cache, fill, key, request};
@@ -54,13 +54,8 @@ pub(crate) fn look_up(operations: usize, meter: &Meter) {
 
 fn member(id: u64) -> Member {
     Member {
-        id: NodeId(id),
-        name: format!("node-{id}").into(),
         host: format!("10.0.0.{id}").into(),
-        grpc_port: 8001,
-        zone: Zone::new(format!("zone-{}", id % 3)),
-        weight: 1,
-        status: MemberStatus::Up,
+        ..Member::up(id, format!("zone-{}", id % 3))
     }
 }
 

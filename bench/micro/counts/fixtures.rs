@@ -31,7 +31,7 @@ use gcache_sql::model::admission::Admission;
 use gcache_sql::model::versions::result_header;
 use gcache_sql::{Binding, Dependency, Derivation, Derived, ParameterType, ValueType};
 use gcache_types::hash::PARTITIONS;
-use gcache_types::ids::{Epoch, Generation, GroupId, Millis, NodeId};
+use gcache_types::ids::{Epoch, GroupId, Millis, NodeId};
 
 /// The only statement of the group `app`. It has a narrowed dependency and a table-wide one.
 pub(crate) const SQL: &str =
@@ -106,13 +106,8 @@ fn view(member: Member, changes: ChangesState) -> View {
     let groups = parse_groups(SourceFile { name: "app", text });
     let (name, definition) = groups.expect("the group is valid").remove(0);
     let group = CacheGroup {
-        id: GROUP,
-        name: name.into(),
-        generation: Generation(1),
-        copies_since: Epoch(0),
-        definition,
         derivation: Some(Arc::new(derivation())),
-        learned: None,
+        ..CacheGroup::new(GROUP, name.into(), definition)
     };
     let members = vec![member];
     let table = place(&members, None, Epoch(1));

@@ -166,7 +166,7 @@ mod tests {
     use gcache_postgres::from_csv;
     use gcache_postgres::memory::Faults;
     use gcache_runtime::config::{SourceFile, parse_groups};
-    use gcache_types::ids::{Epoch, Generation, GroupId};
+    use gcache_types::ids::GroupId;
 
     fn truth(rows: &str, faults: Faults) -> GroundTruth {
         let text = "[groups.t]\ntable='t'\nkey_column='k'\nvalue_column='v'\nttl='1m'\n";
@@ -174,15 +174,7 @@ mod tests {
         let (name, definition) = parse_groups(file).unwrap().remove(0);
         GroundTruth {
             origin: from_csv("t", rows, faults).unwrap(),
-            group: CacheGroup {
-                id: GroupId(1),
-                name: name.into(),
-                generation: Generation(1),
-                copies_since: Epoch(0),
-                derivation: None,
-                learned: None,
-                definition,
-            },
+            group: CacheGroup::new(GroupId(1), name.into(), definition),
         }
     }
 

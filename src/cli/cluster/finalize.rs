@@ -80,7 +80,6 @@ mod tests {
     use super::*;
     use gcache_core::topology::commands::{Joiner, Resume};
     use gcache_core::topology::fixtures::named;
-    use gcache_core::topology::state::BootstrapParams;
     use gcache_types::ids::{ClusterId, Incarnation, NodeId};
 
     /// A cluster at version 2 whose second and third members support `version`.
@@ -89,12 +88,7 @@ mod tests {
             version: 2,
             ..named("a")
         };
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: first.settings.clone(),
-            first: first.clone(),
-        });
+        let mut state = State::founded(ClusterId(1), first.clone());
         for (name, version) in [("b", version), ("c", version)] {
             let joiner = Joiner {
                 version,

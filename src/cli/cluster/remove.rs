@@ -93,19 +93,13 @@ fn find_member(state: &State, text: &str) -> Result<NodeId, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gcache_core::topology::commands::{Command, SharedSettings};
+    use gcache_core::topology::commands::Command;
     use gcache_core::topology::fixtures;
-    use gcache_core::topology::state::BootstrapParams;
     use gcache_types::ids::ClusterId;
 
     #[test]
     fn a_member_is_found_by_name_or_id_even_after_removal() {
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: fixtures::named("n1"),
-        });
+        let mut state = State::founded(ClusterId(1), fixtures::named("n1"));
         for name in ["n2", "n3", "1"] {
             state.apply(&Command::Join(fixtures::named(name))).unwrap();
         }

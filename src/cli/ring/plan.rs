@@ -298,7 +298,7 @@ fn size(bytes: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gcache_core::topology::model::member::{Member, MemberStatus, Zone};
+    use gcache_core::topology::model::member::Member;
 
     #[test]
     fn changes_are_parsed() {
@@ -333,13 +333,10 @@ mod tests {
     #[test]
     fn a_partition_is_estimated_as_an_even_share_of_its_member() {
         let member = Member {
-            id: NodeId(1),
             name: "n1".into(),
             host: "".into(),
             grpc_port: 0,
-            zone: Zone::new("a"),
-            weight: 1,
-            status: MemberStatus::Up,
+            ..Member::up(1, "a")
         };
         let share = Share {
             member,

@@ -4,7 +4,6 @@
 
 use std::fmt::Write as _;
 
-use gcache_core::topology::commands::SetGroups;
 use gcache_core::topology::model::group::{GroupDefinition, GroupSource};
 use gcache_core::topology::{Command, Refusal, State};
 use gcache_runtime::config::{SourceFile, parse_groups};
@@ -56,13 +55,7 @@ fn state() -> State {
 
 fn set(specs: Vec<GroupDefinition>) -> Command {
     let names = (0..).map(|number| format!("g{number}").into());
-    Command::SetGroups(SetGroups {
-        expected: 0,
-        upserts: names.zip(specs).collect(),
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
-    })
+    Command::upsert(0, names.zip(specs).collect())
 }
 
 #[test]

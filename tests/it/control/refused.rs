@@ -2,7 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::commands::{Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::fixtures::named;
 use gcache_core::topology::model::member::Zone;
 use gcache_rpc::control;
 use gcache_rpc::control_proto::EnterRequest;
@@ -17,20 +18,11 @@ use crate::testkit::wait::{PATIENCE, until};
 
 fn joiner(name: &str) -> Joiner {
     Joiner {
-        name: name.into(),
         host: NOWHERE.into(),
-        raft_port: 7000,
-        grpc_port: 8001,
-        admin_port: 2112,
         zone: Zone::new("default"),
-        weight: 1,
-        incarnation: Incarnation(1),
-        version: COMMAND_VERSION,
-        settings: SharedSettings::ours(),
         nonce: 5,
-        leaves_on_term: false,
         cluster_name: Some("gcache".into()),
-        votes_last: false,
+        ..named(name)
     }
 }
 

@@ -5,7 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use gcache_core::topology::commands::{COMMAND_VERSION, Command, Joiner, Resume, SharedSettings};
+use gcache_core::topology::commands::{Command, Joiner, Resume};
+use gcache_core::topology::fixtures::named;
 use gcache_core::topology::model::member::Zone;
 use gcache_rpc::control;
 use gcache_rpc::control_proto::enter_reply::Outcome;
@@ -288,20 +289,14 @@ impl Absent {
     /// The details that it sends when it joins.
     pub(crate) fn joiner() -> Joiner {
         Joiner {
-            name: ABSENT.into(),
             host: NOWHERE.into(),
             raft_port: RAFT,
             grpc_port: GRPC,
             admin_port: ADMIN,
             zone: Zone::new("default"),
-            weight: 1,
-            incarnation: Incarnation(1),
-            version: COMMAND_VERSION,
-            settings: SharedSettings::ours(),
             nonce: 7,
-            leaves_on_term: false,
             cluster_name: Some("gcache".into()),
-            votes_last: false,
+            ..named(ABSENT)
         }
     }
 

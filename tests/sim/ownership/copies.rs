@@ -7,7 +7,7 @@ use gcache_core::cache::{
     Entry, ExportProgress, FeedEndReason, Item, PartitionSet, Receipt, StampValidity,
 };
 use gcache_core::ownership::streams::{self, CopyStamps};
-use gcache_core::topology::commands::{Command, SetGroups};
+use gcache_core::topology::commands::Command;
 use gcache_core::topology::state::State;
 use gcache_core::topology::view::View;
 use gcache_types::hash::KeyHash;
@@ -233,12 +233,6 @@ impl World {
         let group = state.cache_groups().next().expect("the group exists");
         let mut spec = group.definition.clone();
         spec.copies = 3 - spec.copies;
-        Command::SetGroups(SetGroups {
-            expected: state.revision(),
-            upserts: vec![(group.name.clone(), spec)],
-            removed: Vec::new(),
-            at_unix_ms: 0,
-            note: String::new(),
-        })
+        Command::upsert(state.revision(), vec![(group.name.clone(), spec)])
     }
 }

@@ -155,9 +155,7 @@ impl Announcer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::SharedSettings;
     use crate::topology::fixtures::{cluster, named};
-    use crate::topology::state::BootstrapParams;
     use gcache_types::ids::{ClusterId, Incarnation};
 
     const WAIT: AnnounceStep = AnnounceStep::Wait(FATE_EVERY_MS);
@@ -265,12 +263,7 @@ mod tests {
             ..joiner(Incarnation(1))
         };
         let mut announcer = Announcer::new(NodeId(3), non_preferred_voter);
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: named("node-1"),
-        });
+        let mut state = State::founded(ClusterId(1), named("node-1"));
         for name in ["node-2", "node-3"] {
             state.apply(&Command::Join(named(name))).unwrap();
         }

@@ -134,20 +134,15 @@ mod tests {
     use crate::cache::FeedEndReason;
     use crate::topology::fixtures::table_spec;
     use crate::topology::model::partitions::Copies;
-    use gcache_types::ids::{Epoch, Generation, GroupId, Partition, Tenure};
+    use gcache_types::ids::{Epoch, GroupId, Partition, Tenure};
 
     /// A group with `copies` copies since epoch `since`.
     fn group(copies: u8, since: u64) -> CacheGroup {
         let mut definition = table_spec("t", 60);
         definition.copies = copies;
         CacheGroup {
-            id: GroupId(1),
-            name: "a".into(),
-            generation: Generation(1),
             copies_since: Epoch(since),
-            derivation: None,
-            learned: None,
-            definition,
+            ..CacheGroup::new(GroupId(1), "a".into(), definition)
         }
     }
 

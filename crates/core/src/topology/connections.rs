@@ -207,9 +207,8 @@ fn command(state: &State, allocations: &[Allocation]) -> Option<Command> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{SetStatus, SharedSettings};
+    use crate::topology::commands::SetStatus;
     use crate::topology::fixtures::named;
-    use crate::topology::state::BootstrapParams;
     use gcache_types::ids::{ClusterId, Incarnation};
 
     /// A cluster whose members use their full shares.
@@ -222,12 +221,7 @@ mod tests {
     impl Cluster {
         fn new(members: u64, budget: u32, requested: u32) -> Self {
             let mut cluster = Self {
-                state: State::found(BootstrapParams {
-                    cluster: ClusterId(1),
-                    supersedes: Vec::new(),
-                    settings: SharedSettings::ours(),
-                    first: named("n1"),
-                }),
+                state: State::founded(ClusterId(1), named("n1")),
                 reports: BTreeMap::new(),
                 requested,
             };

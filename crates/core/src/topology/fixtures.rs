@@ -10,7 +10,7 @@ use crate::topology::model::follow::Follow;
 use crate::topology::model::group::{
     GroupDefinition, GroupSource, GroupValue, OnIsolated, OnOversize, OnPrimaryDown,
 };
-use crate::topology::model::member::{MemberStatus, Zone};
+use crate::topology::model::member::{Member, MemberStatus, Zone};
 use crate::topology::state::{BootstrapParams, State};
 use gcache_types::ids::{ClusterId, Incarnation, NodeId};
 use gcache_types::keys::KeyType;
@@ -158,6 +158,46 @@ pub(crate) fn following(count: u64) -> State {
     let set = super::commands::Command::SetGroups(set_groups(0, &groups, &[]));
     state.apply(&set).unwrap();
     state
+}
+
+impl State {
+    /// A new cluster that supersedes no other, with the member `first`.
+    pub fn founded(cluster: ClusterId, first: Joiner) -> Self {
+        Self::found(BootstrapParams {
+            cluster,
+            supersedes: Vec::new(),
+            settings: SharedSettings::ours(),
+            first,
+        })
+    }
+}
+
+impl Command {
+    /// Creates or replaces groups on top of revision `expected`, without a time or a note.
+    pub fn upsert(expected: u64, upserts: Vec<(Arc<str>, GroupDefinition)>) -> Self {
+        Self::SetGroups(SetGroups {
+            expected,
+            upserts,
+            removed: Vec::new(),
+            at_unix_ms: 0,
+            note: String::new(),
+        })
+    }
+}
+
+impl Member {
+    /// The member `node-ID` on loopback, with the weight 1.
+    pub fn up(id: u64, zone: impl Into<Arc<str>>) -> Self {
+        Self {
+            id: NodeId(id),
+            name: format!("node-{id}").into(),
+            host: "127.0.0.1".into(),
+            grpc_port: 8001,
+            zone: Zone::new(zone),
+            weight: 1,
+            status: MemberStatus::Up,
+        }
+    }
 }
 
 impl GroupSource {

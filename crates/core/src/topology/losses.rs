@@ -119,11 +119,10 @@ fn number(number: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{Command, Joiner, SetStatus, SharedSettings};
+    use crate::topology::commands::{Command, Joiner, SetStatus};
     use crate::topology::fixtures::named;
     use crate::topology::model::member::Zone;
     use crate::topology::model::quorum::Quorum;
-    use crate::topology::state::BootstrapParams;
     use gcache_types::ids::{ClusterId, Incarnation};
 
     /// One member per entry in `zones`, of which the first `voters` vote. Zone "spot" has non-preferred voters.
@@ -133,12 +132,7 @@ mod tests {
             votes_last: zones[number - 1] == "spot",
             ..named(&format!("node-{number}"))
         };
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: joiner(1),
-        });
+        let mut state = State::founded(ClusterId(1), joiner(1));
         for number in 2..=zones.len() {
             state.apply(&Command::Join(joiner(number))).unwrap();
             let up = SetStatus {

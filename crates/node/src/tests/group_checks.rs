@@ -17,7 +17,7 @@ use gcache_postgres::{Administration, BoxFuture, Loading, RowCallback};
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::shutdown::Shutdown;
 use gcache_types::hash::PARTITIONS;
-use gcache_types::ids::{Epoch, Generation, GroupId, NodeId};
+use gcache_types::ids::{Epoch, GroupId, NodeId};
 
 /// An origin that reports each checked group. Checks of the table `hangs` never complete.
 #[derive(Debug)]
@@ -71,15 +71,7 @@ fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
     let group = |(index, (name, table)): (usize, &(&str, &str))| {
         let mut definition = groups().remove(0).1;
         definition.source = GroupSource::table(table, "k", "v");
-        CacheGroup {
-            id: GroupId(index as u32 + 1),
-            name: (*name).into(),
-            generation: Generation(1),
-            copies_since: Epoch(0),
-            derivation: None,
-            learned: None,
-            definition,
-        }
+        CacheGroup::new(GroupId(index as u32 + 1), (*name).into(), definition)
     };
     let groups = names.iter().enumerate().map(group).collect();
     let table = place(&members(2), None, Epoch(1));

@@ -10,7 +10,7 @@ use tonic::Code;
 use super::groups;
 use crate::diagnostics::inspect::Inspector;
 use gcache_core::cache::LoadError;
-use gcache_core::topology::commands::{Command, GroupRef, SetGroups};
+use gcache_core::topology::commands::{Command, GroupRef};
 use gcache_core::topology::model::group::GroupDefinition;
 use gcache_core::topology::model::group::{CacheGroup, GroupSource};
 use gcache_core::topology::model::rules::MAX_GROUPS;
@@ -65,13 +65,7 @@ fn definition() -> GroupDefinition {
 }
 
 fn command(upserts: Vec<(Arc<str>, GroupDefinition)>) -> Bytes {
-    let command = Command::SetGroups(SetGroups {
-        expected: 0,
-        upserts,
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
-    });
+    let command = Command::upsert(0, upserts);
     command.encode()
 }
 

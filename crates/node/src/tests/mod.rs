@@ -31,7 +31,7 @@ use gcache_core::near_cache::Tracker;
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_core::topology::view::View;
 use gcache_core::topology::view::fixed::static_view;
-use gcache_core::topology::{Member, MemberStatus, Zone, place};
+use gcache_core::topology::{Member, place};
 use gcache_postgres::{Administration, BoxFuture, Loading, Row, RowCallback};
 use gcache_rpc::pipeline::unsent::Unsent;
 use gcache_rpc::proto::{Call, Op, Role, Status};
@@ -173,15 +173,7 @@ struct TestNode {
 }
 
 pub(super) fn members(count: u64) -> Vec<Member> {
-    let member = |id| Member {
-        id: NodeId(id),
-        name: format!("node-{id}").into(),
-        host: "127.0.0.1".into(),
-        grpc_port: 8001,
-        zone: Zone::new("z"),
-        weight: 1,
-        status: MemberStatus::Up,
-    };
+    let member = |id| Member::up(id, "z");
     (1..=count).map(member).collect()
 }
 

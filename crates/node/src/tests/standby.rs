@@ -49,15 +49,7 @@ fn view(assignment: Assignment) -> Arc<View> {
     let table = PartitionTable::from_fn(|_| assignment);
     let groups = (1..)
         .zip(groups())
-        .map(|(id, (name, definition))| CacheGroup {
-            id: GroupId(id),
-            name: name.into(),
-            generation: Generation(1),
-            copies_since: Epoch(0),
-            derivation: None,
-            learned: None,
-            definition,
-        });
+        .map(|(id, (name, definition))| CacheGroup::new(GroupId(id), name.into(), definition));
     Arc::new(View::build("test", Epoch(6), members(2), &table, groups.collect()).unwrap())
 }
 

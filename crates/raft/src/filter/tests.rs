@@ -4,9 +4,8 @@ use raft::eraftpb::{Entry, Snapshot};
 
 use super::*;
 use crate::snapshot as snapshots;
-use gcache_core::topology::commands::{Command, Joiner, SharedSettings};
+use gcache_core::topology::commands::{Command, Joiner};
 use gcache_core::topology::fixtures::named;
-use gcache_core::topology::state::BootstrapParams;
 
 const CLUSTER: ClusterId = ClusterId(5);
 
@@ -19,12 +18,7 @@ fn joiner() -> Joiner {
 }
 
 fn state() -> State {
-    State::found(BootstrapParams {
-        cluster: CLUSTER,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: joiner(),
-    })
+    State::founded(CLUSTER, joiner())
 }
 
 /// A message from node 1, incarnation 3, to node 2.

@@ -9,10 +9,9 @@ use crate::driver::{Driver, Settings};
 use crate::event::{Event, RequestId};
 use crate::latch::{Published, Root};
 use crate::rocks::RocksDisk;
-use gcache_core::topology::commands::{Command, GroupRef, SetGroups, SharedSettings};
+use gcache_core::topology::commands::{Command, GroupRef};
 use gcache_core::topology::fixtures::named;
 use gcache_core::topology::model::group::{GroupDefinition, GroupSource};
-use gcache_core::topology::state::BootstrapParams;
 use gcache_types::ids::{ClusterId, Incarnation};
 use gcache_types::keys::KeyType;
 
@@ -20,12 +19,7 @@ const OLD: ClusterId = ClusterId(1);
 
 /// The state of a cluster whose members are n1, n2 and n3.
 fn three_member_state() -> State {
-    let mut state = State::found(BootstrapParams {
-        cluster: OLD,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: named("n1"),
-    });
+    let mut state = State::founded(OLD, named("n1"));
     for name in ["n2", "n3"] {
         state.apply(&Command::Join(named(name))).unwrap();
     }
@@ -38,26 +32,10 @@ fn groups() -> Command {
             statement: "SELECT k, v FROM rows WHERE k = ANY($1)".to_owned(),
             key_type: KeyType::Text,
         },
-        content_type: "text/plain".to_owned(),
-        ttl: std::time::Duration::from_secs(60),
-        ttl_jitter: 0.1,
         stale: std::time::Duration::ZERO,
-        stale_if_error: std::time::Duration::ZERO,
-        negative_ttl: std::time::Duration::from_secs(5),
-        error_ttl: std::time::Duration::from_millis(500),
-        max_value_bytes: 1 << 20,
-        on_isolated: gcache_core::topology::model::group::OnIsolated::Serve,
-        copies: 1,
-        max_age: std::time::Duration::ZERO,
         ..gcache_core::topology::fixtures::table_spec("t", 60)
     };
-    Command::SetGroups(SetGroups {
-        expected: 0,
-        upserts: vec![("scores".into(), definition)],
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
-    })
+    Command::upsert(0, vec![("scores".into(), definition)])
 }
 
 fn disk(root: &TempDir, name: &str) -> RocksDisk {
@@ -69,12 +47,7 @@ fn disk(root: &TempDir, name: &str) -> RocksDisk {
 /// Writes a bootstrapped log of `cluster`, followed by `commands`.
 fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[Command]) {
     let mut disk = disk(root, name);
-    let state = State::found(BootstrapParams {
-        cluster,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: named("n1"),
-    });
+    let state = State::founded(cluster, named("n1"));
     let state = if cluster == OLD {
         three_member_state()
     } else {

@@ -10,9 +10,8 @@ use crate::driver::Fatal;
 use crate::driver::Settings;
 use crate::envelope::{Envelope, Lane, Sender};
 use crate::filter::MessageRefusal;
-use gcache_core::topology::commands::{Command, GroupRef, Joiner, SharedSettings};
+use gcache_core::topology::commands::{Command, GroupRef, Joiner};
 use gcache_core::topology::fixtures::named;
-use gcache_core::topology::state::BootstrapParams;
 use gcache_types::ids::{ClusterId, NodeId};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,15 +82,13 @@ async fn single_node() -> SingleNode {
 /// Like `single_node`, with a custom stall timeout.
 async fn single_node_with_timeout(stall_timeout: Duration) -> SingleNode {
     let cluster = ClusterId(1);
-    let state = State::found(BootstrapParams {
+    let state = State::founded(
         cluster,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: Joiner {
+        Joiner {
             version: 1,
             ..named("n1")
         },
-    });
+    );
     let mut disk = FaultyDisk::default();
     let (fails, panics) = (disk.fails.clone(), disk.panics.clone());
     let hangs = disk.hangs.clone();

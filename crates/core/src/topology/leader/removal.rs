@@ -204,12 +204,11 @@ fn reassign_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{SetStatus, SharedSettings};
+    use crate::topology::commands::SetStatus;
     use crate::topology::fixtures::named;
     use crate::topology::leader::inputs::TermObservations;
     use crate::topology::model::quorum::Progress;
     use crate::topology::model::quorum::Quorum;
-    use crate::topology::state::BootstrapParams;
     use gcache_types::ids::{ClusterId, Incarnation};
 
     fn status(id: u64, status: MemberStatus) -> Command {
@@ -222,12 +221,7 @@ mod tests {
 
     /// Members 1 to `members`, all up. The first `voters` of them are voters and the others learners.
     fn state(members: u64, voters: u64) -> State {
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: named("n1"),
-        });
+        let mut state = State::founded(ClusterId(1), named("n1"));
         for n in 2..=members {
             state
                 .apply(&Command::Join(named(&format!("n{n}"))))

@@ -196,9 +196,8 @@ fn lightest_zone(members: &[Member]) -> Zone {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::{Command, Joiner, SetStatus, SharedSettings};
+    use crate::topology::commands::{Command, Joiner, SetStatus};
     use crate::topology::fixtures;
-    use crate::topology::state::BootstrapParams;
     use gcache_types::hash::PARTITIONS;
     use gcache_types::ids::ClusterId;
 
@@ -212,12 +211,7 @@ mod tests {
 
     /// A balanced cluster with `n1` and `n2` in zone `a`, and `n3` in zone `b`.
     fn state() -> State {
-        let mut state = State::found(BootstrapParams {
-            cluster: ClusterId(1),
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: joiner("n1", "a"),
-        });
+        let mut state = State::founded(ClusterId(1), joiner("n1", "a"));
         for (name, zone) in [("n2", "a"), ("n3", "b")] {
             join_and_rebalance(&mut state, joiner(name, zone));
         }

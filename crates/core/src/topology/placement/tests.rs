@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT, MemberStatus, Zone};
+use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT, MemberStatus};
 use crate::topology::model::partitions::{Move, moves};
 use gcache_types::ids::NodeId;
 
@@ -15,13 +15,8 @@ const P: u128 = PARTITIONS as u128;
 
 pub(super) fn member(id: u64, zone: &str, weight: u32) -> Member {
     Member {
-        id: NodeId(id),
-        name: format!("node-{id}").into(),
-        host: "127.0.0.1".into(),
-        grpc_port: 8001,
-        zone: Zone::new(zone),
         weight,
-        status: MemberStatus::Up,
+        ..Member::up(id, zone)
     }
 }
 

@@ -6,22 +6,14 @@ use std::time::Duration;
 use super::check::PartitionRule;
 use super::check::ViewViolation;
 use super::*;
-use crate::topology::model::group::{GroupDefinition, GroupSource, OnIsolated};
-use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT, Zone};
+use crate::topology::model::group::{GroupDefinition, GroupSource};
+use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT};
 use crate::topology::model::partitions::Assignment;
 use crate::topology::placement::place;
 use gcache_types::ids::Generation;
 
 fn member(id: u64) -> Member {
-    Member {
-        id: NodeId(id),
-        name: format!("node-{id}").into(),
-        host: "127.0.0.1".into(),
-        grpc_port: 8001,
-        zone: Zone::new(format!("zone-{}", id % 3)),
-        weight: 1,
-        status: MemberStatus::Up,
-    }
+    Member::up(id, format!("zone-{}", id % 3))
 }
 
 fn members(ids: &[u64]) -> Vec<Member> {
@@ -32,28 +24,11 @@ fn group(id: u32, name: &str) -> CacheGroup {
     let source = GroupSource::table("scores", "name", "score");
     let definition = GroupDefinition {
         source,
-        content_type: "text/plain".into(),
-        ttl: Duration::from_secs(60),
-        ttl_jitter: 0.1,
         stale: Duration::ZERO,
-        stale_if_error: Duration::ZERO,
-        negative_ttl: Duration::from_secs(5),
         error_ttl: Duration::from_millis(100),
-        max_value_bytes: 1 << 20,
-        on_isolated: OnIsolated::Serve,
-        copies: 1,
-        max_age: Duration::ZERO,
         ..crate::topology::fixtures::table_spec("t", 60)
     };
-    CacheGroup {
-        id: GroupId(id),
-        name: name.into(),
-        generation: Generation(1),
-        copies_since: Epoch(0),
-        derivation: None,
-        learned: None,
-        definition,
-    }
+    CacheGroup::new(GroupId(id), name.into(), definition)
 }
 
 /// A view of these members, placed from scratch.

@@ -19,7 +19,7 @@ use super::*;
 use crate::isolation::Isolation;
 use crate::nodes;
 use gcache_core::topology::view::fixed::static_view;
-use gcache_core::topology::{Member, MemberStatus, View, Zone};
+use gcache_core::topology::{Member, MemberStatus, View};
 use gcache_rpc::near_cache::lease::NearCache;
 use gcache_rpc::near_cache::wire::near_cache_server::NearCacheServer;
 use gcache_rpc::near_cache::{LeaseId, Offer};
@@ -31,7 +31,6 @@ use gcache_runtime::config::{Layers, SourceFile, load_layers, parse_groups};
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{Caller, Cores};
 use gcache_runtime::shutdown::Shutdown;
-use gcache_types::ids::NodeId;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -172,13 +171,9 @@ impl Cluster {
         for (index, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
             members.push(Member {
-                id: NodeId(index as u64 + 1),
                 name: name.into(),
-                host: "127.0.0.1".into(),
                 grpc_port: listener.local_addr().unwrap().port(),
-                zone: Zone::new(name),
-                weight: 1,
-                status: MemberStatus::Up,
+                ..Member::up(index as u64 + 1, name)
             });
             let node = CacheServer::new(Node {
                 index,

@@ -11,10 +11,10 @@ use crate::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use crate::driver::{Driver, Fatal, Settings};
 use crate::envelope::Envelope;
 use crate::event::{Effect, Event, Outcome, RequestId};
-use gcache_core::topology::commands::{Change, Command, GroupRef, Joiner, SharedSettings};
+use gcache_core::topology::commands::{Change, Command, GroupRef, Joiner};
 use gcache_core::topology::fixtures::named;
 use gcache_core::topology::model::quorum::{QuorumChange, QuorumRole};
-use gcache_core::topology::state::{BootstrapParams, State};
+use gcache_core::topology::state::State;
 use gcache_types::ids::{ClusterId, NodeId};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
@@ -134,12 +134,7 @@ impl Cluster {
             settings: Settings::default(),
             next_request: 0,
         };
-        let state = State::found(BootstrapParams {
-            cluster: CLUSTER,
-            supersedes: Vec::new(),
-            settings: SharedSettings::ours(),
-            first: joiner("n1"),
-        });
+        let state = State::founded(CLUSTER, joiner("n1"));
         let mut disk = MemoryDisk::default();
         Driver::found(&mut disk, CLUSTER, NodeId(1), &state).unwrap();
         cluster.disks.insert(NodeId(1), disk);

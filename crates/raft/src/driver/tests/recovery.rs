@@ -6,10 +6,10 @@ use crate::driver::{CHECKPOINT_EVERY, Driver, Fatal, Settings};
 use crate::event::{Event, RequestId};
 use crate::log::OpenError;
 use gcache_core::membership::open_log::OpenOutcome;
-use gcache_core::topology::commands::{Command, Joiner, SharedSettings};
+use gcache_core::topology::commands::{Command, Joiner};
+use gcache_core::topology::state::State;
 #[cfg(feature = "simulation")]
 use gcache_core::topology::state::codec::as_version;
-use gcache_core::topology::state::{BootstrapParams, State};
 use gcache_types::ids::{Incarnation, NodeId};
 
 fn frequent_snapshots() -> Settings {
@@ -75,12 +75,7 @@ fn a_log_of_a_later_version_is_refused_with_both_versions_and_left_as_it_is() {
         version: 2,
         ..joiner("n1")
     };
-    let mut state = State::found(BootstrapParams {
-        cluster: CLUSTER,
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: bootstrap_node,
-    });
+    let mut state = State::founded(CLUSTER, bootstrap_node);
     state.apply(&Command::SetPaused(true)).unwrap();
     let mut disk = MemoryDisk::default();
     Driver::found(&mut disk, CLUSTER, NodeId(1), &state).unwrap();

@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::*;
-use crate::topology::commands::{Joiner, SharedSettings};
+use crate::topology::commands::Joiner;
 use crate::topology::connections::Connections;
 use crate::topology::fixtures::named;
 use crate::topology::leader::inputs::{LastRenewals, MemberTimes, TermObservations};
@@ -24,7 +24,7 @@ use crate::topology::lease::Renewal;
 use crate::topology::model::member::Zone;
 use crate::topology::model::quorum::{Progress, Quorum};
 use crate::topology::moves::{MoveReport, MoveTracker};
-use crate::topology::state::{BootstrapParams, State};
+use crate::topology::state::State;
 use gcache_types::ids::{ClusterId, Epoch, Incarnation, Millis, NodeId};
 
 /// A case that needs more steps than this is assumed not to converge.
@@ -287,12 +287,7 @@ impl Case {
 }
 
 fn state(members: &[MemberOptions], is_assigned: bool) -> State {
-    let mut state = State::found(BootstrapParams {
-        cluster: ClusterId(1),
-        supersedes: Vec::new(),
-        settings: SharedSettings::ours(),
-        first: joiner(1, &members[0]),
-    });
+    let mut state = State::founded(ClusterId(1), joiner(1, &members[0]));
     let apply = |state: &mut State, command: Command| {
         state
             .apply(&command)

@@ -68,7 +68,6 @@ mod tests {
     use crate::topology::commands::{COMMAND_VERSION, Finalize};
     use crate::topology::fixtures::cluster;
     use crate::topology::fixtures::named;
-    use crate::topology::state::BootstrapParams;
     use crate::topology::state::versions::AUDIT_VERSION;
     use gcache_types::ids::NodeId;
 
@@ -85,12 +84,7 @@ mod tests {
     fn an_audited_command_can_finalize_the_next_version() {
         let mut first = named("n1");
         (first.version, first.cluster_name) = (COMMAND_VERSION + 1, Some("east".into()));
-        let mut state = State::found(BootstrapParams {
-            cluster: gcache_types::ids::ClusterId(1),
-            supersedes: Vec::new(),
-            settings: crate::topology::commands::SharedSettings::ours(),
-            first,
-        });
+        let mut state = State::founded(gcache_types::ids::ClusterId(1), first);
         state.version = AUDIT_VERSION;
         let finalize = Command::Finalize(Finalize {
             version: COMMAND_VERSION + 1,

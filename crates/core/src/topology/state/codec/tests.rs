@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, COMMAND_VERSION, Command, CopiesRun, FailOver, GroupRef, Joiner,
-    MoveRun, PrepareMoves, Resume, Run, SetGroups, SetStatus,
+    MoveRun, PrepareMoves, Resume, Run, SetStatus,
 };
 use crate::topology::fixtures::{
     cluster, founding, joiner, query_spec, set_groups, status, table_spec,
@@ -324,13 +324,7 @@ fn a_newer_field_of_a_group_needs_a_newer_version() {
             on_isolated,
             ..table_spec("scores", 60)
         };
-        Command::SetGroups(SetGroups {
-            expected: 0,
-            upserts: vec![("scores".into(), definition)],
-            removed: Vec::new(),
-            at_unix_ms: 0,
-            note: String::new(),
-        })
+        Command::upsert(0, vec![("scores".into(), definition)])
     };
     for on_isolated in [OnIsolated::Serve, OnIsolated::Origin, OnIsolated::Refuse] {
         let command = group(on_isolated);

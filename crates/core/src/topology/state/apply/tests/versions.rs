@@ -1,7 +1,7 @@
 //! Tests of command versions and finalization.
 
 use super::*;
-use crate::topology::commands::{Finalize, Joiner, Resume, SetGroups, SetVoting};
+use crate::topology::commands::{Finalize, Joiner, Resume, SetVoting};
 use crate::topology::fixtures::{founding, set_groups, table_spec};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
@@ -68,13 +68,7 @@ fn reads_from_a_replica_wait_for_version_10_and_survive_encoding() {
         (definition.max_value_bytes, definition.on_oversize),
         (1_024, OnOversize::Refuse)
     );
-    let command = Command::SetGroups(SetGroups {
-        expected: 0,
-        upserts: vec![("lenient".into(), definition)],
-        removed: Vec::new(),
-        at_unix_ms: 0,
-        note: String::new(),
-    });
+    let command = Command::upsert(0, vec![("lenient".into(), definition)]);
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     let mut state = cluster(1);
     resume(&mut state, 1, 10);
@@ -112,13 +106,7 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
                 // An older entry has no field for a list.
                 definition.source = GroupSource::table("t", "k", "\0k\0a b");
             }
-            let command = Command::SetGroups(SetGroups {
-                expected: 0,
-                upserts: vec![("a".into(), definition)],
-                removed: Vec::new(),
-                at_unix_ms: 0,
-                note: String::new(),
-            });
+            let command = Command::upsert(0, vec![("a".into(), definition)]);
             assert_eq!(Command::decode(&command.encode()).unwrap(), command);
             command
         });
@@ -146,19 +134,11 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
         key_type: None,
     };
     let set = |expected, bits| {
-        Command::SetGroups(SetGroups {
-            expected,
-            upserts: vec![(
-                "a".into(),
-                GroupDefinition {
-                    uuid_columns: bits,
-                    ..definition.clone()
-                },
-            )],
-            removed: Vec::new(),
-            at_unix_ms: 0,
-            note: String::new(),
-        })
+        let definition = GroupDefinition {
+            uuid_columns: bits,
+            ..definition.clone()
+        };
+        Command::upsert(expected, vec![("a".into(), definition)])
     };
     let mut state = cluster(1);
     resume(&mut state, 1, 11);
