@@ -16,9 +16,7 @@ use super::proto::{Answer, Call, HandOverBatch, PipelineReply, PipelineRequest, 
 use super::transfer::{self, ReceivedItem};
 use super::wire;
 use super::wire::etag::{self, Validator};
-use gcache_core::cache::{
-    Entry, EntryParts, History, Invalidation, InvalidationKind, Item, Kind, Usage,
-};
+use gcache_core::cache::{Entry, EntryParts, History, Invalidation, InvalidationKind, Item, Usage};
 use gcache_core::membership::bootstrap::Report;
 use gcache_core::near_cache::{Grant, MAX_TERM_MS, Renewal, Tracker, Update, Validity, term_end};
 use gcache_core::ownership::LeaseState;
@@ -201,17 +199,13 @@ fn lease_update_seeds() -> Vec<Vec<u8>> {
 fn entry(filled_at: Millis, [fresh_ms, stale_ms, stale_if_error_ms]: [u32; 3]) -> Entry {
     Entry::new(&EntryParts {
         partition: Partition(0),
-        group: GroupId(3),
-        key: b"Tom",
-        value: b"630",
-        kind: Kind::Value,
-        standby: false,
         tenure: Tenure(5),
         generation: Generation(2),
         filled_at,
         fresh_ms,
         stale_ms,
         stale_if_error_ms,
+        ..EntryParts::new(GroupId(3), b"Tom", b"630")
     })
 }
 

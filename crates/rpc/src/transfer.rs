@@ -254,18 +254,13 @@ mod tests {
     fn items_round_trip_and_keep_their_age() {
         let group = GroupId(3);
         let entry = Entry::new(&EntryParts {
-            partition: KeyHash::of(group, b"Tom").partition(),
-            group,
-            key: b"Tom",
-            value: b"630",
-            kind: Kind::Value,
-            standby: false,
             tenure: Tenure(5),
             generation: Generation(2),
             filled_at: Millis(1_000),
             fresh_ms: 100,
             stale_ms: 50,
             stale_if_error_ms: 200,
+            ..EntryParts::new(group, b"Tom", b"630")
         });
         let invalidation = Invalidation {
             group,
@@ -319,17 +314,13 @@ mod tests {
             let mut ms = || random.u32(..60_000) >> random.u32(..8);
             let sent = Entry::new(&EntryParts {
                 partition: Partition(0),
-                group: GroupId(3),
-                key: b"Tom",
-                value: b"630",
-                kind: Kind::Value,
-                standby: false,
                 tenure: Tenure(5),
                 generation: Generation(2),
                 filled_at: Millis(ms().into()),
                 fresh_ms: ms(),
                 stale_ms: ms(),
                 stale_if_error_ms: ms(),
+                ..EntryParts::new(GroupId(3), b"Tom", b"630")
             });
             let sent_at = sent.filled_at().plus(ms().into());
             let message = came(found(1, Some(&sent), sent_at)).unwrap();

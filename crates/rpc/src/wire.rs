@@ -281,7 +281,7 @@ impl AsRef<[u8]> for ResponseItem {
 mod tests {
     use super::*;
     use gcache_core::cache::Entry;
-    use gcache_core::cache::{EntryParts, Kind};
+    use gcache_core::cache::EntryParts;
     use gcache_types::ids::{Generation, GroupId, Millis, Partition, Tenure};
 
     const TRACE: SpanContext = SpanContext {
@@ -328,17 +328,13 @@ mod tests {
     fn a_large_value_is_split_into_parts_with_its_metadata_in_the_first() {
         let parts = EntryParts {
             partition: Partition(7),
-            group: GroupId(3),
-            key: b"friends",
-            value: b"Tom and Joe",
-            kind: Kind::Value,
-            standby: false,
             tenure: Tenure(5),
             generation: Generation(2),
             filled_at: Millis(1_000),
             fresh_ms: 100,
             stale_ms: 50,
             stale_if_error_ms: 200,
+            ..EntryParts::new(GroupId(3), b"friends", b"Tom and Joe")
         };
         let answer = Answer {
             id: 5,

@@ -60,6 +60,27 @@ pub struct EntryParts<'a> {
     pub stale_if_error_ms: u32,
 }
 
+#[cfg(any(test, feature = "testing"))]
+impl<'a> EntryParts<'a> {
+    /// A value that its first owner filled at time zero, and that is fresh for a second.
+    pub fn new(group: GroupId, key: &'a [u8], value: &'a [u8]) -> Self {
+        Self {
+            partition: KeyHash::of(group, key).partition(),
+            group,
+            key,
+            value,
+            kind: Kind::Value,
+            standby: false,
+            tenure: Tenure(1),
+            generation: Generation(1),
+            filled_at: Millis(0),
+            fresh_ms: 1_000,
+            stale_ms: 0,
+            stale_if_error_ms: 0,
+        }
+    }
+}
+
 /// The header that precedes the key and value. It is packed into 24 bytes to minimize per-entry overhead.
 struct Meta {
     shared: Arc<SharedMetadata>,

@@ -135,8 +135,8 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use gcache_core::cache::{EntryParts, Kind, Limits};
-    use gcache_types::ids::{Generation, GroupId, Millis, Partition, Tenure};
+    use gcache_core::cache::{EntryParts, Limits};
+    use gcache_types::ids::{GroupId, Partition};
 
     const MIB: u64 = 1 << 20;
 
@@ -202,17 +202,7 @@ mod tests {
     fn entry(key: &[u8]) -> Entry {
         Entry::new(&EntryParts {
             partition: Partition(0),
-            group: GroupId(1),
-            key,
-            value: b"value",
-            kind: Kind::Value,
-            standby: false,
-            tenure: Tenure(1),
-            generation: Generation(1),
-            filled_at: Millis(0),
-            fresh_ms: 1_000,
-            stale_ms: 0,
-            stale_if_error_ms: 0,
+            ..EntryParts::new(GroupId(1), key, b"value")
         })
     }
 

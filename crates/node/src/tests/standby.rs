@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Behavior, ME, TestNode, call, groups, members, status, test_node};
-use gcache_core::cache::{EntryParts, Kind, StreamId, Usage};
+use gcache_core::cache::{EntryParts, StreamId, Usage};
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_core::topology::model::partitions::{Assignment, Copies, PartitionTable};
 use gcache_core::topology::view::View;
 use gcache_rpc::proto::{Call, Op, Role, Status, Via};
 use gcache_rpc::wire::ResponseItem;
 use gcache_types::hash::KeyHash;
-use gcache_types::ids::{Epoch, Generation, GroupId, Incarnation, Millis, NodeId, Tenure};
+use gcache_types::ids::{Epoch, GroupId, Incarnation, Millis, NodeId, Tenure};
 
 /// The group that has two copies, fresh for one second and usable for a minute more if the origin fails.
 const REPLICATED: GroupId = GroupId(5);
@@ -66,17 +66,10 @@ fn copy(node: &TestNode, age_ms: u64) {
     let now = node.clock.now();
     let parts = EntryParts {
         partition: hash.partition(),
-        group: REPLICATED,
-        key: b"Tom",
-        value: b"copied",
-        kind: Kind::Value,
-        standby: false,
         tenure: STAMP,
-        generation: Generation(1),
         filled_at: Millis(now.0 - age_ms),
-        fresh_ms: 1_000,
-        stale_ms: 0,
         stale_if_error_ms: 60_000,
+        ..EntryParts::new(REPLICATED, b"Tom", b"copied")
     };
     assert!(
         node.cache

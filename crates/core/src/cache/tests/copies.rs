@@ -31,18 +31,12 @@ impl Fixture {
     /// Imports a copy that is `age` ms old.
     pub(super) fn copy(&self, key: &str, value: &str, stamp: Tenure, age: u64) -> bool {
         let parts = EntryParts {
-            partition: hash(key).partition(),
-            group: GROUP,
-            key: key.as_bytes(),
-            value: value.as_bytes(),
-            kind: Kind::Value,
-            standby: false,
             tenure: stamp,
             generation: STAMPS.generation,
             filled_at: Millis(self.now.0 - age),
-            fresh_ms: 1_000,
             stale_ms: 500,
             stale_if_error_ms: 5_000,
+            ..EntryParts::new(GROUP, key.as_bytes(), value.as_bytes())
         };
         self.cache
             .import_copy(&parts, (STREAM, Usage::default()), self.now)
@@ -322,18 +316,10 @@ fn spare_copies_do_not_evict_entries_in_use() {
         .for_each(|key| fixture.expect_copies(key, STAMP));
     let spare = |key: &str| {
         let entry = EntryParts {
-            partition: hash(key).partition(),
-            group: GROUP,
-            key: key.as_bytes(),
-            value: &[7; 100],
-            kind: Kind::Value,
-            standby: false,
             tenure: STAMP,
             generation: STAMPS.generation,
             filled_at: fixture.now,
-            fresh_ms: 1_000,
-            stale_ms: 0,
-            stale_if_error_ms: 0,
+            ..EntryParts::new(GROUP, key.as_bytes(), &[7; 100])
         };
         let usage = Usage {
             is_spare: true,

@@ -46,13 +46,7 @@ fn a_stale_value_has_exactly_one_refresher() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "old");
     fixture.advance(1_000);
-    let LookupResult::Stale {
-        refresh: Some(refresh),
-        ..
-    } = fixture.lookup("k")
-    else {
-        panic!()
-    };
+    let refresh = fixture.refresh("k");
     for _ in 0..10 {
         let LookupResult::Stale {
             entry,
@@ -77,13 +71,7 @@ fn once_the_stale_window_closes_callers_join_the_running_refresh() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "old");
     fixture.advance(1_000);
-    let LookupResult::Stale {
-        refresh: Some(refresh),
-        ..
-    } = fixture.lookup("k")
-    else {
-        panic!()
-    };
+    let refresh = fixture.refresh("k");
     fixture.advance(500);
     let LookupResult::Wait {
         wait,
@@ -102,13 +90,7 @@ fn a_failed_refresh_keeps_the_stale_value_and_backs_off_for_error_ttl() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
-    let LookupResult::Stale {
-        refresh: Some(refresh),
-        ..
-    } = fixture.lookup("k")
-    else {
-        panic!()
-    };
+    let refresh = fixture.refresh("k");
     assert!(!refresh.finish(failed(UNAVAILABLE), &fixture.fill()).stored);
     fixture.advance(199);
     assert!(!stale(&fixture, "k").1, "no refresh within error_ttl");
@@ -144,13 +126,7 @@ fn overload_does_not_suppress_later_origin_loads() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
-    let LookupResult::Stale {
-        refresh: Some(refresh),
-        ..
-    } = fixture.lookup("k")
-    else {
-        panic!()
-    };
+    let refresh = fixture.refresh("k");
     refresh.finish(failed(LoadErrorKind::Overloaded), &fixture.fill());
     assert!(stale(&fixture, "k").1);
 }
@@ -195,13 +171,7 @@ fn absence_is_cached_for_negative_ttl_and_replaces_a_stale_value() {
     let mut fixture = Fixture::new();
     fixture.load_value("k", "v");
     fixture.advance(1_000);
-    let LookupResult::Stale {
-        refresh: Some(refresh),
-        ..
-    } = fixture.lookup("k")
-    else {
-        panic!()
-    };
+    let refresh = fixture.refresh("k");
     assert!(refresh.finish(Loaded::Absent, &fixture.fill()).stored);
     fixture.advance(299);
     let LookupResult::Fresh(entry) = fixture.lookup("k") else {

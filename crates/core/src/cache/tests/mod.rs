@@ -130,6 +130,14 @@ impl Fixture {
         }
     }
 
+    /// Asserts a stale hit that opens a refresh.
+    fn refresh(&self, key: &str) -> LoadPermit {
+        match self.lookup(key) {
+            LookupResult::Stale { refresh, .. } => refresh.expect("no refresh is running"),
+            other => panic!("expected Stale for {key}, got {other:?}"),
+        }
+    }
+
     fn fill(&self) -> Fill {
         Fill {
             stamps: self.stamps,

@@ -22,18 +22,10 @@ impl Fixture {
     /// Imports an entry under the future tenure.
     fn import(&self, key: &str, value: &str, age: u64) -> bool {
         let parts = EntryParts {
-            partition: hash(key).partition(),
-            group: GROUP,
-            key: key.as_bytes(),
-            value: value.as_bytes(),
-            kind: Kind::Value,
-            standby: false,
             tenure: NEXT,
             generation: STAMPS.generation,
             filled_at: Millis(self.now.0 - age),
-            fresh_ms: 1_000,
-            stale_ms: 0,
-            stale_if_error_ms: 0,
+            ..EntryParts::new(GROUP, key.as_bytes(), value.as_bytes())
         };
         self.cache
             .import(&parts, (STREAM, History::default()), self.now)
@@ -378,17 +370,10 @@ fn a_flight_completes_with_the_old_owners_entry_unless_it_was_closed() {
     fixture.activate_next_tenure();
     let parts = EntryParts {
         partition: Partition(0),
-        group: GROUP,
-        key: b"",
-        value: b"1",
-        kind: Kind::Value,
-        standby: false,
         tenure: STAMPS.tenure,
         generation: STAMPS.generation,
         filled_at: Millis(fixture.now.0 - 300),
-        fresh_ms: 1_000,
-        stale_ms: 0,
-        stale_if_error_ms: 0,
+        ..EntryParts::new(GROUP, b"", b"1")
     };
     let (permit, wait) = fixture.lead("a");
     assert!(permit.finish_moved(&parts, &fixture.fill()).stored);

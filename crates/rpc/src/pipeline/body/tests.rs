@@ -14,7 +14,7 @@ use crate::pipeline::unsent::Unsent;
 use crate::proto::{Answer, Call, Op};
 use crate::wire::etag::Validator;
 use crate::wire::{self, CallItem, Frame, ResponseItem};
-use gcache_core::cache::{Entry, EntryParts, Kind};
+use gcache_core::cache::{Entry, EntryParts};
 use gcache_types::hash::content_hash;
 use gcache_types::ids::{Generation, GroupId, Millis, Partition, SpanContext, Tenure};
 
@@ -67,17 +67,11 @@ fn answer(id: usize, len: usize) -> ResponseItem {
     let value: Vec<u8> = (0..len).map(|index| ((index + id) % 251) as u8).collect();
     let entry = Entry::new(&EntryParts {
         partition: Partition(7),
-        group: GroupId(3),
-        key: b"key",
-        value: &value,
-        kind: Kind::Value,
-        standby: false,
         tenure: Tenure(5),
         generation: Generation(2),
         filled_at: Millis(1_000),
         fresh_ms: 100,
-        stale_ms: 0,
-        stale_if_error_ms: 0,
+        ..EntryParts::new(GroupId(3), b"key", &value)
     });
     assert_eq!(entry.value(), value);
     let answer = Answer {
