@@ -37,11 +37,7 @@ async fn dev_serves_the_sample_and_reports_its_state_to_operators() {
 
 async fn the_sample_is_a_miss_and_then_a_hit(dev: &Dev) {
     let first = get(dev.http, "/v1/scores/Tom").await;
-    assert_eq!(
-        (first.status, first.text().as_str()),
-        (200, "630"),
-        "{first:?}"
-    );
+    first.assert_value("630");
     assert!(first.cache_status().contains("fwd=miss"), "{first:?}");
     let second = get(dev.http, "/v1/scores/Tom").await;
     assert_eq!(second.text(), "630");

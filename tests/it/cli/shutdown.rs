@@ -35,11 +35,7 @@ async fn a_frontend_that_is_stopped_completes_in_flight_requests_and_exits_0() {
         .await
         .unwrap();
     let answer = answer.expect("the in-flight request completes");
-    assert_eq!(
-        (answer.status, answer.text().as_str()),
-        (200, "630"),
-        "{answer:?}"
-    );
+    answer.assert_value("630");
     let ended = frontend.ended().await;
     assert_eq!(
         (ended.code, ended.stdout.as_str()),

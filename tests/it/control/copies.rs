@@ -108,7 +108,7 @@ async fn deleted_keys_stay_deleted_when_the_standby_takes_over() {
     grown.kill(&[1]);
     for row in 0..100 {
         let answer = grown.get(0, &format!("/v1/scores/key-{row}")).await;
-        assert_eq!((answer.status, answer.text()), (200, value(row)));
+        answer.assert_value(&value(row));
     }
     assert_eq!(
         loaded(&grown, &[0, 2]).await - before,
@@ -133,7 +133,7 @@ async fn an_unresponsive_standby_blocks_deletes_only_briefly() {
     let before = loaded(&grown, &[0, 1, 2]).await;
     for row in 0..50 {
         let answer = grown.get(0, &format!("/v1/scores/key-{row}")).await;
-        assert_eq!((answer.status, answer.text()), (200, value(row)));
+        answer.assert_value(&value(row));
     }
     assert!(loaded(&grown, &[0, 1, 2]).await - before >= 50.0);
 }
@@ -158,7 +158,7 @@ async fn copies_are_kept_only_while_a_group_has_two() {
     grown.kill(&[1]);
     for row in 0..50 {
         let answer = grown.get(0, &format!("/v1/scores/key-{row}")).await;
-        assert_eq!((answer.status, answer.text()), (200, value(row)));
+        answer.assert_value(&value(row));
     }
     assert_eq!(loaded(&grown, &[0, 2]).await - before, 50.0);
 }

@@ -59,7 +59,7 @@ pub(crate) async fn ask_for_all(grown: &Processes) -> usize {
     let mut others = 0;
     for row in 0..ROWS {
         let answer = grown.get(0, &format!("/v1/scores/key-{row}")).await;
-        assert_eq!((answer.status, answer.text()), (200, value(row)));
+        answer.assert_value(&value(row));
         others += usize::from(is_others(&answer));
     }
     others

@@ -50,11 +50,7 @@ async fn a_frontend_that_was_frozen_does_not_blame_the_nodes() {
     cluster.frontends[0].signal(Signal::SIGCONT);
     for row in 0..100 {
         let answer = get(cluster.http(0), &format!("/v1/scores/key-{row}")).await;
-        assert_eq!(
-            (answer.status, answer.text()),
-            (200, value(row)),
-            "{answer:?}"
-        );
+        answer.assert_value(&value(row));
         assert!(!answer.cache_status().contains("detail="), "{answer:?}");
     }
 }

@@ -110,11 +110,7 @@ async fn an_owner_known_to_be_dead_causes_no_second_attempt() {
     cluster.reached(2).await;
     for _ in 0..100 {
         let answer = ask_for(&cluster, row).await;
-        assert_eq!(
-            (answer.status, answer.text()),
-            (200, value(row)),
-            "{answer:?}"
-        );
+        answer.assert_value(&value(row));
     }
 }
 

@@ -23,11 +23,7 @@ async fn without_owner_and_standby_the_last_node_serves_without_caching() {
     cluster.reached(1).await;
     for (load, http) in [1.0, 2.0].into_iter().zip(cluster.all_http()) {
         let answer = get(http, TOM).await;
-        assert_eq!(
-            (answer.status, answer.text().as_str()),
-            (200, "630"),
-            "{answer:?}"
-        );
+        answer.assert_value("630");
         let status = answer.cache_status();
         assert!(status.starts_with("gcache; fwd=miss"), "{answer:?}");
         assert!(status.ends_with("; detail=last-resort"), "{answer:?}");
@@ -45,10 +41,7 @@ async fn a_delete_does_not_fall_back_to_the_standby_of_a_dead_owner() {
     cluster.reached(2).await;
     for path in [TOM.to_owned(), format!("{TOM}?expire")] {
         let refused = ask(cluster.http(0), "DELETE", &path).await;
-        assert_eq!(
-            (refused.status, refused.problem().as_str()),
-            (503, "owner-unreachable")
-        );
+        refused.assert_problem(503, "owner-unreachable", &[]);
         assert_eq!(refused.header("retry-after"), Some("3"), "{refused:?}");
     }
     until(
@@ -99,10 +92,7 @@ async fn without_any_node_requests_get_503_immediately_until_one_returns() {
     // Long before the deadline of 10 s.
     let asked = Instant::now();
     let answer = get(http, TOM).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (503, "owner-unreachable")
-    );
+    answer.assert_problem(503, "owner-unreachable", &[]);
     assert_eq!(answer.header("retry-after"), Some("1"), "{answer:?}");
     assert!(
         asked.elapsed() < Duration::from_secs(5),
@@ -116,9 +106,5 @@ async fn without_any_node_requests_get_503_immediately_until_one_returns() {
     // No node is ready on its own.
     cluster.reached(3).await;
     let answer = get(http, TOM).await;
-    assert_eq!(
-        (answer.status, answer.text().as_str()),
-        (200, "630"),
-        "{answer:?}"
-    );
+    answer.assert_value("630");
 }

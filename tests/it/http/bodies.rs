@@ -83,10 +83,7 @@ pub(super) async fn an_error_about_a_huge_or_deep_body_is_short(cluster: &Proces
 pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(cluster: &Processes) {
     let head = "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100000000\r\n\r\n";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (413, "body-too-large")
-    );
+    answer.assert_problem(413, "body-too-large", &[]);
     assert!(answer.text().contains("1024 bytes"), "{}", answer.text());
     assert_others_are_served(cluster).await;
 }
@@ -95,10 +92,7 @@ pub(super) async fn a_body_that_grows_too_large_is_refused(cluster: &Processes) 
     let head = "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunk = format!("400\r\n{}\r\n", " ".repeat(1024)).repeat(2);
     let answer = ask_raw(cluster.http(0), [head, &chunk].concat().as_bytes()).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (413, "body-too-large")
-    );
+    answer.assert_problem(413, "body-too-large", &[]);
     assert_others_are_served(cluster).await;
 }
 
@@ -117,10 +111,7 @@ pub(super) async fn a_client_that_sends_all_of_a_large_body_first_still_reads_wh
         };
         let answer: io::Result<Answer> = in_time("a large body gets a response", exchange).await;
         let answer = answer.unwrap_or_else(|error| panic!("round {round}: {error}"));
-        assert_eq!(
-            (answer.status, answer.problem().as_str()),
-            (413, "body-too-large")
-        );
+        answer.assert_problem(413, "body-too-large", &[]);
     }
 }
 
@@ -128,10 +119,7 @@ pub(super) async fn a_body_that_does_not_arrive_in_time_is_refused(cluster: &Pro
     let head =
         "POST /v1/scores HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n{\"keys\":";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (408, "body-too-slow")
-    );
+    answer.assert_problem(408, "body-too-slow", &[]);
     assert_eq!(answer.header("connection"), Some("close"), "{answer:?}");
     assert_others_are_served(cluster).await;
 }
@@ -159,10 +147,7 @@ pub(super) async fn a_value_larger_than_a_message_is_413_and_the_pipeline_goes_o
     };
     let before = connects().await;
     let answer = get(cluster.http(0), "/v1/unbounded/huge").await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (413, "value-too-large")
-    );
+    answer.assert_problem(413, "value-too-large", &[]);
     assert_others_are_served(cluster).await;
     assert_eq!(connects().await, before);
 }

@@ -17,10 +17,7 @@ async fn a_request_whose_deadline_passes_is_504_and_its_load_fills_the_cache() {
     let set = ["frontend.deadline=100ms", "origin.memory_latency=500ms"];
     let cluster = Builder::new(1).frontends(2).set(&set).serve().await;
     let answer = get(cluster.http(0), TOM).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (504, "deadline")
-    );
+    answer.assert_problem(504, "deadline", &[]);
     until("the load fills the cache", async || {
         let answer = get(cluster.http(1), TOM).await;
         if answer.status == 200 && answer.cache_status().contains("hit") {

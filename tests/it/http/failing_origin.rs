@@ -21,10 +21,7 @@ async fn a_failing_origin_is_503_and_the_error_is_cached_briefly() {
         .serve()
         .await;
     let answer = get(cluster.http(0), TOM).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (503, "origin-unavailable")
-    );
+    answer.assert_problem(503, "origin-unavailable", &[]);
     assert_eq!(answer.header("retry-after"), Some("1"), "{answer:?}");
     let again = get(cluster.http(1), TOM).await;
     assert_eq!(again.status, 503, "{again:?}");
@@ -40,10 +37,7 @@ async fn an_origin_that_hangs_is_504_after_its_timeout() {
     let set = ["origin.memory_hang_ratio=1", "origin.timeout=200ms"];
     let cluster = Builder::new(1).frontends(1).set(&set).serve().await;
     let answer = get(cluster.http(0), TOM).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (504, "origin-timeout")
-    );
+    answer.assert_problem(504, "origin-timeout", &[]);
     let timeouts = ["outcome=\"timeout\""];
     assert_eq!(
         cluster
@@ -55,11 +49,7 @@ async fn an_origin_that_hangs_is_504_after_its_timeout() {
 
 pub(super) async fn a_slow_origin_is_not_an_unreachable_owner(cluster: &Processes) {
     let answer = get(cluster.http(0), "/v1/slow/Tom").await;
-    assert_eq!(
-        (answer.status, answer.text().as_str()),
-        (200, "630"),
-        "{answer:?}"
-    );
+    answer.assert_value("630");
     assert!(!answer.cache_status().contains("detail="), "{answer:?}");
     assert_eq!(cluster.loaded_in("slow").await, 1.0);
 }
@@ -68,10 +58,7 @@ pub(super) async fn a_group_that_the_origin_lacks_is_502_and_the_others_are_serv
     cluster: &Processes,
 ) {
     let answer = get(cluster.http(0), "/v1/lacking/Tom").await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (502, "bad-statement")
-    );
+    answer.assert_problem(502, "bad-statement", &[]);
     assert_eq!(get(cluster.http(0), TOM).await.text(), "630");
     let told = "lacking cannot be loaded: table \"nowhere\" does not exist";
     until(
@@ -110,11 +97,7 @@ async fn a_value_outlives_failures_of_its_origin() {
     .await;
     until("a refresh fails", async || {
         let answer = get(http, TOM).await;
-        assert_eq!(
-            (answer.status, answer.text().as_str()),
-            (200, "630"),
-            "{answer:?}"
-        );
+        answer.assert_value("630");
         if answer.cache_status().ends_with("detail=stale-if-error") {
             Ok(())
         } else {

@@ -69,11 +69,7 @@ pub(super) async fn a_key_may_hold_every_byte(cluster: &Processes) {
     let all: Vec<u8> = (0..=255).collect();
     for _ in 0..2 {
         let answer = ask_for(cluster, &encoded(&all)).await;
-        assert_eq!(
-            (answer.status, answer.problem().as_str()),
-            (404, "no-such-key"),
-            "{answer:?}"
-        );
+        answer.assert_problem(404, "no-such-key", &[]);
     }
 }
 
@@ -97,11 +93,7 @@ pub(super) async fn a_key_may_have_512_bytes_and_no_more(cluster: &Processes) {
         (longer, "DELETE"),
     ] {
         let answer = ask(cluster.http(0), method, &format!("/v1/scores/{key}")).await;
-        assert_eq!(
-            (answer.status, answer.problem().as_str()),
-            (400, "bad-key"),
-            "{answer:?}"
-        );
+        answer.assert_problem(400, "bad-key", &[]);
         assert!(
             answer.text().contains("513 bytes long; at most 512"),
             "{}",

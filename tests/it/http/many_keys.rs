@@ -189,10 +189,7 @@ pub(super) async fn no_keys_are_no_results_and_too_many_are_refused(cluster: &Pr
     );
     assert_eq!(ask_for(cluster, &keys(0..5)).await.status, 200);
     let answer = ask_for(cluster, &keys(0..6)).await;
-    assert_eq!(
-        (answer.status, answer.problem().as_str()),
-        (400, "bad-body")
-    );
+    answer.assert_problem(400, "bad-body", &[]);
     assert!(
         answer.text().contains("6 keys; at most 5"),
         "{}",

@@ -63,11 +63,7 @@ async fn ten_thousand_clients_of_one_cold_key_cause_one_load_and_no_error() {
         let answer = answer
             .as_ref()
             .unwrap_or_else(|error| panic!("a client has no response: {error}"));
-        assert_eq!(
-            (answer.status, answer.text().as_str()),
-            (200, "630"),
-            "{answer:?}"
-        );
+        answer.assert_value("630");
         collapsed += usize::from(answer.cache_status().contains("collapsed"));
     }
     assert_eq!(answers.len(), CLIENTS);
@@ -145,10 +141,7 @@ pub(super) async fn callers_beyond_the_bound_of_one_load_are_refused_at_once(clu
         answers.iter().partition(|answer| answer.status == 200);
     assert_eq!((served.len(), refused.len()), (10, CALLERS - 10));
     for answer in refused {
-        assert_eq!(
-            (answer.status, answer.problem().as_str()),
-            (503, "overloaded")
-        );
+        answer.assert_problem(503, "overloaded", &[]);
         assert_eq!(answer.header("retry-after"), Some("1"), "{answer:?}");
     }
     assert_eq!(cluster.loaded_in("crowded").await, 1.0);

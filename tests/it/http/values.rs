@@ -101,7 +101,7 @@ pub(super) async fn an_expired_key_is_served_stale_while_it_is_refreshed(cluster
         "{stale:?}"
     );
     let wrong = ask(http, "DELETE", &format!("{TOM}?exprie")).await;
-    assert_eq!((wrong.status, wrong.problem().as_str()), (400, "bad-query"));
+    wrong.assert_problem(400, "bad-query", &[]);
 }
 
 pub(super) async fn head_tells_of_the_value_without_it(cluster: &Processes) {

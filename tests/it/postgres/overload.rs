@@ -57,7 +57,7 @@ async fn refused(fronted: &Fronted, metric: &str, limit: &str, count: f64) {
 async fn others_notice_nothing(fronted: &Fronted) {
     for row in 1..50 {
         let hit = fronted.get("rows", "key-0").await;
-        assert_eq!((hit.status, hit.text().as_str()), (200, "value-0"));
+        hit.assert_value("value-0");
         assert!(hit.cache_status().contains("gcache; hit"), "{hit:?}");
         let miss = fronted.get("rows", &format!("key-{row}")).await;
         assert_eq!((miss.status, miss.text()), (200, format!("value-{row}")));
