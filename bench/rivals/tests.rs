@@ -14,8 +14,8 @@ mod rounds;
 use std::collections::HashSet;
 use std::time::Duration;
 
-use hits::plan::{Case, Measure, Pairing, Role};
-use hits::results::{Comparison, Outcome, Results, Sample};
+use hits::plan::{Case, Measure, Role};
+use hits::results::{Comparison, Results, Sample};
 use hits::{cases, report};
 use rounds::{Ratio, Scale};
 use tokio::time::Instant;
@@ -27,13 +27,8 @@ fn a_ratio_is_the_median_of_the_ratios_of_rounds() {
         lower: 1.0,
         upper: 4.0,
     };
-    let pairing = Pairing {
-        subject: Role::Serve,
-        peer: Role::Postgres,
-        measure: Measure::Throughput,
-    };
-    let comparison = compared(pairing, &[&[10.0, 10.0, 30.0], &[20.0, 40.0, 30.0]]);
-    assert_eq!(outcome(&comparison).ratio, ratio);
+    let comparison = compared(&[&[10.0, 10.0, 30.0], &[20.0, 40.0, 30.0]]);
+    assert_eq!(comparison.outcomes().next().unwrap().ratio, ratio);
     assert_eq!(ratio.to_string(), "2.00 × (1.00 to 4.00)");
 }
 
@@ -70,19 +65,15 @@ fn rounds_of(cpu_us: &[f64]) -> Vec<Sample> {
     cpu_us.iter().map(sample).collect()
 }
 
-/// A case with one pairing, and the CPU times of its systems.
-fn compared(pairing: Pairing, cpu_us: &[&[f64]]) -> Comparison {
-    let case = Case::new("case", "Load", cases::all()[0].load);
-    let case = case.pair(pairing.subject, pairing.peer, pairing.measure);
-    assert_eq!(case.roles.len(), cpu_us.len());
+/// A case with one subject and one peer, and their CPU times.
+fn compared(cpu_us: &[&[f64]; 2]) -> Comparison {
+    let case = Case {
+        subjects: &[Role::Serve],
+        peers: &[Role::Postgres],
+        measure: Measure::Throughput,
+        ..cases::all().remove(0)
+    };
     Comparison::new(case, cpu_us.iter().map(|it| rounds_of(it)).collect())
-}
-
-fn outcome(comparison: &Comparison) -> Outcome<'_> {
-    comparison
-        .outcomes()
-        .next()
-        .expect("the case has a pairing")
 }
 
 #[test]
@@ -104,7 +95,7 @@ fn the_cpu_time_of_a_round_is_that_of_all_its_keys() {
 /// Every real case, with equal samples.
 fn all_results() -> Results {
     let comparisons = cases::all().into_iter().map(|case| {
-        let samples = vec![rounds_of(&[2.0, 4.0]); case.roles.len()];
+        let samples = vec![rounds_of(&[2.0, 4.0]); case.roles().count()];
         Comparison::new(case, samples)
     });
     Results {
@@ -126,9 +117,8 @@ fn every_case_has_its_own_name_and_a_section_in_the_report() {
 
 #[test]
 fn the_report_counts_the_samples_that_other_processes_disturbed() {
-    let pairing = cases::all()[0].pairings[0];
     let mut results = Results {
-        comparisons: vec![compared(pairing, &[&[8.0, 10.0, 4.0], &[2.0, 5.0, 4.0]])],
+        comparisons: vec![compared(&[&[8.0, 10.0, 4.0], &[2.0, 5.0, 4.0]])],
         ..Results::default()
     };
     assert!(!report::full(&results).contains("**Unrelated"));

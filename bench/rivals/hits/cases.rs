@@ -1,4 +1,4 @@
-//! The cases and their pairings. Neighbors share most of their systems, which saves restarts. Pure.
+//! The cases. Neighbors share most of their systems, which saves restarts. Pure.
 
 use super::plan::Measure::{ServerCpu, Throughput};
 use super::plan::Role::{NearCache, Postgres, Serve, ThreeNodes, TwelveNodes, Valkey};
@@ -36,27 +36,31 @@ const MGET: Load = Load {
 
 /// The cases, in the order in which they run.
 pub(crate) fn all() -> Vec<Case> {
-    let (topologies, peers) = ([Serve, ThreeNodes, NearCache], [Valkey, Postgres]);
-    let hits = |id, title, load, measure| {
-        Case::new(id, title, load).pair_all(&topologies, &peers, measure)
+    let hits = |id, title, load, measure| Case {
+        id,
+        title,
+        load,
+        subjects: &[Serve, ThreeNodes, NearCache],
+        peers: &[Valkey, Postgres],
+        measure,
     };
     let misses = |id, title, load, measure| {
-        let load = Load {
-            dataset: UNCACHED,
-            ..load
-        };
-        Case::new(id, title, load).pair_all(&[Serve, ThreeNodes], &[Postgres], measure)
+        let dataset = UNCACHED;
+        Case {
+            subjects: &[Serve, ThreeNodes],
+            peers: &[Postgres],
+            ..hits(id, title, Load { dataset, ..load }, measure)
+        }
     };
     let lone = Load {
         connections: 1,
         ..GET
     };
     vec![
-        Case::new("get", "GET", GET).pair_all(
-            &[Serve, ThreeNodes, NearCache, TwelveNodes],
-            &peers,
-            ServerCpu,
-        ),
+        Case {
+            subjects: &[Serve, ThreeNodes, NearCache, TwelveNodes],
+            ..hits("get", "GET", GET, ServerCpu)
+        },
         hits("pipelined", "Depth 16", PIPELINED, ServerCpu),
         hits("mget", "MGET of 100", MGET, ServerCpu),
         hits("lone", "Lone hit", lone, Throughput),

@@ -119,7 +119,7 @@ async fn compare(
     options: &Options<'_>,
 ) -> anyhow::Result<Comparison> {
     systems.prepare(&case).await?;
-    let (scale, roles, load) = (&options.scale, case.roles.clone(), case.load);
+    let (scale, roles, load) = (&options.scale, case.roles().collect::<Vec<_>>(), case.load);
     let (duration, turns) = (options.duration / TURNS_PER_ROUND, TURNS_PER_ROUND as usize);
     let mut retries = (rounds.start() * turns * roles.len()).div_ceil(SAMPLES_PER_RETRY);
     let mut turn = async |index: usize| {
@@ -152,13 +152,8 @@ async fn compare(
         done *= 2;
     }
     for outcome in comparison.outcomes() {
-        note(&format!(
-            "{} against {}, {:?}: {}",
-            outcome.title(),
-            outcome.peer.role.name(),
-            outcome.pairing.measure,
-            outcome.ratio,
-        ));
+        let (subject, peer) = (outcome.subject.name(), outcome.peer.name());
+        note(&format!("{subject} against {peer}: {}", outcome.ratio));
     }
     Ok(comparison)
 }

@@ -1,4 +1,4 @@
-//! The terms in which a case is described: its load, its systems and their pairings. Pure.
+//! The terms in which a case is described: its load, its systems and their measure. Pure.
 
 use serde::Serialize;
 
@@ -46,30 +46,13 @@ impl Role {
     }
 }
 
-/// What a pairing compares. More is better.
+/// What a case compares. More is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum Measure {
     /// Keys per CPU second of all server processes.
     ServerCpu,
     /// Keys per second.
     Throughput,
-}
-
-impl Measure {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::ServerCpu => "Keys per CPU second of the servers",
-            Self::Throughput => "Throughput",
-        }
-    }
-}
-
-/// Two roles whose ratio is reported: the subject's measure divided by the peer's.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Pairing {
-    pub(crate) subject: Role,
-    pub(crate) peer: Role,
-    pub(crate) measure: Measure,
 }
 
 /// A load, and the systems that take turns under it.
@@ -79,48 +62,14 @@ pub(crate) struct Case {
     pub(crate) id: &'static str,
     pub(crate) title: &'static str,
     pub(crate) load: Load,
-    pub(crate) roles: Vec<Role>,
-    pub(crate) pairings: Vec<Pairing>,
+    /// Deployments of gcache. Each is compared with each of `peers`.
+    pub(crate) subjects: &'static [Role],
+    pub(crate) peers: &'static [Role],
+    pub(crate) measure: Measure,
 }
 
 impl Case {
-    pub(crate) fn new(id: &'static str, title: &'static str, load: Load) -> Self {
-        Self {
-            id,
-            title,
-            load,
-            roles: Vec::new(),
-            pairings: Vec::new(),
-        }
-    }
-
-    /// Measures these roles, whether or not a pairing names them.
-    pub(crate) fn with(mut self, roles: &[Role]) -> Self {
-        for role in roles {
-            if !self.roles.contains(role) {
-                self.roles.push(*role);
-            }
-        }
-        self
-    }
-
-    /// Adds a pairing, and the roles that it compares.
-    pub(crate) fn pair(mut self, subject: Role, peer: Role, measure: Measure) -> Self {
-        self.pairings.push(Pairing {
-            subject,
-            peer,
-            measure,
-        });
-        self.with(&[subject, peer])
-    }
-
-    /// Pairs each of `subjects` with each of `peers`.
-    pub(crate) fn pair_all(self, subjects: &[Role], peers: &[Role], measure: Measure) -> Self {
-        let pairs = peers
-            .iter()
-            .flat_map(|peer| subjects.iter().map(move |subject| (*subject, *peer)));
-        pairs.fold(self.with(subjects), |case, (subject, peer)| {
-            case.pair(subject, peer, measure)
-        })
+    pub(crate) fn roles(&self) -> impl Iterator<Item = Role> + use<> {
+        self.subjects.iter().chain(self.peers).copied()
     }
 }

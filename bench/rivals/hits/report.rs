@@ -3,9 +3,7 @@
 use anyhow::Context;
 
 use super::plan::{Measure, Role};
-use super::results::{
-    Comparison, MAX_OTHER_CPU_PERCENT, Memory, Outcome, Results, Sample, Series, by_measure,
-};
+use super::results::{Comparison, MAX_OTHER_CPU_PERCENT, Memory, Results, Sample, Series};
 use crate::markdown::table;
 
 /// The markers around the summary in the manual.
@@ -14,19 +12,14 @@ const END: &str = "<!-- end of generated results -->";
 
 /// The ratios, and every system of every case.
 pub(crate) fn full(results: &Results) -> String {
-    let mut text = format!(
-        "# Cost of a read\n\n{}\nA pair of figures is gcache's, then the peer's.\n\n",
-        conditions(results)
-    );
+    let mut text = format!("# Cost of a read\n\n{}\n\n", conditions(results));
     for (name, version) in &results.versions {
         text += &format!("- {name}: {version}\n");
     }
     for failure in &results.failures {
         text += &format!("- **Failed:** {failure}\n");
     }
-    text += &ratios(&results.comparisons);
-    text += &invalidations(results, "##");
-    text.extend(results.memory.iter().map(|it| memory(it, "##")));
+    text += &figures(results, "##");
     text.extend(results.comparisons.iter().map(details));
     text
 }
@@ -36,15 +29,20 @@ pub(crate) fn update_page(page: &str, results: &Results) -> anyhow::Result<Strin
     let missing = || format!("the page lacks the markers {BEGIN} and {END}");
     let (before, rest) = page.split_once(BEGIN).with_context(missing)?;
     let (_, after) = rest.split_once(END).with_context(missing)?;
-    let mut text = format!(
-        "{}\nThe [full results](../../bench/results/hits.md) also have latency percentiles.\n",
-        conditions(results)
-    );
-    text += &summary(results, Measure::ServerCpu);
-    text += &summary(results, Measure::Throughput);
-    text += &invalidations(results, "###");
-    text.extend(results.memory.iter().map(|it| memory(it, "###")));
-    Ok(format!("{before}{BEGIN}\n\n{text}\n{END}{after}"))
+    Ok(format!(
+        "{before}{BEGIN}\n\n{}\nThe [full results](../../bench/results/hits.md) also have latency percentiles.\n{}\n{END}{after}",
+        conditions(results),
+        figures(results, "###")
+    ))
+}
+
+/// The sections that the report and the manual share.
+fn figures(results: &Results, heading: &str) -> String {
+    let mut text = summary(results, Measure::ServerCpu, heading);
+    text += &summary(results, Measure::Throughput, heading);
+    text += &invalidations(results, heading);
+    text.extend(results.memory.iter().map(|it| memory(it, heading)));
+    text
 }
 
 fn conditions(results: &Results) -> String {
@@ -56,7 +54,11 @@ fn conditions(results: &Results) -> String {
          Ratios are medians of the per-round ratios, with the middle half of the rounds.",
         results.date, results.machine, results.seconds
     );
-    let outcomes = by_measure(&results.comparisons);
+    let outcomes: Vec<_> = results
+        .comparisons
+        .iter()
+        .flat_map(Comparison::outcomes)
+        .collect();
     let unstable = outcomes.iter().filter(|it| !it.ratio.is_stable()).count();
     if unstable > 0 {
         let all = outcomes.len();
@@ -74,43 +76,6 @@ fn conditions(results: &Results) -> String {
     text
 }
 
-/// One table for each measure.
-fn ratios(comparisons: &[Comparison]) -> String {
-    let outcomes = by_measure(comparisons);
-    let sections = outcomes.chunk_by(|a, b| a.pairing.measure == b.pairing.measure);
-    let section = |outcomes: &[Outcome<'_>]| {
-        let measure = outcomes[0].pairing.measure;
-        let columns = [
-            "Load",
-            "Peer",
-            "Ratio",
-            "CPU, µs per key",
-            "Thousand keys/s",
-            "p99, ms",
-            "Local hits",
-        ];
-        let table = table(&columns, outcomes.iter().map(ratio_row));
-        format!("\n## {}\n\n{table}", measure.name())
-    };
-    sections.map(section).collect()
-}
-
-fn ratio_row(outcome: &Outcome<'_>) -> Vec<String> {
-    let pair = |number: &dyn Fn(&Sample) -> f64| {
-        let both = [outcome.subject, outcome.peer];
-        both.map(|it| figure(it.median(number))).join(" / ")
-    };
-    vec![
-        outcome.title(),
-        outcome.peer.role.name().to_owned(),
-        outcome.ratio.to_string(),
-        pair(&Sample::servers_cpu_us),
-        pair(&|it| it.keys_per_second / 1e3),
-        pair(&|it| it.p99_us / 1e3),
-        local_share(outcome.subject),
-    ]
-}
-
 /// Three significant digits, but at most two decimals.
 fn figure(number: f64) -> String {
     let decimals = usize::from(number < 100.0) + usize::from(number < 10.0);
@@ -121,10 +86,6 @@ fn local_share(series: &Series) -> String {
     let share = series.optional(|it| it.local_share);
     let percent = share.map(|share| format!("{:.1}%", 100.0 * share));
     percent.unwrap_or_default()
-}
-
-fn optional(series: &Series, number: impl Fn(&Sample) -> Option<f64>) -> String {
-    series.optional(number).map(figure).unwrap_or_default()
 }
 
 /// The servers' CPU time per key, and that of each kind of process if there are several.
@@ -141,14 +102,14 @@ fn server_times(series: &Series) -> String {
     format!("{total} ({})", parts.collect::<Vec<_>>().join(", "))
 }
 
-/// One table of the cases that compare gcache with PostgreSQL by `measure`, with a row for each system.
-fn summary(results: &Results, measure: Measure) -> String {
+/// One table of the cases that are compared by `measure`, with a row for each system.
+fn summary(results: &Results, measure: Measure, heading: &str) -> String {
     let is_sequential = measure == Measure::Throughput;
     let row = |comparison: &Comparison, role: Role| {
         let series = comparison.series(role);
         let ratio = |peer: Role| {
             let mut outcomes = comparison.outcomes();
-            let found = outcomes.find(|it| (it.pairing.subject, it.pairing.peer) == (role, peer));
+            let found = outcomes.find(|it| (it.subject, it.peer) == (role, peer));
             found.map(|it| it.ratio.to_string()).unwrap_or_default()
         };
         let speed = |it: &Sample| {
@@ -167,19 +128,10 @@ fn summary(results: &Results, measure: Measure) -> String {
             figure(series.median(speed)),
         ]
     };
-    let is_listed = |comparison: &&Comparison| {
-        let mut pairings = comparison.case.pairings.iter();
-        pairings.any(|it| (it.peer, it.measure) == (Role::Postgres, measure))
-    };
+    let is_listed = |it: &&Comparison| it.case.measure == measure;
     let mut rows = Vec::new();
     for comparison in results.comparisons.iter().filter(is_listed) {
-        rows.extend(
-            comparison
-                .case
-                .roles
-                .iter()
-                .map(|&role| row(comparison, role)),
-        );
+        rows.extend(comparison.case.roles().map(|role| row(comparison, role)));
     }
     let (title, speed) = if is_sequential {
         ("One read at a time", "Mean latency, µs")
@@ -194,7 +146,10 @@ fn summary(results: &Results, measure: Measure) -> String {
         "CPU, µs per key",
         speed,
     ];
-    format!("\n### {title}\n\n{}", table(&columns, rows.into_iter()))
+    format!(
+        "\n{heading} {title}\n\n{}",
+        table(&columns, rows.into_iter())
+    )
 }
 
 fn invalidations(results: &Results, heading: &str) -> String {
@@ -247,7 +202,10 @@ fn details(comparison: &Comparison) -> String {
             figure(series.median(|it| it.keys_per_second / 1e3)),
             figure(series.median(|it| it.p50_us / 1e3)),
             figure(series.median(|it| it.p99_us / 1e3)),
-            optional(series, |it| it.batch_calls),
+            series
+                .optional(|it| it.batch_calls)
+                .map(figure)
+                .unwrap_or_default(),
             local_share(series),
         ]
     });

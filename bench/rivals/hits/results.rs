@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::plan::{Case, Measure, Pairing, Role};
+use super::plan::{Case, Measure, Role};
 use crate::rounds::{Ratio, median};
 
 /// The share of the machine that unrelated processes may use during a sample.
@@ -95,27 +95,18 @@ pub(crate) struct Comparison {
     pub(crate) series: Vec<Series>,
 }
 
-/// A pairing, with the samples of its systems and their ratio.
-pub(crate) struct Outcome<'a> {
-    pub(crate) case: &'a Case,
-    pub(crate) pairing: Pairing,
-    pub(crate) subject: &'a Series,
-    pub(crate) peer: &'a Series,
+/// The measure of a gcache deployment, divided by that of a peer.
+pub(crate) struct Outcome {
+    pub(crate) subject: Role,
+    pub(crate) peer: Role,
     pub(crate) ratio: Ratio,
-}
-
-impl Outcome<'_> {
-    /// The load and the subject.
-    pub(crate) fn title(&self) -> String {
-        format!("{}: {}", self.case.title, self.pairing.subject.name())
-    }
 }
 
 impl Comparison {
     /// `samples` is by role and then by round.
     pub(crate) fn new(case: Case, samples: Vec<Vec<Sample>>) -> Self {
-        let series = case.roles.iter().zip(samples);
-        let series = series.map(|(&role, samples)| Series { role, samples });
+        let series = case.roles().zip(samples);
+        let series = series.map(|(role, samples)| Series { role, samples });
         Self {
             series: series.collect(),
             case,
@@ -128,23 +119,23 @@ impl Comparison {
         found.expect("every role of the case is measured")
     }
 
-    /// The ratio of two roles in each round.
-    fn ratios(&self, subject: Role, peer: Role, measure: Measure) -> impl Iterator<Item = f64> {
-        let [subject, peer] = [subject, peer].map(|role| &self.series(role).samples);
-        let rounds = subject.iter().zip(peer);
-        rounds.map(move |(subject, peer)| subject.measure(measure) / peer.measure(measure))
+    fn outcome(&self, subject: Role, peer: Role) -> Outcome {
+        let measure = self.case.measure;
+        let [ours, theirs] = [subject, peer].map(|role| &self.series(role).samples);
+        let rounds = ours.iter().zip(theirs);
+        let ratio = Ratio::of(rounds.map(|(a, b)| a.measure(measure) / b.measure(measure)));
+        Outcome {
+            subject,
+            peer,
+            ratio,
+        }
     }
 
-    pub(crate) fn outcomes(&self) -> impl Iterator<Item = Outcome<'_>> {
-        self.case.pairings.iter().map(|&pairing| {
-            let ratios = self.ratios(pairing.subject, pairing.peer, pairing.measure);
-            Outcome {
-                case: &self.case,
-                pairing,
-                subject: self.series(pairing.subject),
-                peer: self.series(pairing.peer),
-                ratio: Ratio::of(ratios),
-            }
+    /// Each subject against each peer.
+    pub(crate) fn outcomes(&self) -> impl Iterator<Item = Outcome> {
+        self.case.peers.iter().flat_map(move |&peer| {
+            let subjects = self.case.subjects.iter();
+            subjects.map(move |&subject| self.outcome(subject, peer))
         })
     }
 }
@@ -186,11 +177,4 @@ impl Results {
         let series = self.comparisons.iter().flat_map(|it| &it.series);
         series.flat_map(|it| &it.samples)
     }
-}
-
-/// All outcomes by measure.
-pub(crate) fn by_measure(comparisons: &[Comparison]) -> Vec<Outcome<'_>> {
-    let mut outcomes: Vec<_> = comparisons.iter().flat_map(Comparison::outcomes).collect();
-    outcomes.sort_by_key(|it| it.pairing.measure as u8);
-    outcomes
 }

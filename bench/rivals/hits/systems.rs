@@ -104,11 +104,7 @@ impl Systems {
 
     /// Starts and fills the systems of a case, and stops all others.
     pub(super) async fn prepare(&mut self, case: &Case) -> anyhow::Result<()> {
-        let specs: Vec<_> = case
-            .roles
-            .iter()
-            .map(|it| Spec::of(*it, case.load))
-            .collect();
+        let specs: Vec<_> = case.roles().map(|it| Spec::of(it, case.load)).collect();
         self.running.retain(|(spec, _)| specs.contains(spec));
         for spec in specs {
             if self.running.iter().all(|(running, _)| *running != spec) {
