@@ -14,16 +14,10 @@ use crate::node;
 use crate::place::Place;
 use crate::servers::{self, Server};
 use crate::testkit::proc;
-use crate::workload::{Data, ROWS};
+use crate::workload::{KEY_BYTES, VALUE_BYTES, key, rows};
 
 /// Number of entries.
 const ENTRIES: usize = 1_000_000;
-
-/// The dataset.
-const DATA: Data = Data {
-    keys: ENTRIES - 1,
-    ..ROWS
-};
 
 /// Tasks that fill the gcache node, and the lookups that each has in flight.
 const FILLERS: usize = 8;
@@ -39,7 +33,7 @@ async fn resident(server: &Server) -> anyhow::Result<u64> {
 
 /// The bytes per entry beyond key and value, for this growth of the resident set.
 fn overhead(growth: u64) -> f64 {
-    let payload = DATA.key(0).len() + DATA.value_bytes;
+    let payload = KEY_BYTES + VALUE_BYTES;
     growth as f64 / ENTRIES as f64 - payload as f64
 }
 
@@ -47,7 +41,7 @@ pub(crate) async fn gcache(place: &Place) -> anyhow::Result<f64> {
     let server = servers::made_up_node(place).await?;
     let shutdown = Shutdown::new();
     let pipeline = node::connect((server.address, CLUSTER), place.client(), &shutdown).await?;
-    node::look_up(&pipeline, DATA.key(0).into()).await?;
+    node::look_up(&pipeline, key(0).into()).await?;
     let before = resident(&server).await?;
     let mut filling = JoinSet::new();
     for filler in 0..FILLERS {
@@ -57,7 +51,7 @@ pub(crate) async fn gcache(place: &Place) -> anyhow::Result<f64> {
             for keys in keys.chunks(DEPTH) {
                 let asked = keys
                     .iter()
-                    .map(|index| node::look_up(&pipeline, DATA.key(*index).into()));
+                    .map(|index| node::look_up(&pipeline, key(*index).into()));
                 try_join_all(asked).await?;
             }
             anyhow::Ok(())
@@ -77,7 +71,7 @@ pub(crate) async fn gcache(place: &Place) -> anyhow::Result<f64> {
 pub(crate) async fn redis(place: &Place) -> anyhow::Result<f64> {
     let server = servers::redis(place, "redis-server").await?;
     let before = resident(&server).await?;
-    fill::redis(server.address, DATA.rows()).await?;
+    fill::redis(server.address, rows(ENTRIES)).await?;
     let after = resident(&server).await?;
     Ok(overhead(after - before))
 }
@@ -85,7 +79,7 @@ pub(crate) async fn redis(place: &Place) -> anyhow::Result<f64> {
 pub(crate) async fn memcached(place: &Place) -> anyhow::Result<f64> {
     let server = servers::memcached(place).await?;
     let before = resident(&server).await?;
-    fill::memcached(server.address, DATA.rows())?;
+    fill::memcached(server.address, rows(ENTRIES))?;
     let after = resident(&server).await?;
     let entries = fill::memcached_entries(server.address)?;
     ensure!(entries == ENTRIES as u64, "memcached holds {entries}");

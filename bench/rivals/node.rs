@@ -9,9 +9,9 @@ use axum::Router;
 use axum::routing::get;
 use bytes::Bytes;
 use gcache_core::cache::LoadError;
+use gcache_core::topology::Member;
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_core::topology::view::fixed::static_view;
-use gcache_core::topology::{Member, MemberStatus, Zone};
 use gcache_postgres::{Administration, BoxFuture, Loading, RowCallback};
 use gcache_rpc::pipeline::{Metrics, Pipeline, Target};
 use gcache_rpc::proto::Call;
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 use crate::servers::{GROUPS, cores};
 use crate::testkit::http::get_text;
 use crate::testkit::metrics;
-use crate::workload::ROWS;
+use crate::workload::{VALUE_BYTES, value};
 
 /// Timeout for connecting and for each call.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ impl Loading for MadeUp {
         keys: &'a [Bytes],
         land: &'a mut RowCallback<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        let row = |key: &Bytes| Ok(Some(ROWS.value(&String::from_utf8_lossy(key)).into()));
+        let row = |key: &Bytes| Ok(Some(value(&String::from_utf8_lossy(key)).into()));
         Box::pin(async move {
             let rows = keys.iter().map(row).enumerate();
             rows.for_each(|(place, row)| land(place, row));
@@ -150,6 +150,6 @@ pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) -> anyhow::Result<B
     };
     let until = Instant::now() + PATIENCE;
     let reply = pipeline.call(call, key, (until, None)).await?;
-    ensure!(reply.value.len() == ROWS.value_bytes, "{:?}", reply.answer);
+    ensure!(reply.value.len() == VALUE_BYTES, "{:?}", reply.answer);
     Ok(reply.value)
 }

@@ -10,6 +10,7 @@ mod hits {
 }
 mod markdown;
 mod rounds;
+mod workload;
 
 use std::collections::HashSet;
 use std::time::Duration;

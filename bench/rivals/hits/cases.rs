@@ -11,7 +11,6 @@ pub(crate) const MEMORY: &str = "memory";
 /// A near cache of the default size holds all of it.
 pub(crate) const SMALL: Dataset = Dataset {
     keys: 10_000,
-    value_bytes: 100,
     is_uncached: false,
 };
 
@@ -19,7 +18,6 @@ pub(crate) const SMALL: Dataset = Dataset {
 const UNCACHED: Dataset = Dataset {
     keys: 300_000,
     is_uncached: true,
-    ..SMALL
 };
 
 const GET: Load = Load {

@@ -19,6 +19,7 @@ use crate::testkit::metrics;
 use crate::testkit::processes::Processes;
 use crate::testkit::resp::ENABLE;
 use crate::testkit::wait::until;
+use crate::workload::{VALUE_BYTES, key};
 
 /// For filling the caches.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -102,8 +103,7 @@ impl Deployment {
             frontends => builder.frontends(frontends),
         };
         let processes = servers::serve(builder, &groups(dataset, shape.has_near_cache)).await?;
-        let (key, _) = rows::data(dataset).rows().next().context("no rows")?;
-        let path = crate::workload::path(&key);
+        let path = format!("/v1/rows/{}", key(0));
         let first_read = || try_ask(address(&processes, HTTP), "GET", &path);
         until("the group is served", async || match first_read().await {
             Ok(answer) if answer.status == 200 => Ok(()),
@@ -154,8 +154,8 @@ impl Deployment {
 
     async fn read(&self, rows: &Rows, chosen: Vec<usize>) -> anyhow::Result<()> {
         let filler = async |chosen: &[usize]| {
-            let mut connection = Resp::open(self.address(RESP), rows).await?;
-            for chosen in chosen.chunks(FILL_BYTES.div_ceil(rows.dataset.value_bytes)) {
+            let mut connection = Resp::open(self.address(RESP)).await?;
+            for chosen in chosen.chunks(FILL_BYTES.div_ceil(VALUE_BYTES)) {
                 connection.queue_read(rows, chosen.iter().copied());
                 connection.exchange().await?;
             }

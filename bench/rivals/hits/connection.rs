@@ -7,8 +7,9 @@ use anyhow::{Context, bail, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::rows::{KEY_BYTES, Rows, redis_key};
+use super::rows::{Rows, redis_key};
 use crate::testkit::resp::shown;
+use crate::workload::{KEY_BYTES, VALUE_BYTES};
 
 /// Buffer space for the head of an HTTP response.
 const HEAD_BYTES: usize = 1024;
@@ -74,13 +75,13 @@ pub(super) struct Resp {
 }
 
 impl Resp {
-    pub(super) async fn open(server: SocketAddr, rows: &Rows) -> anyhow::Result<Self> {
+    pub(super) async fn open(server: SocketAddr) -> anyhow::Result<Self> {
         let group = redis_key("");
         Ok(Self {
             socket: Socket::open(server).await?,
             expected: Vec::new(),
             key_prefix: format!("${}\r\n{group}", group.len() + KEY_BYTES).into(),
-            value_prefix: format!("${}\r\n", rows.dataset.value_bytes).into(),
+            value_prefix: format!("${VALUE_BYTES}\r\n").into(),
         })
     }
 

@@ -109,7 +109,7 @@ enum Connection {
 impl Connection {
     async fn open(turn: &Turn) -> anyhow::Result<Self> {
         Ok(match &turn.endpoint {
-            Endpoint::Resp(address) => Self::Resp(Resp::open(*address, &turn.rows).await?),
+            Endpoint::Resp(address) => Self::Resp(Resp::open(*address).await?),
             Endpoint::Postgres(url) => Self::Postgres(Sql::open(url, turn.load).await?),
         })
     }

@@ -6,7 +6,6 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct Dataset {
     pub(crate) keys: usize,
-    pub(crate) value_bytes: usize,
     /// Whether gcache gets so little memory that nearly every read is a miss.
     pub(crate) is_uncached: bool,
 }

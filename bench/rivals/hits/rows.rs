@@ -1,9 +1,7 @@
 //! The client's copy of a dataset, laid out for fast lookups.
 
 use super::plan::Dataset;
-use crate::workload::{Data, ROWS};
-
-pub(super) const KEY_BYTES: usize = ROWS.start.len() + ROWS.digits;
+use crate::workload::{KEY_BYTES, VALUE_BYTES, rows};
 
 pub(super) struct Rows {
     pub(super) dataset: Dataset,
@@ -11,19 +9,9 @@ pub(super) struct Rows {
     values: Vec<u8>,
 }
 
-/// The keys and values of a dataset.
-pub(super) fn data(dataset: Dataset) -> Data {
-    Data {
-        // It is the number of the last row.
-        keys: dataset.keys - 1,
-        value_bytes: dataset.value_bytes,
-        ..ROWS
-    }
-}
-
 /// The dataset's table in PostgreSQL.
 pub(super) fn table(dataset: Dataset) -> String {
-    format!("rows_{}_{}", dataset.keys, dataset.value_bytes)
+    format!("rows_{}", dataset.keys)
 }
 
 /// The key under which every RESP server has a row.
@@ -33,7 +21,7 @@ pub(super) fn redis_key(key: &str) -> String {
 
 impl Rows {
     pub(super) fn new(dataset: Dataset) -> Self {
-        let (keys, values): (String, String) = data(dataset).rows().unzip();
+        let (keys, values): (String, String) = rows(dataset.keys).unzip();
         Self {
             dataset,
             keys: keys.into(),
@@ -51,7 +39,6 @@ impl Rows {
     }
 
     pub(super) fn value(&self, row: usize) -> &[u8] {
-        let length = self.dataset.value_bytes;
-        &self.values[row * length..][..length]
+        &self.values[row * VALUE_BYTES..][..VALUE_BYTES]
     }
 }

@@ -18,6 +18,7 @@ use crate::place::Place;
 use crate::servers::{self, Server};
 use crate::testkit::address::RESP;
 use crate::testkit::postgres::Postgres;
+use crate::workload::{self, VALUE_BYTES};
 
 /// Allows the connections of all clusters and two samples, and omits statistics that production may not collect.
 const POSTGRES_SETTINGS: [&str; 2] = ["max_connections=400", "pg_stat_statements.track=none"];
@@ -133,12 +134,11 @@ impl Systems {
 
     /// A `bigint` key is PostgreSQL's cheapest lookup.
     fn create_table(&self, dataset: Dataset) {
-        let (table, data) = (rows::table(dataset), rows::data(dataset));
-        let (prefix, digits, last, bytes) = (data.start, data.digits, data.keys, data.value_bytes);
+        let (table, last) = (rows::table(dataset), dataset.keys - 1);
         self.postgres.sql(&format!(
             "CREATE TABLE IF NOT EXISTS {table} (id bigint PRIMARY KEY, k text NOT NULL UNIQUE, v text NOT NULL);
-             INSERT INTO {table} SELECT id, k, rpad('', {bytes}, k)
-             FROM generate_series(0, {last}) id, concat('{prefix}', lpad(id::text, greatest({digits}, length(id::text)), '0')) k
+             INSERT INTO {table} SELECT id, k, rpad('', {VALUE_BYTES}, k)
+             FROM generate_series(0, {last}) id, concat('key:', lpad(id::text, 12, '0')) k
              WHERE NOT EXISTS (SELECT FROM {table})"
         ));
         self.postgres
@@ -262,7 +262,7 @@ impl Systems {
 /// Valkey with all rows.
 async fn valkey(place: &Place, spec: Spec) -> anyhow::Result<Server> {
     let server = servers::redis(place, VALKEY).await?;
-    let rows = rows::data(spec.dataset).rows();
+    let rows = workload::rows(spec.dataset.keys);
     fill::redis(
         server.address,
         rows.map(|(key, value)| (redis_key(&key), value)),
