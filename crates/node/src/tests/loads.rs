@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{Behavior, call, status, test_node, test_node_with};
+use super::{Behavior, TestNode, call, status, test_node, test_node_with};
 use gcache_rpc::proto::{Call, Op, Role, Status, Via};
 
 #[tokio::test]
@@ -170,11 +170,8 @@ fn stale_window_call() -> Call {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
-    let node = test_node_with(1, 2, |settings| {
-        settings.miss_queue_timeout = Duration::from_secs(3);
-    });
+/// Loads two keys and reads them again when stale. The refresh of "a" hangs, and that of "b" queues behind it.
+async fn queue_a_refresh(node: &TestNode) {
     for key in ["a", "b"] {
         assert_eq!(
             status(&node.request(stale_window_call(), key).await),
@@ -182,7 +179,6 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
         );
     }
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    // The refresh of "a" hangs, and the refresh of "b" queues behind it.
     for key in ["a", "b"] {
         assert_eq!(
             node.request(stale_window_call(), key).await.answer.via(),
@@ -191,6 +187,14 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
         // Prevent batching.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
+    let node = test_node_with(1, 2, |settings| {
+        settings.miss_queue_timeout = Duration::from_secs(3);
+    });
+    queue_a_refresh(&node).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let read = node.request(stale_window_call(), "b");
     let unblock = async {
@@ -212,21 +216,7 @@ async fn a_refresh_that_queued_too_long_is_dropped_and_restarted_by_the_next_rea
     let node = test_node_with(1, 2, |settings| {
         settings.miss_queue_timeout = Duration::from_millis(100);
     });
-    for key in ["a", "b"] {
-        assert_eq!(
-            status(&node.request(stale_window_call(), key).await),
-            Status::Ok
-        );
-    }
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
-    for key in ["a", "b"] {
-        assert_eq!(
-            node.request(stale_window_call(), key).await.answer.via(),
-            Via::Stale
-        );
-        // Prevent batching.
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    queue_a_refresh(&node).await;
     assert_eq!(node.cache.stats().flights, 2);
     tokio::time::sleep(Duration::from_millis(101)).await;
     assert_eq!(node.cache.stats().flights, 1);

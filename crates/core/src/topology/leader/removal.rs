@@ -204,20 +204,11 @@ fn reassign_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::topology::commands::SetStatus;
-    use crate::topology::fixtures::named;
+    use crate::topology::fixtures::{named, status};
     use crate::topology::leader::inputs::TermObservations;
     use crate::topology::model::quorum::Progress;
     use crate::topology::model::quorum::Quorum;
-    use gcache_types::ids::{ClusterId, Incarnation};
-
-    fn status(id: u64, status: MemberStatus) -> Command {
-        Command::SetStatus(SetStatus {
-            id: NodeId(id),
-            status,
-            incarnation: Incarnation(1),
-        })
-    }
+    use gcache_types::ids::ClusterId;
 
     /// Members 1 to `members`, all up. The first `voters` of them are voters and the others learners.
     fn state(members: u64, voters: u64) -> State {
