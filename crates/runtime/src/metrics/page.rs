@@ -1,4 +1,4 @@
-//! Generates the tables of docs/reference/metrics.md from the catalogue: `GCACHE_BLESS=1 ./justw test page_of_metrics`.
+//! Generates the tables of docs/reference/metrics.md from the catalogue: `GCACHE_BLESS=1 ./justw test metrics_reference`.
 
 use super::catalogue::{self, Values};
 
@@ -50,7 +50,7 @@ mod tests {
         }
         assert!(
             tables == page(),
-            "docs/reference/metrics.md is outdated: run GCACHE_BLESS=1 ./justw test page_of_metrics"
+            "docs/reference/metrics.md is outdated: run GCACHE_BLESS=1 ./justw test metrics_reference"
         );
     }
 }
