@@ -30,6 +30,7 @@ mod password;
 mod print;
 mod private_file;
 mod provision;
+mod proxy_report;
 mod redact;
 mod ring;
 mod scrape;
@@ -148,7 +149,10 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
             }
             None => Ok(()),
         },
-        Command::Proxy(args) => run(1, serve::proxy::proxy(*args)),
+        Command::Proxy(mut args) => match args.command.take() {
+            Some(serve::proxy::ProxyCommand::Report(args)) => run(1, proxy_report::report(args)),
+            None => run(1, serve::proxy::proxy(*args)),
+        },
         Command::Loadgen(mut args) => match args.reports.take() {
             Some(command) => loadgen::experiment::reports(command),
             None => run(0, loadgen::loadgen(*args)),

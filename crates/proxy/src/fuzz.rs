@@ -27,6 +27,16 @@ pub const PROPERTIES: &[Property] = &[
         tokens: "B D E S H C P \0 \0\x01 \0\0\0\x04",
     },
     Property {
+        name: "prepared read",
+        check: crate::preparation::check_text,
+        seeds: || {
+            texts(&[
+                "SELECT a, 1.5 /* b */ FROM t JOIN u ON c = 'd''e' WHERE f IN (1, 3000000000) -- g",
+            ])
+        },
+        tokens: "' '' \" /* */ -- \n $1 $$ E U& :: ( ) , ; . = < IN AND BETWEEN LIKE 0 2147483648 é date",
+    },
+    Property {
         name: "binary value",
         check: value,
         seeds: || {

@@ -1,6 +1,7 @@
-//! The proxy: relays PostgreSQL's protocol for an application, and answers its costly reads from a statement group.
+//! The proxy: relays PostgreSQL's protocol for an application, and runs its repeated reads as prepared statements.
 //!
-//! It is a RESP client like a driver hook, with one server connection for each client and no state of its own.
+//! It has one server connection for each client, and stores nothing. With a statement group, it also answers costly
+//! reads from gcache, as a RESP client like a driver hook.
 //! docs/internals/proxy.md describes its directories, and has the argument for its guarantees.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
@@ -10,12 +11,16 @@ mod client;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod policy;
+mod preparation;
 mod prepared;
 mod protocol;
 mod read;
 mod server;
 mod session;
 mod snapshot;
+mod stack;
 
 pub use self::client::pool::CacheOptions;
+pub use self::preparation::report::{Report, ReportedStatement};
+pub use self::server::report::fetch_report;
 pub use self::server::{ProxyContext, UnixSocket, spawn};

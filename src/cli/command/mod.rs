@@ -107,14 +107,17 @@ pub(super) enum Command {
         "gcache frontend --seeds nodes.internal --resp-port 9379",
     ]))]
     Frontend(Frontend),
-    /// Run a caching PostgreSQL proxy beside an application
+    /// Run a PostgreSQL proxy that prepares and caches an application's reads
     ///
     /// Point the application's connection string at the proxy. It relays every message, including authentication, and
-    /// answers reads from gcache if that is faster. A hit has the rows that READ COMMITTED would return, and only for a
-    /// role that may read them. If gcache is unavailable, all reads go to the database.
+    /// runs repeated reads as prepared statements, which needs no setup.
+    ///
+    /// With --group, it also answers reads from gcache if that is faster. A hit has the rows that READ COMMITTED would
+    /// return, and only for a role that may read them. If gcache is unavailable, all reads go to the database.
     ///
     /// SIGTERM closes each connection between transactions. SIGHUP reloads the token file.
     #[command(after_help = examples(&[
+        "gcache proxy --upstream postgres://localhost:5432",
         "gcache proxy --upstream postgres://localhost:5432 --group app --token-file app.token",
         "gcache proxy --upstream postgres://db --group app --cache rediss://gcache.internal:9379 --verify",
     ]))]

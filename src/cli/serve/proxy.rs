@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args as ClapArgs;
+use clap::{Args as ClapArgs, Subcommand};
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
 
 use super::reload;
-use crate::cli::args::help::{CONFIGURATION, NETWORK};
+use crate::cli::args::help::{CONFIGURATION, NETWORK, examples};
 use crate::cli::args::{ClientArgs, duration};
 use crate::cli::failure::Failure;
+use crate::cli::proxy_report::ProxyReport;
 use crate::cli::security;
 use crate::cli::setup::bind;
 use gcache_core::topology::model::rules::is_group_name;
@@ -37,28 +38,49 @@ const MAX_WORKERS: usize = 4;
 /// The time for the admin port and the watcher to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum ProxyCommand {
+    /// Show which reads a running proxy prepares, and why it relays the others
+    ///
+    /// It lists the most frequent reads since the proxy started, with the median times of their latest prepared and
+    /// original executions, and shows no literal. Run it on the proxy's machine, as root or as the proxy's user.
+    #[command(after_help = examples(&["gcache proxy report", "gcache proxy report --port 9433 --json"]))]
+    Report(ProxyReport),
+}
+
 #[derive(Debug, ClapArgs)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(in crate::cli) struct Proxy {
+    #[command(subcommand)]
+    pub(in crate::cli) command: Option<ProxyCommand>,
     /// PostgreSQL server, without a password; sslmode defaults to verify-full unless it is on loopback
-    #[arg(long, value_name = "URL")]
-    upstream: String,
-    /// Statement group that caches the reads
+    #[arg(long, value_name = "URL", required = true)]
+    upstream: Option<String>,
+    /// Relay repeated reads as they are, instead of running them as prepared statements
+    #[arg(long)]
+    no_prepare: bool,
+    /// Statement group that caches costly reads [default: no caching]
     #[arg(long, value_name = "NAME")]
-    group: String,
+    group: Option<String>,
     /// Redis protocol address of gcache
-    #[arg(long, value_name = "URL", default_value = "redis://127.0.0.1:9379")]
+    #[arg(
+        long,
+        value_name = "URL",
+        default_value = "redis://127.0.0.1:9379",
+        requires = "group"
+    )]
     cache: String,
-    /// File containing the group's token; overrides GCACHE_TOKEN
+    /// File containing the group's token; overrides GCACHE_TOKEN, and is read only with --group
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// CA certificates (PEM) for a rediss:// cache: a file or env:NAME [default: the system's CAs]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "group")]
     ca: Option<PathBuf>,
     /// Accept a local address that forwards to gcache without TLS, such as a published port or a tunnel
-    #[arg(long)]
+    #[arg(long, requires = "group")]
     forwarded: bool,
     /// Answer from the database, and compare each result with gcache's
-    #[arg(long)]
+    #[arg(long, requires = "group")]
     verify: bool,
     /// Loopback address to listen on
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), value_parser = loopback, help_heading = NETWORK)]
@@ -76,7 +98,7 @@ pub(in crate::cli) struct Proxy {
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     admin_port: Option<u16>,
     /// Shortest database time of a read that is looked up [default: the measured time of a hit]
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = CONFIGURATION)]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "group", help_heading = CONFIGURATION)]
     threshold: Option<Duration>,
     /// Longest wait for gcache, unless it is loading the result
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = positive, help_heading = CONFIGURATION)]
@@ -89,7 +111,7 @@ pub(in crate::cli) struct Proxy {
     log: String,
 }
 
-fn loopback(text: &str) -> Result<IpAddr, &'static str> {
+pub(in crate::cli) fn loopback(text: &str) -> Result<IpAddr, &'static str> {
     let address = if text == "localhost" {
         Some(Ipv4Addr::LOCALHOST.into())
     } else {
@@ -116,7 +138,7 @@ impl Proxy {
     }
 
     fn upstream(&self) -> Result<Upstream, Failure> {
-        let upstream = Upstream::new(&self.upstream)
+        let upstream = Upstream::new(self.upstream.as_deref().unwrap_or_default())
             .map_err(|it| Failure::Usage(format!("--upstream: {it}")))?;
         if upstream.is_at(self.host, self.port) {
             return Err(Failure::Usage(
@@ -126,9 +148,12 @@ impl Proxy {
         Ok(upstream)
     }
 
-    fn cache(&self) -> Result<CacheOptions, Failure> {
+    fn cache(&self) -> Result<Option<Arc<CacheOptions>>, Failure> {
+        let Some(group) = &self.group else {
+            return Ok(None);
+        };
         let usage = |text: &str| Failure::Usage(text.to_owned());
-        if !is_group_name(&self.group) {
+        if !is_group_name(group) {
             return Err(usage(
                 "--group is not the name of a group; gcache setup prints it",
             ));
@@ -136,14 +161,14 @@ impl Proxy {
         let target = resp_target(&self.cache).ok_or_else(|| {
             usage("--cache: expected redis://HOST:PORT or rediss://HOST:PORT; the token belongs in --token-file or GCACHE_TOKEN")
         })?;
-        Ok(CacheOptions {
+        Ok(Some(Arc::new(CacheOptions {
             host: target.host,
             port: target.port,
             is_tls: target.is_tls,
             credentials: RwLock::new(security::for_client(&self.client())?),
-            group: self.group.clone(),
+            group: group.clone(),
             timeout: self.timeout,
-        })
+        })))
     }
 
     fn bind_socket(&self, port: u16) -> Result<Option<UnixSocket>, Failure> {
@@ -187,12 +212,12 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     let is_json = std::env::var_os(identity::VARIABLE).is_some();
     let lost_lines =
         telemetry::start(&args.log, is_json).map_err(|it| Failure::Usage(it.to_string()))?;
-    let (upstream, cache) = (args.upstream()?, Arc::new(args.cache()?));
+    let (upstream, cache) = (args.upstream()?, args.cache()?);
     let (mut signals, shutdown) = (
         Signals::catch().map_err(anyhow::Error::from)?,
         Shutdown::new(),
     );
-    reload_token(&args, &cache, &shutdown)?;
+    reload_token(&args, cache.clone(), &shutdown)?;
     raise_open_files();
     let listener = bind(args.host, args.port, "PostgreSQL clients (--port)", BACKLOG)?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
@@ -210,6 +235,7 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
         listener,
         socket,
         upstream,
+        is_preparing: !args.no_prepare,
         cache,
         threshold: args.threshold,
         is_verifying: args.verify,
@@ -254,13 +280,15 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
 /// Reads the token file again at each SIGHUP.
 fn reload_token(
     args: &Proxy,
-    cache: &Arc<CacheOptions>,
+    cache: Option<Arc<CacheOptions>>,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
-    let (mut hangups, client, cache) =
-        (reload::catch()?, Arc::new(args.client()), Arc::clone(cache));
+    let (mut hangups, client) = (reload::catch()?, Arc::new(args.client()));
     shutdown.spawn_critical_loop("token reloader", async move {
         while hangups.recv().await.is_some() {
+            let Some(cache) = &cache else {
+                continue;
+            };
             tracing::info!(signal = "SIGHUP", "reloading");
             let client = Arc::clone(&client);
             match spawn_blocking(move || security::for_client(&client)).await {

@@ -31,6 +31,12 @@ pub(crate) enum Purpose {
     Privileges,
     Check,
     ShortCheck,
+    Admission,
+    Guard,
+    /// Parses or binds the client's read as a prepared statement.
+    Rewritten,
+    /// Parses the client's unnamed statement again, so its error is the client's.
+    Restore,
     Control,
 }
 
@@ -43,7 +49,14 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    fn parse(&mut self, purpose: Purpose, name: &[u8], sql: &str, types: &[u32]) {
+    pub(crate) fn with_capacity(requests: usize) -> Self {
+        Self {
+            bytes: Vec::with_capacity(32 * requests),
+            pending: Vec::with_capacity(requests),
+        }
+    }
+
+    pub(crate) fn parse(&mut self, purpose: Purpose, name: &[u8], sql: &str, types: &[u32]) {
         let start = wire::begin(&mut self.bytes, b'P');
         for text in [name, sql.as_bytes()] {
             self.bytes.extend_from_slice(text);
@@ -56,7 +69,13 @@ impl Requests {
     }
 
     /// Runs a statement with text arguments and binary results.
-    fn execute(&mut self, purpose: Purpose, portal: &[u8], statement: &[u8], arguments: &[&str]) {
+    pub(crate) fn execute(
+        &mut self,
+        purpose: Purpose,
+        portal: &[u8],
+        statement: &[u8],
+        arguments: &[&str],
+    ) {
         let (start, out) = (wire::begin(&mut self.bytes, b'B'), &mut self.bytes);
         for part in [
             portal,
@@ -78,6 +97,31 @@ impl Requests {
         self.pending.push((Request::Execute, purpose));
     }
 
+    /// Binds a statement to the unnamed portal. `write` appends the formats and values.
+    pub(crate) fn bind(
+        &mut self,
+        purpose: Purpose,
+        statement: &str,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let (start, out) = (wire::begin(&mut self.bytes, b'B'), &mut self.bytes);
+        for part in [b"\0", statement.as_bytes(), b"\0"] {
+            out.extend_from_slice(part);
+        }
+        write(out);
+        wire::end(out, start);
+        self.pending
+            .push((Request::Bind { is_unnamed: true }, purpose));
+    }
+
+    pub(crate) fn close_statement(&mut self, name: &str) {
+        self.close(STATEMENT, name.as_bytes());
+    }
+
+    pub(crate) fn close_portal(&mut self, name: &str) {
+        self.close(PORTAL, name.as_bytes());
+    }
+
     fn close(&mut self, kind: u8, name: &[u8]) {
         wire::write(&mut self.bytes, b'C', &[&[kind], name, b"\0"]);
         let statement = (kind == STATEMENT).then(|| name.into());
@@ -85,7 +129,7 @@ impl Requests {
             .push((Request::Close(statement), Purpose::Control));
     }
 
-    fn describe(&mut self, purpose: Purpose, name: &[u8]) {
+    pub(crate) fn describe(&mut self, purpose: Purpose, name: &[u8]) {
         wire::write(&mut self.bytes, b'D', &[&[STATEMENT], name, b"\0"]);
         let is_unnamed_portal = false;
         self.pending
@@ -127,14 +171,27 @@ impl Requests {
     }
 
     /// Parses and runs a statement, and leaves nothing behind.
-    pub(super) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[&str]) {
+    pub(crate) fn run(&mut self, purpose: Purpose, sql: &str, arguments: &[&str]) {
         self.parse(purpose, NAME, sql, &[]);
         self.execute(purpose, NAME, NAME, arguments);
         self.close(PORTAL, NAME);
         self.close(STATEMENT, NAME);
     }
 
-    pub(super) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
+    /// Runs a prepared statement, and leaves the unnamed portal alone.
+    pub(crate) fn run_prepared(&mut self, purpose: Purpose, name: &str, arguments: &[&str]) {
+        self.execute(purpose, NAME, name.as_bytes(), arguments);
+        self.close(PORTAL, NAME);
+    }
+
+    /// Sets the savepoint of [`Self::recover`] through the unnamed statement and portal. A prepared statement could be
+    /// missing, which would abort the transaction.
+    pub(crate) fn set_savepoint(&mut self) {
+        self.parse(Purpose::Savepoint, b"", "SAVEPOINT _gcache_proxy", &[]);
+        self.execute(Purpose::Savepoint, b"", b"", &[]);
+    }
+
+    pub(crate) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
         self.close(STATEMENT, name.as_bytes());
         self.parse(purpose, name.as_bytes(), sql, &[]);
     }
@@ -165,6 +222,17 @@ impl Requests {
         if is_in_transaction {
             self.run(Purpose::Control, "RELEASE _gcache_proxy", &[]);
         }
+    }
+
+    /// Like [`Self::protected`], but the locks and local settings of `body` end with it. Adds a `Sync`.
+    pub(crate) fn undone(&mut self, is_in_transaction: bool, body: impl FnOnce(&mut Self)) {
+        self.protected(is_in_transaction, |it| {
+            body(it);
+            if is_in_transaction {
+                it.run(Purpose::Control, "ROLLBACK TO _gcache_proxy", &[]);
+            }
+        });
+        self.sync();
     }
 
     /// Returns a transaction to its state before a [protected](Self::protected) request that has failed.
@@ -218,7 +286,7 @@ impl Replies {
         self.has_any |= kind != b'Z';
         match (kind, purpose) {
             (b't', _) => self.parameters = body.into(),
-            (b'T', Purpose::Describe | Purpose::DescribeTwin) => {
+            (b'T', Purpose::Describe | Purpose::DescribeTwin | Purpose::Rewritten) => {
                 self.description = Description::parse(&self.parameters, body)
             }
             (b'T', _) => self.new_description = Description::parse(&self.parameters, body),

@@ -7,7 +7,7 @@ pub(crate) mod exchange;
 pub(crate) mod expected;
 mod plan;
 pub(crate) mod privileges;
-mod queries;
+pub(crate) mod queries;
 pub(crate) mod verdict;
 
 use std::sync::Arc;

@@ -63,6 +63,15 @@ const TOKEN: &str = ", CASE WHEN NOT pg_catalog.pg_is_in_recovery() \
 /// The argument of `AFTER` without a token.
 const NOW: &str = "now";
 
+/// The query of a file on one line, without comments, and with `pg_catalog` before each operator between spaces.
+pub(crate) fn with_qualified_operators(file: &str) -> String {
+    let lines = file.lines().map(str::trim);
+    let query = Vec::from_iter(lines.filter(|it| !it.starts_with("--"))).join(" ");
+    ["=", "<>", "<", ">", "!~"].iter().fold(query, |query, it| {
+        query.replace(&format!(" {it} "), &format!(" OPERATOR(pg_catalog.{it}) "))
+    })
+}
+
 /// The values of a `DataRow` in the binary format.
 type Row<'a> = Vec<Option<&'a [u8]>>;
 
@@ -196,17 +205,7 @@ impl Objects {
         description: &Description,
         expected: &Expected,
     ) -> (String, [String; 3]) {
-        let lines = include_str!("resolve.sql").lines().map(str::trim);
-        let query = lines
-            .filter(|it| !it.starts_with("--"))
-            .collect::<Vec<_>>()
-            .join(" ");
-        let query = [" = ", " > "].iter().fold(query, |query, operator| {
-            query.replace(
-                operator,
-                &format!(" OPERATOR(pg_catalog.{}) ", operator.trim()),
-            )
-        });
+        let query = with_qualified_operators(include_str!("resolve.sql"));
         let query = query.replace("VERSION", &version("oids", true));
         let names = tokenize(sql).into_iter().filter_map(|it| match it.kind {
             Kind::Symbol => Some(it.text.to_owned()),

@@ -49,7 +49,7 @@ pub struct CacheOptions {
 
 /// The connections of one worker.
 pub(crate) struct Cache {
-    options: Arc<CacheOptions>,
+    pub(crate) options: Arc<CacheOptions>,
     idle: Mutex<Vec<Stream>>,
     permits: Semaphore,
 }

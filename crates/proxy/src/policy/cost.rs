@@ -157,17 +157,26 @@ impl Route {
         }
     }
 
+    /// Like [`Self::pays`], without a trial of the other path.
+    pub(super) fn usually_pays(&self, price: Price) -> bool {
+        let execution = self.execution_time();
+        match price {
+            Price::Fixed(threshold) => execution >= threshold,
+            Price::Measured { typical, setup } => {
+                execution >= setup && execution > self.hits.estimate(3).unwrap_or(typical)
+            }
+        }
+    }
+
     /// Whether this read is worth a lookup.
     pub(super) fn pays(&mut self, price: Price) -> bool {
-        let execution = self.execution_time();
-        let (hit, setup) = match price {
-            Price::Fixed(threshold) => return execution >= threshold,
-            Price::Measured { typical, setup } => (self.hits.estimate(3).unwrap_or(typical), setup),
+        let (execution, pays) = (self.execution_time(), self.usually_pays(price));
+        let hit = match price {
+            Price::Measured { typical, setup } if execution >= setup => {
+                self.hits.estimate(3).unwrap_or(typical)
+            }
+            _ => return pays,
         };
-        if execution < setup {
-            return false;
-        }
-        let pays = execution > hit;
         if pays != std::mem::replace(&mut self.paid, pays) {
             (self.trials, self.reads_since_trial, self.is_unlikely_trial) = (0, 0, false);
         }

@@ -22,6 +22,7 @@ use self::shapes::Shapes;
 use super::check::expected::Expected;
 use super::check::privileges::{Catalog, Permissions};
 use super::client::commands::Skip;
+use super::preparation;
 use super::prepared::texts::Texts;
 use super::protocol::statement::Read;
 use super::snapshot::Snapshot;
@@ -33,6 +34,10 @@ const SETUP_TIME: Duration = Duration::from_millis(2);
 /// What the workers of one proxy share.
 #[derive(Default)]
 pub(crate) struct Shared {
+    /// Whether the proxy has no group, so that it looks nothing up.
+    pub(crate) is_alone: bool,
+    /// `None` if no read is prepared.
+    pub(crate) preparation: Option<preparation::shapes::Shapes>,
     /// Replaces the measured time of a hit.
     pub(crate) threshold: Option<Duration>,
     /// Whether results are only compared with the database's.
@@ -95,16 +100,27 @@ impl Context<'_> {
         route
     }
 
-    /// Whether a read is worth a lookup or an offer.
-    pub(crate) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
+    fn price(&self, is_new_connection: bool) -> Price {
         let (shared, local) = (self.shared, &*self.local);
         let measured = || Price::Measured {
             typical: (local.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
                 .max(2 * local.short_checks.mean),
             setup: SETUP_TIME * u32::from(is_new_connection),
         };
-        let price = shared.threshold.map_or_else(measured, Price::Fixed);
+        shared.threshold.map_or_else(measured, Price::Fixed)
+    }
+
+    /// Whether a read is worth a lookup or an offer.
+    pub(crate) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
+        let price = self.price(is_new_connection);
         self.seeded_route(read).pays(price)
+    }
+
+    /// Whether a read is left for a lookup, instead of being prepared.
+    pub(crate) fn prefers_lookup(&mut self, read: &Read) -> bool {
+        let price = self.price(false);
+        self.seeded_route(read).usually_pays(price)
+            && self.shared.availability.load().expected(self.now).is_some()
     }
 
     /// Decides for a read that [pays](Self::pays). `key` computes the hash of its arguments.

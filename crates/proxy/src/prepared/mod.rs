@@ -1,10 +1,12 @@
 //! Owns the names of a server session's prepared statements: the client's, and those reserved for the proxy. Pure.
 
+pub(crate) mod automatic;
 pub(crate) mod reserved;
 pub(crate) mod texts;
 
 use std::collections::HashMap;
 
+use self::automatic::Automatic;
 use self::reserved::{Reserved, is_reserved};
 use super::protocol::statement::Statement;
 use gcache_types::sql_lexer::{Kind, tokenize};
@@ -41,6 +43,10 @@ pub(crate) struct Names {
     /// Whether a statement has exceeded the memory limit, until that is reported.
     pub(crate) is_full: bool,
     pub(crate) reserved: Reserved,
+    pub(crate) automatic: Automatic,
+    /// The body of the `Parse` of the client's unnamed statement, if the server has that only as the automatic one with
+    /// this key.
+    pub(crate) lent_unnamed: Option<(Box<[u8]>, u128)>,
 }
 
 impl Names {
@@ -67,6 +73,7 @@ impl Names {
     }
 
     pub(crate) fn forget(&mut self, name: &[u8]) {
+        self.lent_unnamed.take_if(|_| name.is_empty());
         let removed = self.client.remove(statement_name(name));
         self.client_bytes -= removed.map_or(0, |it| it.size());
     }
@@ -91,6 +98,7 @@ impl Names {
             b"DISCARD ALL" | b"DEALLOCATE ALL" => {
                 self.forget_if(|_| true);
                 self.reserved.forget();
+                self.automatic.forget_guarded_by(None);
             }
             _ => {}
         }

@@ -87,6 +87,28 @@ pub(crate) fn extent(input: &[u8]) -> Extent {
     }
 }
 
+/// Like [`extent`], for a simple query, or a batch that starts with the `Parse` of its unnamed statement.
+pub(crate) fn unnamed_extent(input: &[u8], max_bytes: usize) -> Extent {
+    let mut rest = input;
+    if wire::take_message(&mut rest).is_none_or(|it| it.kind != b'P') {
+        return extent(input);
+    }
+    match wire::header(rest) {
+        Some((b'B', length)) if length <= rest.len() => {}
+        Some((kind, length)) if kind != b'B' || length > max_bytes => return Extent::Other,
+        _ => return Extent::Incomplete,
+    }
+    let describes_statement = |it: wire::Message<'_>| it.kind == b'D' && it.body != b"P\0";
+    match extent(rest) {
+        _ if !rest[wire::HEADER_BYTES..].starts_with(b"\0\0") => Extent::Other,
+        Extent::Lone(count) if wire::messages(&rest[..count]).any(describes_statement) => {
+            Extent::Other
+        }
+        Extent::Lone(count) => Extent::Lone(input.len() - rest.len() + count),
+        other => other,
+    }
+}
+
 /// A result of `GCACHE.QUERY`.
 #[derive(Deserialize)]
 struct Table<'a> {

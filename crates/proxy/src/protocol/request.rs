@@ -20,3 +20,14 @@ pub(crate) enum Request {
     FunctionCall,
     CopyEnd,
 }
+
+impl Request {
+    /// Whether it replaces or closes the unnamed statement.
+    pub(crate) fn replaces_unnamed(&self) -> bool {
+        match self {
+            Self::Parse(name, _) | Self::Close(Some(name)) => name.is_empty(),
+            Self::Query => true,
+            _ => false,
+        }
+    }
+}

@@ -1,5 +1,7 @@
 //! Interprets the first messages of a connection, and adapts the server's offer of SASL mechanisms. Pure.
 
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
 use super::wire::{self, Reader};
 
 /// PostgreSQL's own limit.
@@ -8,6 +10,9 @@ const MAX_PACKET_BYTES: usize = 10_000;
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
+
+/// Asks the proxy for its report. Like the codes above, it is no version of the protocol.
+pub(crate) const REPORT_REQUEST: u32 = 1234 << 16 | 9432;
 
 const AUTHENTICATION_OK: [u8; 4] = [0; 4];
 const AUTHENTICATION_SASL: [u8; 4] = 10_u32.to_be_bytes();
@@ -19,6 +24,7 @@ pub(crate) enum Packet<'a> {
     Encryption,
     /// With the body of the session's `BackendKeyData`.
     Cancel(&'a [u8]),
+    Report,
     /// The server judges its validity.
     Startup(Login),
 }
@@ -28,6 +34,8 @@ pub(crate) enum Packet<'a> {
 pub(crate) struct Login {
     pub(crate) user: Box<[u8]>,
     pub(crate) database: Box<[u8]>,
+    /// A hash of the settings among its other parameters.
+    pub(crate) options: u64,
     /// False for a replication connection, and for another version of the protocol.
     pub(crate) is_cacheable: bool,
 }
@@ -44,6 +52,7 @@ impl<'a> Packet<'a> {
         let version = match reader.u32().unwrap_or_default() {
             SSL_REQUEST | GSS_REQUEST => return Self::Encryption,
             CANCEL_REQUEST => return Self::Cancel(reader.0),
+            REPORT_REQUEST => return Self::Report,
             version => version,
         };
         let mut login = Login {
@@ -57,7 +66,8 @@ impl<'a> Packet<'a> {
                 (b"database", database) => login.database = database.into(),
                 (b"replication", b"false" | b"off" | b"no" | b"0") => {}
                 (b"replication", _) => login.is_cacheable = false,
-                _ => {}
+                (b"application_name", _) => {}
+                (name, value) => login.options ^= xxh3_64_with_seed(value, xxh3_64(name)),
             }
         }
         if login.database.is_empty() {

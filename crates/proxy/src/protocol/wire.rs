@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
 }
 
 /// A `Bind` message.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Bind<'a> {
     pub(crate) formats: Formats,
     pub(crate) values: Vec<Option<&'a [u8]>>,
@@ -192,6 +192,18 @@ impl Formats {
     /// Whether they are valid for this many values.
     pub(crate) fn fit(&self, count: usize) -> bool {
         (self.0.len() <= 1 || self.0.len() == count) && self.0.iter().all(|it| *it <= BINARY)
+    }
+
+    /// Appends them as they are, or else for `count` values that are followed by `texts` in the text format.
+    pub(crate) fn write(&self, count: usize, texts: usize, out: &mut Vec<u8>) {
+        if texts == 0 || self.0.is_empty() {
+            out.extend((self.0.len() as u16).to_be_bytes());
+            out.extend(self.0.iter().flat_map(|it| it.to_be_bytes()));
+        } else {
+            let code = |index| self.0.get(index).unwrap_or(&self.0[0]) * u16::from(index < count);
+            out.extend(((count + texts) as u16).to_be_bytes());
+            out.extend((0..count + texts).flat_map(|it| code(it).to_be_bytes()));
+        }
     }
 
     pub(crate) fn is_binary(&self, index: usize) -> bool {

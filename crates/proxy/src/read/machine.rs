@@ -143,6 +143,7 @@ impl Machine {
                 (Some(read), Outcome::Session)
             }
             (Statement::UnsupportedRead, _) => (None, Outcome::Arguments),
+            _ if cx.shared.is_alone => (None, Outcome::Direct),
             (other, _) => {
                 if let Statement::Deallocate(name) = &other {
                     self.names.forget(name);

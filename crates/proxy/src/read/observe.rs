@@ -31,7 +31,9 @@ impl Machine {
         types: Vec<u32>,
         cx: &mut Context<'_>,
     ) -> Statement {
-        if name.is_empty() {
+        if cx.shared.is_alone {
+            return Statement::Other;
+        } else if name.is_empty() {
             return cx.local.presumed.classify(sql, types, cx.now);
         }
         (cx.shared.texts.classify(sql, &types, cx.now)).unwrap_or_else(|| {
@@ -49,6 +51,20 @@ impl Machine {
     /// Notes that the client runs a statement, or creates a portal for one.
     pub(crate) fn note_execution(&mut self) {
         self.session.may_have_changed = true;
+    }
+
+    /// Takes a read that runs as a prepared statement, instead of [`Self::start`].
+    pub(crate) fn note_prepared(
+        &mut self,
+        statement: Statement,
+        relay: RelayState,
+        cx: &mut Context<'_>,
+    ) {
+        let read = match statement {
+            Statement::Read(read) => Some(read),
+            _ => None,
+        };
+        self.start_timer(read, Outcome::Direct, relay, cx);
     }
 
     /// Takes the next bytes of the database's rows.

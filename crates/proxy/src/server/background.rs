@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::{State, Worker};
 use crate::check::expected::{Cause, Expected};
 use crate::client::commands::command;
+use crate::client::pool::CacheOptions;
 use crate::policy::local::merge_costs;
 use crate::policy::shapes::OFFER_INTERVAL;
 use crate::policy::usage::Usage;
@@ -31,11 +32,11 @@ const FIRST_OFFER_PAUSE: Duration = Duration::from_millis(100);
 const MAX_LOGGED_CAUSES: usize = 256;
 
 /// Follows gcache's availability and session, merges the workers' costs, and sends the reports. Never returns.
-pub(super) async fn watch(worker: Arc<Worker>) {
+pub(super) async fn watch(worker: Arc<Worker>, options: Arc<CacheOptions>) {
     let (mut logged, mut polls_until_report) = (BTreeSet::new(), 0);
     loop {
         let expected = session(&worker).await;
-        set_problem(&worker.state, expected.as_ref().err());
+        set_problem(&worker.state, &options, expected.as_ref().err());
         let is_available = expected.is_ok();
         let shared = &worker.state.shared;
         shared.set_expected(expected.ok());
@@ -57,12 +58,13 @@ pub(super) async fn watch(worker: Arc<Worker>) {
 }
 
 async fn session(worker: &Worker) -> Result<Expected, String> {
-    let options = &worker.state.cache;
+    let cache = worker.cache.as_ref().ok_or("the proxy has no group")?;
+    let options = &cache.options;
     let (request, limit) = (
         command(&["GCACHE.SESSION", &options.group]),
         POLL_INTERVAL.max(options.timeout),
     );
-    let reply = timeout(limit, worker.cache.call(&request)).await;
+    let reply = timeout(limit, cache.call(&request)).await;
     let reply = reply
         .map_err(|_| "timed out".to_owned())?
         .map_err(|it| it.to_string())?;
@@ -74,10 +76,10 @@ async fn session(worker: &Worker) -> Result<Expected, String> {
     Ok(Expected::parse(&json)?)
 }
 
-fn set_problem(state: &State, problem: Option<&String>) {
+fn set_problem(state: &State, options: &CacheOptions, problem: Option<&String>) {
     let mut known = state.cache_problem.lock();
     if known.as_ref() != problem {
-        let (host, port, group) = (&state.cache.host, state.cache.port, &state.cache.group);
+        let (host, port, group) = (&options.host, options.port, &options.group);
         if let Some(reason) = problem {
             tracing::warn!(
                 host,
@@ -96,6 +98,9 @@ fn set_problem(state: &State, problem: Option<&String>) {
 
 /// Sends the usage since the last report, and returns its size. A report that fails is lost.
 pub(super) async fn report(worker: &Worker, logged: &mut BTreeSet<Cause>) -> usize {
+    let Some(cache) = &worker.cache else {
+        return 0;
+    };
     let usage = Usage::take(&worker.state.locals);
     // A pipeline is no fault, and many drivers send one now and then.
     for cause in usage.causes.keys().filter(|(name, _)| *name != "pipeline") {
@@ -113,9 +118,9 @@ pub(super) async fn report(worker: &Worker, logged: &mut BTreeSet<Cause>) -> usi
     }
     let reports = usage.reports();
     for report in &reports {
-        let request = command(&["GCACHE.REPORT", &worker.state.cache.group, report]);
+        let request = command(&["GCACHE.REPORT", &cache.options.group, report]);
         if !matches!(
-            timeout(POLL_INTERVAL, worker.cache.call(&request)).await,
+            timeout(POLL_INTERVAL, cache.call(&request)).await,
             Ok(Ok(_))
         ) {
             break;
@@ -126,10 +131,13 @@ pub(super) async fn report(worker: &Worker, logged: &mut BTreeSet<Cause>) -> usi
 
 /// Asks whether gcache has a statement. The first time, the repeated question lets gcache learn it.
 pub(super) async fn offer(worker: Arc<Worker>, offer: Offer) {
+    let Some(cache) = &worker.cache else {
+        return;
+    };
     let mut pause = FIRST_OFFER_PAUSE;
     // gcache learns a statement at its second sighting.
     for attempt in 0.. {
-        let Ok(reply) = worker.cache.probe(&offer.lookup).await else {
+        let Ok(reply) = cache.probe(&offer.lookup).await else {
             return;
         };
         if reply.status.is_some() {
@@ -148,9 +156,12 @@ pub(super) async fn offer(worker: Arc<Worker>, offer: Offer) {
 
 /// Counts the result of a comparison, and logs the first mismatch of each statement.
 pub(super) async fn compare(worker: Arc<Worker>, comparison: Box<Comparison>) {
+    let Some(cache) = &worker.cache else {
+        return;
+    };
     let verdict = match comparison.verdict() {
         Some(verdict) => verdict,
-        None => match worker.cache.look_up(&comparison.lookup).await {
+        None => match cache.look_up(&comparison.lookup).await {
             Ok(Some(again)) => comparison.explain(&again),
             _ => Verdict::Raced,
         },

@@ -105,6 +105,7 @@ pub(super) async fn run(
         is_draining: false,
     };
     poll_fn(|cx| connection.poll(cx)).await;
+    worker.with_context(|it| connection.relay.close(it));
 }
 
 /// One of the two sockets.

@@ -1,4 +1,4 @@
-//! Takes a client from its first packet to the start of its authentication, or delivers its cancel request.
+//! Takes a client from its first packet to the start of its authentication, or serves a request without a session.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connection::{
     self, CANNOT_CONNECT_NOW, Client, LOGIN_TIMED_OUT, Link, PROTOCOL_VIOLATION,
 };
-use super::{State, Worker};
+use super::{State, Worker, report};
 use crate::protocol::startup::{self, Login, Offer, Packet, packet_length};
 use crate::protocol::wire;
 use crate::session::relay::Relay;
@@ -109,6 +109,10 @@ async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Res
         Packet::Cancel(key) => {
             let cancelled = timeout(STARTUP_TIMEOUT, boxed(cancel(key, &packet, state))).await;
             return Ok(cancelled.map_err(io::Error::from)??);
+        }
+        Packet::Report => {
+            let sent = timeout(STARTUP_TIMEOUT, boxed(report::send(client, state))).await;
+            return Ok(sent.map_err(io::Error::from)??);
         }
         Packet::Encryption => return Err(invalid()),
     };

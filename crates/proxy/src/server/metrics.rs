@@ -17,7 +17,13 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    pub(super) fn new(registry: &Registry) -> Self {
+    /// Without a group, none of these is exported.
+    pub(super) fn new(registry: &Registry, has_group: bool) -> Self {
+        let registry = if has_group {
+            registry
+        } else {
+            &Registry::new()
+        };
         let comparisons =
             |result| registry.counter("gcache_proxy_compared_reads_total", &[("result", result)]);
         Self {

@@ -6,6 +6,7 @@ mod limits;
 mod listener;
 mod login;
 mod metrics;
+pub(crate) mod report;
 mod sessions;
 mod silence;
 
@@ -42,8 +43,10 @@ pub struct ProxyContext {
     pub socket: Option<UnixSocket>,
     /// The PostgreSQL server to which sessions are relayed.
     pub upstream: Upstream,
-    /// Where and how to look up results.
-    pub cache: Arc<CacheOptions>,
+    /// Whether to run repeated reads as prepared statements.
+    pub is_preparing: bool,
+    /// Where and how to look up results. `None` without a group.
+    pub cache: Option<Arc<CacheOptions>>,
     /// Replaces the measured time of a hit in the choice of reads to look up.
     pub threshold: Option<Duration>,
     /// Whether to compare results instead of serving them.
@@ -70,7 +73,6 @@ struct State {
     limits: Limits,
     session_permits: Semaphore,
     upstream: Upstream,
-    cache: Arc<CacheOptions>,
     started_at: Instant,
     shared: Shared,
     /// The costs and usage of each worker.
@@ -94,7 +96,10 @@ impl State {
         for (name, problem) in [
             ("cache", &self.cache_problem),
             ("upstream", &self.upstream_problem),
-        ] {
+        ]
+        .into_iter()
+        .skip(usize::from(self.shared.is_alone))
+        {
             match problem.lock().clone() {
                 Some(problem) => readiness.warn(name, problem),
                 None => readiness.check(name, Ok(None)),
@@ -118,7 +123,7 @@ impl State {
 struct Worker {
     state: Arc<State>,
     local: Arc<Mutex<Local>>,
-    cache: Cache,
+    cache: Option<Cache>,
     shutdown: Shutdown,
     clients: TaskTracker,
 }
@@ -141,7 +146,7 @@ impl Worker {
     /// `None` if the read must go to the database.
     async fn look_up(&self, lookup: &Lookup) -> Option<Reply> {
         let (state, started_at) = (&self.state, Instant::now());
-        let result = self.cache.look_up(lookup).await;
+        let result = self.cache.as_ref()?.look_up(lookup).await;
         state.metrics.lookup_time.record(started_at.elapsed());
         if let Err(error) = &result {
             tracing::debug!(%error, "a lookup has failed");
@@ -175,16 +180,17 @@ pub fn spawn(context: ProxyContext) -> Proxy {
         limits,
         session_permits: Semaphore::new(limits.sessions),
         upstream: context.upstream,
-        cache: Arc::clone(&context.cache),
         started_at: Instant::now(),
         shared: Shared {
+            is_alone: context.cache.is_none(),
+            preparation: context.is_preparing.then(Default::default),
             threshold: context.threshold,
             is_verifying: context.is_verifying,
             ..Shared::default()
         },
         locals: context.cores.iter().map(|_| Arc::default()).collect(),
         sessions: Sessions::default(),
-        metrics: Metrics::new(&context.registry),
+        metrics: Metrics::new(&context.registry, context.cache.is_some()),
         cache_problem: Mutex::new(Some("not yet contacted".to_owned())),
         upstream_problem: Mutex::default(),
     });
@@ -193,7 +199,7 @@ pub fn spawn(context: ProxyContext) -> Proxy {
         Arc::new(Worker {
             state: Arc::clone(&state),
             local,
-            cache: Cache::new(Arc::clone(&context.cache)).limited_to(limits.lookups),
+            cache: (context.cache.clone()).map(|it| Cache::new(it).limited_to(limits.lookups)),
             shutdown,
             clients: TaskTracker::new(),
         })
@@ -202,10 +208,10 @@ pub fn spawn(context: ProxyContext) -> Proxy {
     let workers: Vec<_> = (context.cores.iter().zip(&state.locals))
         .map(|(core, local)| worker(core.of(&shutdown.apart()), Arc::clone(local)))
         .collect();
-    shutdown.spawn_critical_loop(
-        "gcache watcher",
-        background::watch(worker(shutdown.clone(), Arc::default())),
-    );
+    if let Some(options) = context.cache.clone() {
+        let watcher = worker(shutdown.clone(), Arc::default());
+        shutdown.spawn_critical_loop("gcache watcher", background::watch(watcher, options));
+    }
     let accept = listener::accept(context.listener, context.socket, workers.clone(), limits);
     shutdown.spawn_critical_loop("PostgreSQL port", accept);
     let ready = Arc::new(move || state.readiness());

@@ -1,14 +1,18 @@
-//! Forwards one connection's messages in both directions, and performs the steps of its read machine. Pure.
+//! Forwards one connection's messages in both directions, and performs the steps of its machines. Pure.
 //!
 //! Only the messages that it interprets are buffered, up to a limit. All others pass as their bytes arrive.
 
+mod preparing;
 mod replies;
 mod requests;
+#[cfg(test)]
+mod tests;
 
 use super::tracker::{Effect, Tracker};
 use crate::check::exchange::Requests;
 use crate::client::commands::{Lookup, Reply};
 use crate::policy::Context;
+use crate::preparation::Preparer;
 use crate::protocol::startup::Login;
 use crate::protocol::wire;
 use crate::read::verify::Comparison;
@@ -62,12 +66,17 @@ enum Destination {
 pub(crate) struct Relay {
     tracker: Tracker,
     reads: Machine,
+    preparer: Preparer,
     client: Input,
     server: Input,
     to_server: Vec<u8>,
     to_client: Vec<u8>,
     /// The proxy's own messages to the client, until the end of the server's message that is being forwarded.
     deferred: Vec<u8>,
+    /// A `CommandComplete` that the client gets only if no error follows.
+    withheld: Vec<u8>,
+    /// Whether the client's next message waits for the replies that decide which unnamed statement it means.
+    is_stalled: bool,
     pub(crate) actions: Vec<Action>,
     /// Where the rest of the server's current message goes.
     destination: Destination,
@@ -98,12 +107,15 @@ impl Relay {
         }
         Self {
             tracker,
+            preparer: Preparer::new(&login),
             reads: Machine::new(login),
             client: Input::default(),
             server: Input::default(),
             to_server: Vec::new(),
             to_client: Vec::new(),
             deferred: Vec::new(),
+            withheld: Vec::new(),
+            is_stalled: false,
             actions: Vec::new(),
             destination: Destination::Client,
             portal_description: None,
@@ -145,7 +157,7 @@ impl Relay {
     }
 
     pub(crate) fn is_holding(&self) -> bool {
-        self.reads.is_holding()
+        self.reads.is_holding() || self.preparer.is_holding() || self.is_stalled
     }
 
     pub(crate) fn is_looking_up(&self) -> bool {
@@ -191,6 +203,15 @@ impl Relay {
     /// The server has closed the connection.
     pub(crate) fn end(&mut self) {
         self.reads.abandon();
+        self.preparer.abandon();
+        self.is_stalled = false;
+    }
+
+    /// The connection is closed.
+    pub(crate) fn close(&mut self, cx: &Context<'_>) {
+        if let Some(shapes) = &cx.shared.preparation {
+            self.preparer.close(shapes, cx.now);
+        }
     }
 
     /// Takes gcache's reply, or `None` if there was none in time.
@@ -206,7 +227,8 @@ impl Relay {
         if let Some(step) = self.reads.cancel(self.state(), cx) {
             self.apply(step, cx);
         }
-        self.is_holding()
+        self.preparer.cancel();
+        self.reads.is_holding() || self.preparer.is_holding() && !self.preparer.is_binding()
     }
 
     fn state(&self) -> RelayState {
@@ -237,11 +259,16 @@ impl Relay {
                 if answer.portal_description.is_some() {
                     self.portal_description = answer.portal_description;
                 }
-                let (status, output) = (self.tracker.status, self.own_output());
-                output.extend_from_slice(&answer.replies);
-                wire::write(output, b'Z', &[&[status]]);
+                self.answer(&answer.replies);
             }
         }
+    }
+
+    /// Ends a held read with these messages and `ReadyForQuery`.
+    fn answer(&mut self, replies: &[u8]) {
+        let (status, output) = (self.tracker.status, self.own_output());
+        output.extend_from_slice(replies);
+        wire::write(output, b'Z', &[&[status]]);
     }
 
     fn send(&mut self, requests: Requests) {

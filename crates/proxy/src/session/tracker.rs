@@ -43,6 +43,8 @@ pub(super) struct Tracker {
     /// Whether, since the server was last idle, the client has run `BEGIN`, or anything else.
     has_begun: bool,
     has_effects: bool,
+    /// Whether a request of the open batch replaces or closes the unnamed statement.
+    has_replaced_unnamed: bool,
     is_lost: bool,
 }
 
@@ -58,6 +60,7 @@ impl Tracker {
             is_copying_in: false,
             has_begun: false,
             has_effects: true,
+            has_replaced_unnamed: false,
             is_lost: false,
         }
     }
@@ -128,12 +131,33 @@ impl Tracker {
         (names.get(name).filter(|_| self.pending.len() <= MAX_PREFIX)).cloned()
     }
 
+    pub(super) fn has_replaced_unnamed(&self) -> bool {
+        self.has_replaced_unnamed
+    }
+
+    /// Whether a request that has no reply yet replaces or closes the unnamed statement, unless the server skips it.
+    pub(super) fn may_replace_unnamed(&self) -> bool {
+        self.pending.iter().any(|(it, _)| it.replaces_unnamed())
+    }
+
+    /// Makes the `Sync` that follows an error the proxy's own.
+    pub(super) fn claim_sync(&mut self) {
+        if let Some((Request::Sync, purpose)) = self.pending.front_mut() {
+            *purpose = Some(Purpose::Control);
+        }
+    }
+
     /// Registers a request as it is sent. `purpose` is `None` for the client's.
     pub(super) fn send(&mut self, mut request: Request, purpose: Option<Purpose>) {
         // The reply to a request of the proxy's must not reach the client.
         if self.pending.len() >= MAX_PENDING && self.pending[0].1.is_none() {
             self.lose();
         }
+        self.has_replaced_unnamed = (self.has_replaced_unnamed || request.replaces_unnamed())
+            && !matches!(
+                request,
+                Request::Sync | Request::Query | Request::FunctionCall
+            );
         self.is_skipping &= !matches!(request, Request::Sync);
         if self.is_lost || self.is_skipping {
             return;
@@ -196,7 +220,7 @@ impl Tracker {
                 self.complete(names);
                 if self.pending.is_empty() && !self.is_batch_open {
                     (self.has_begun, self.has_effects) = (false, false);
-                    self.pending.shrink_to(MAX_PREFIX);
+                    self.pending.shrink_to(2 * MAX_PREFIX);
                 }
             }
             (b'E', Some(_)) => self.fail(names)?,

@@ -14,6 +14,7 @@ const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
 
 impl Relay {
     pub(crate) fn receive_from_server(&mut self, data: &[u8], cx: &mut Context<'_>) {
+        let was_holding = self.is_holding();
         if self.server.buffer.is_empty() {
             let count = self.forward_replies(data, cx);
             self.server.buffer.extend_from_slice(&data[count..]);
@@ -24,10 +25,12 @@ impl Relay {
             consume(&mut buffer, count);
             self.server.buffer = buffer;
         }
-        if !self.is_broken
-            && let Some(step) = self.reads.advance(self.state(), cx)
-        {
-            self.apply(step, cx);
+        if was_holding && !self.is_broken {
+            if let Some(step) = self.reads.advance(self.state(), cx) {
+                self.apply(step, cx);
+            }
+            self.advance_preparer(cx);
+            self.is_stalled = false;
             self.resume(cx);
         }
     }
@@ -51,6 +54,11 @@ impl Relay {
                 break;
             };
             let purpose = self.tracker.purpose_of(kind);
+            if !self.withheld.is_empty() {
+                let withheld = std::mem::take(&mut self.withheld);
+                self.to_client
+                    .extend(withheld.iter().filter(|_| kind != b'E'));
+            }
             let is_inspected =
                 purpose.is_some() || b"CKRSZ".contains(&kind) || self.is_substituted(kind);
             if !is_inspected || length > MAX_OWN_REPLY_BYTES {
@@ -60,7 +68,7 @@ impl Relay {
                     (None, _) => Destination::Client,
                 };
                 if let Some(purpose) = purpose {
-                    self.discard(purpose, kind);
+                    self.discard(purpose, kind, cx);
                 } else {
                     // The settings whose names matter have short values.
                     if is_inspected && kind != b'S' {
@@ -71,7 +79,7 @@ impl Relay {
                 self.server.remaining = length;
             } else if let Some(message) = wire::take_message(&mut rest) {
                 match purpose {
-                    Some(purpose) => self.keep(purpose, kind, message.body),
+                    Some(purpose) => self.keep(purpose, kind, message.body, cx),
                     None => self.pass(kind, message.body, cx),
                 }
             } else {
@@ -92,12 +100,13 @@ impl Relay {
     }
 
     fn lose_track(&mut self) {
-        self.is_broken |= self.is_holding() && !self.is_looking_up();
+        self.is_broken |=
+            self.reads.is_holding() && !self.is_looking_up() || self.preparer.is_holding();
         self.tracker.lose();
     }
 
     /// Takes the start of too long a reply to one of the proxy's own requests.
-    fn discard(&mut self, purpose: Purpose, kind: u8) {
+    fn discard(&mut self, purpose: Purpose, kind: u8, cx: &Context<'_>) {
         if let Some(replies) = self.reads.replies() {
             replies.oversized = Some(purpose);
         }
@@ -109,11 +118,11 @@ impl Relay {
         } else {
             &[]
         };
-        self.keep(purpose, kind, body);
+        self.keep(purpose, kind, body, cx);
     }
 
     /// Takes a reply to one of the proxy's own requests.
-    fn keep(&mut self, purpose: Purpose, kind: u8, body: &[u8]) {
+    fn keep(&mut self, purpose: Purpose, kind: u8, body: &[u8], cx: &Context<'_>) {
         if kind == b'E' && wire::error_field(body, b'V') != Some(b"ERROR") {
             // The server is closing the connection.
             return wire::write(&mut self.to_client, kind, &[body]);
@@ -121,9 +130,24 @@ impl Relay {
         if let Some(replies) = self.reads.replies() {
             replies.add(purpose, kind, body);
         }
+        self.preparer.keep(purpose, kind, body);
+        // The client's unnamed statement outlasts an error, so it is restored only with its description.
+        let lent = self
+            .reads
+            .names
+            .lent_unnamed
+            .take_if(|_| purpose == Purpose::Restore);
         self.is_broken |= (self.tracker)
             .receive(kind, body, &mut self.reads.names)
             .is_err();
+        if purpose == Purpose::Restore {
+            self.reads.names.lent_unnamed = lent.filter(|_| kind != b'T');
+            if matches!(kind, b'E' | b'N') {
+                wire::write(&mut self.to_client, kind, &[body]);
+            }
+        } else if self.preparer.is_binding() {
+            self.continue_binding(kind, cx);
+        }
     }
 
     /// Forwards a complete message.
@@ -131,6 +155,9 @@ impl Relay {
         match (kind, &self.portal_description) {
             (b'R', _) => write_authentication(&mut self.to_client, body),
             (b'T', Some(description)) => self.to_client.extend_from_slice(description),
+            (b'C', _) if self.preparer.withholds_completion() => {
+                wire::write(&mut self.withheld, kind, &[body])
+            }
             _ => {
                 self.to_client.reserve(HEADER_BYTES + body.len());
                 wire::write(&mut self.to_client, kind, &[body]);
@@ -156,6 +183,9 @@ impl Relay {
             self.lose_track();
         }
         self.reads.note_reply(kind, body, cx);
+        if let Some(shapes) = &cx.shared.preparation {
+            self.preparer.note_reply(kind, body, shapes, cx.now);
+        }
         if kind == b'K' {
             self.actions.push(Action::SetKey(body.into()));
         } else if kind == b'Z' {

@@ -68,27 +68,39 @@ impl Relay {
             let Some(body) = rest.get(HEADER_BYTES..end) else {
                 break;
             };
-            if is_inspected && matches!(kind, b'B' | b'Q') {
-                let statement = self.statement_of(kind, body, end == length, cx);
-                match self.start(statement.unwrap_or(Statement::Other), rest, cx) {
-                    Extent::Lone(count) => {
-                        rest = &rest[count..];
-                        continue;
-                    }
-                    Extent::Incomplete => {
-                        self.batch_wait = BatchWait::Waiting;
-                        break;
-                    }
-                    Extent::Other => {}
+            if is_inspected && !self.restore_unnamed(kind, body) {
+                self.is_stalled = true;
+                break;
+            }
+            let is_whole = end == length;
+            let statement = match kind {
+                b'B' | b'P' | b'Q' if is_inspected => self.statement_of(kind, body, is_whole, cx),
+                _ => None,
+            };
+            let statement = statement.unwrap_or(Statement::Other);
+            let mut extent = Extent::Other;
+            if is_inspected && is_whole && matches!(kind, b'P' | b'Q') {
+                extent = self.prepare(kind, body, &statement, rest, cx);
+            }
+            if is_inspected && extent == Extent::Other && matches!(kind, b'B' | b'Q') {
+                extent = self.start(statement.clone(), rest, cx);
+            }
+            match extent {
+                Extent::Lone(count) => rest = &rest[count..],
+                Extent::Incomplete => {
+                    self.batch_wait = BatchWait::Waiting;
+                    break;
+                }
+                Extent::Other => {
+                    self.track(kind, body, statement, cx);
+                    self.client.remaining = length;
                 }
             }
-            self.track(kind, body, end == length, cx);
-            self.client.remaining = length;
         }
         input.len() - rest.len()
     }
 
-    /// The statement of a `Query` or `Bind`.
+    /// The statement of a `Query`, `Parse` or `Bind`.
     fn statement_of(
         &self,
         kind: u8,
@@ -100,6 +112,10 @@ impl Relay {
         match (kind, reader.string()) {
             (b'Q', Some(sql)) if is_whole => {
                 Some(Machine::classify(b"", reader.finish(sql)?, Vec::new(), cx))
+            }
+            (b'P', Some(name)) if is_whole => {
+                let (sql, types) = (reader.string()?, reader.list(Reader::u32)?);
+                Some(Machine::classify(statement_name(name), sql, types, cx))
             }
             (b'B', _) => self.tracker.statement(reader.string()?, &self.reads.names),
             _ => None,
@@ -142,7 +158,7 @@ impl Relay {
         self.bound = Effect::Unknown;
         self.execute(self.bound);
         for message in wire::messages(messages) {
-            self.track(message.kind, message.body, true, cx);
+            self.track(message.kind, message.body, Statement::Other, cx);
         }
         self.to_server.extend_from_slice(messages);
     }
@@ -152,10 +168,15 @@ impl Relay {
         self.reads.note_execution();
     }
 
-    /// Registers a message of the client's. `body` may be only its start.
-    fn track(&mut self, kind: u8, body: &[u8], is_whole: bool, cx: &mut Context<'_>) {
+    /// Registers a message of the client's. `body` may be only its start. Only a `Parse` needs its `statement`.
+    fn track(&mut self, kind: u8, body: &[u8], statement: Statement, cx: &mut Context<'_>) {
         let request = match (kind, body) {
-            (b'P', _) => self.parse(body, is_whole, cx),
+            (b'P', _) => {
+                let name = statement_name(Reader(body).string().unwrap_or(body));
+                self.reads.names.note_parse(name);
+                self.reads.note_analysis(&statement, cx);
+                Request::Parse(name.into(), statement)
+            }
             (b'B', _) => Request::Bind {
                 is_unnamed: body.starts_with(&[0]),
             },
@@ -185,18 +206,10 @@ impl Relay {
             (b'c' | b'f', _) => Request::CopyEnd,
             _ => return,
         };
+        // The server never skips the first request of a batch.
+        if request.replaces_unnamed() && !self.tracker.is_batch_open() {
+            self.reads.names.lent_unnamed = None;
+        }
         self.tracker.send(request, None);
-    }
-
-    fn parse(&mut self, body: &[u8], is_whole: bool, cx: &mut Context<'_>) -> Request {
-        let mut reader = Reader(body);
-        let name = statement_name(reader.string().unwrap_or(body));
-        let statement = match reader.string().zip(reader.list(Reader::u32)) {
-            Some((sql, types)) if is_whole => Machine::classify(name, sql, types, cx),
-            _ => Statement::Other,
-        };
-        self.reads.names.note_parse(name);
-        self.reads.note_analysis(&statement, cx);
-        Request::Parse(name.into(), statement)
     }
 }

@@ -4,7 +4,8 @@ use super::{Part, counter, gauge, latency, one_of};
 
 pub(super) const PART: Part = Part {
     title: "Proxy",
-    about: "Each proxy exports these on its own admin port, which `/targets` does not list.",
+    about: "Each proxy exports these on its own admin port, which `/targets` does not list. Without a group, it exports \
+        only the first two, and every statement is `direct`.",
     metrics: &[
         gauge("gcache_proxy_connections", &[], "Open client connections"),
         counter(

@@ -1,0 +1,51 @@
+//! Both ends of the request for a proxy's report. It uses the clients' port, where the proxy can tell a peer's user.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::State;
+use super::connection::Client;
+use crate::preparation::report::Report;
+use crate::preparation::shapes::Shapes;
+use crate::protocol::startup::REPORT_REQUEST;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_REPLY_BYTES: u64 = 64 << 20;
+
+/// Sends a JSON value and closes the connection.
+pub(super) async fn send(client: &mut Client, state: &State) -> io::Result<()> {
+    let reply = if client.owner.is_own(state.address).await {
+        Ok(state
+            .shared
+            .preparation
+            .as_ref()
+            .map(Shapes::report)
+            .unwrap_or_default())
+    } else {
+        Err("only root and the proxy's own user may read its report")
+    };
+    client.stream.write_all(&serde_json::to_vec(&reply)?).await
+}
+
+/// Asks the proxy that listens at `address`.
+pub async fn fetch_report(address: SocketAddr) -> io::Result<Report> {
+    let exchange = async {
+        let (mut stream, mut reply) = (TcpStream::connect(address).await?, Vec::new());
+        stream
+            .write_all(&[8, REPORT_REQUEST].map(u32::to_be_bytes).concat())
+            .await?;
+        stream
+            .take(MAX_REPLY_BYTES)
+            .read_to_end(&mut reply)
+            .await
+            .and(Ok(reply))
+    };
+    let reply: Result<Report, String> = serde_json::from_slice(&timeout(TIMEOUT, exchange).await??)
+        .map_err(|_| io::Error::other("the port is not that of a gcache proxy of this version"))?;
+    reply.map_err(io::Error::other)
+}
