@@ -1,8 +1,10 @@
 """A `gcache proxy` process."""
 
+import json
 from collections import Counter
 from collections.abc import Sequence
-from typing import Self
+from pathlib import Path
+from typing import Any, Self
 
 from .gcache import Gcache, fetch, free_ports, series
 from .processes import HOST, Supervisor
@@ -11,13 +13,14 @@ from .processes import HOST, Supervisor
 class Proxy:
     """Starts the server `name` on free ports of HOST, between the database at `upstream` and a group of `cache`.
 
+    If `cache` is the path of the executable, the proxy has no group.
     `wrapper` is a command that runs its arguments, such as `prlimit`.
     """
 
     def __init__(
         self,
         supervisor: Supervisor,
-        cache: Gcache,
+        cache: Gcache | Path,
         upstream: str,
         *flags: str,
         name: str = "proxy",
@@ -27,15 +30,27 @@ class Proxy:
         self.supervisor, self.name = supervisor, name
         self.port, admin_port = free_ports(2)
         self.admin = f"http://{HOST}:{admin_port}"
-        addresses = [f"--port={self.port}", f"--admin-port={admin_port}", f"--cache=redis://{HOST}:{cache.resp_port}"]
-        self.process = supervisor.start(
-            name, *wrapper, cache.executable, "proxy", f"--upstream={upstream}", f"--group={group}", *addresses, *flags
-        )
+        self.has_group = isinstance(cache, Gcache)
+        options = [f"--upstream={upstream}", f"--port={self.port}", f"--admin-port={admin_port}"]
+        if isinstance(cache, Gcache):
+            self.executable = cache.executable
+            options += [f"--group={group}", f"--cache=redis://{HOST}:{cache.resp_port}"]
+        else:
+            self.executable = cache.resolve()
+        self.process = supervisor.start(name, *wrapper, self.executable, "proxy", *options, *flags)
 
     def wait_ready(self) -> Self:
-        """Waits until it can serve from the cache."""
-        self.supervisor.until(f"{self.name} reaches gcache", lambda: self.metric("cache_available_info"))
+        """Waits until it can serve from the cache or, without a group, for /readyz."""
+        if self.has_group:
+            self.supervisor.until(f"{self.name} reaches gcache", lambda: self.metric("cache_available_info"))
+        else:
+            self.supervisor.until(f"{self.name} is ready", lambda: fetch(f"{self.admin}/readyz"))
         return self
+
+    def report(self) -> Any:
+        """The JSON output of `gcache proxy report`."""
+        done = self.supervisor.run(self.executable, "proxy", "report", f"--port={self.port}", "--json")
+        return json.loads(done.stdout)
 
     def url_of(self, role: str) -> str:
         """The URL for a role whose password is `gcache`."""
