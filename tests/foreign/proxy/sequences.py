@@ -67,6 +67,8 @@ class Interrupter(Relay):
 
 
 class Generator(Random):
+    reads, commands, rare_commands = READS, COMMANDS, RARE_COMMANDS
+
     def name(self):
         return self.choice(["", "", "a", "b"])
 
@@ -74,12 +76,12 @@ class Generator(Random):
         return self.choice([""] * 7 + ["p"])
 
     def command(self):
-        return self.choice(COMMANDS if self.random() < 0.8 else RARE_COMMANDS)
+        return self.choice(self.commands if self.random() < 0.8 else self.rare_commands)
 
     def parse(self, name):
         if self.random() < 0.2:
             return parse(self.command(), name)
-        return parse(self.choice(READS).format("$1"), name, self.choice([[], [], [23], [0], [20]]))
+        return parse(self.choice(self.reads).format("$1"), name, self.choice([[], [], [23], [0], [20]]))
 
     def bind(self, name, portal=""):
         number = self.randrange(4)
@@ -106,7 +108,7 @@ class Generator(Random):
         """As a driver would send it, often with one message more or less."""
         name, kind = self.name(), self.random()
         if kind < 0.2:
-            return [query(self.choice(READS).format(self.randrange(4)))]
+            return [query(self.choice(self.reads).format(self.randrange(4)))]
         if kind < 0.35:
             return [query(self.command())] if self.random() < 0.7 else extended(self.command())
         if kind < 0.45:
@@ -129,7 +131,7 @@ class Generator(Random):
             else:
                 first, second = self.batch(), self.batch() if kind < 0.2 else []
                 steps.append(first + [close("P")] * (first[0][0] == "Q" and second[-1:] == [SYNC]) + second)
-        return steps + RESET
+        return steps
 
 
 def run(wire, step):
@@ -146,7 +148,7 @@ def compare(site, proxy, count):
     for first in range(0, count, SEQUENCES_PER_CONNECTION):
         with site.direct() as direct, Wire(proxy.port) as proxied:
             for number in range(first, first + SEQUENCES_PER_CONNECTION):
-                steps = Generator(f"{site.options.seed} {number}").sequence()
+                steps = Generator(f"{site.options.seed} {number}").sequence() + RESET
                 expected, actual = ([run(wire, it) for it in steps] for wire in (direct, proxied))
                 for index, (wanted, replies) in enumerate(zip(expected, actual, strict=True)):
                     replies = [it for it in replies if it not in INJECTED]
