@@ -3,13 +3,15 @@
 import itertools
 from dataclasses import dataclass
 
-from .pairs import FORMS, OPENINGS, REPEATS, Lab, Pair, hidden, prepared_runs
+from .pairs import FORMS, OPENINGS, REPEATS, Lab, Pair, hidden, prepared_runs, simple, unnamed
 from .site import scenario
+from .wire import extended
 
 IDS, CODES, STATES = (1, 2), ("c1", "c2"), ("open", "done")
 TIMES, ZONED = ("2025-01-02 10:00", "2025-01-03 10:00"), ("2025-01-01 16:30+02", "2025-01-01 17:30+02")
 # It returns no column of a table, whose OID would differ between two sessions' temporary tables.
 COUNT = "SELECT count(*) FROM t WHERE id > $1"
+REGCLASS = 2205
 ODD = '"T\'s \\"'
 SHADOW = "CREATE TABLE early.t (LIKE t)"
 OFFICE = "CREATE TABLE office.t (LIKE t)"
@@ -39,7 +41,7 @@ def beside(expression):
 
 
 class Own(str):
-    """A change that the reading session makes."""
+    """A command that the reading session runs."""
 
 
 @dataclass
@@ -105,6 +107,7 @@ FUNCTIONS = [
     Case(count("code = $1"), EQUALS, function("f(varchar, varchar)", "bool", "true"), CODES),
     Case(beside("id::text"), "CREATE CAST (int AS text) WITH FUNCTION f(int)", function("f(int)", "text", "'new'")),
     Case(beside("t.code"), function("code(t)", "varchar", "'new'") + "; ALTER TABLE t DROP code"),
+    Case(beside("max(code)"), "ALTER TABLE t ALTER code TYPE citext", "CREATE EXTENSION citext"),
     Case(beside("md5(code)"), REVOKE),
     Case(beside("md5('a')"), REVOKE),
 ]
@@ -118,6 +121,8 @@ SESSIONS = [
     Case(beside("code = NULL"), Own("SET transform_null_equals = on")),
     Case(beside("(1 / 3::float8)::text"), Own("SET extra_float_digits = -5")),
     Case(beside("'a'::bytea::text"), Own("SET bytea_output = escape")),
+    Case(beside("(3 ^ 40)::text"), Own("SET extra_float_digits = -5")),
+    Case(beside("quote_ident('a')"), Own("SET quote_all_identifiers = on")),
     Case(beside("current_user"), Own("SET ROLE guest")),
 ]
 PARTITIONED = "CREATE TABLE early.t (id int) PARTITION BY LIST (id); CREATE TABLE one PARTITION OF early.t DEFAULT"
@@ -131,6 +136,7 @@ REFUSED = [
     Case(COUNT, DISMISS, AUDITED, reason="row-level security"),
     Case(COUNT, Own("SET app.tenant = 3"), TENANT, reason="row-level security"),
     Case(COUNT, DISMISS, f"{AUDITED}; {VIEW}", reason="a view"),
+    Case(COUNT, setup=Own("CREATE TEMP TABLE t (id int)"), reason="temporary"),
     Case("SELECT count(*) FROM pg_am WHERE oid > $1", reason="system table"),
     Case(COUNT, setup=PARTITIONED, reason="partitions"),
     Case(COUNT, setup="CREATE TABLE child () INHERITS (t)", reason="children"),
@@ -148,6 +154,7 @@ REFUSED = [
     Case("SELECT u::text FROM u WHERE id = $1", setup=CAST, reason="cast"),
     Case(count("state = ANY ('{open}') AND id > $1"), RELABEL, ENUM, reason="type"),
     Case(beside("'open'::state::text"), RELABEL + "; DROP TYPE state CASCADE", ENUM, reason="type"),
+    Case(beside("coalesce(t, '(,,,,,,open)') IS NULL"), setup=ENUM, reason="type"),
     Case(beside("'t'::regclass::oid"), SHADOW, reason="type"),
     Case(count("sizes = $1"), setup=SIZES, values=("{1}", "{2}"), reason="type"),
     Case(beside("now() = 'now'"), reason="current time"),
@@ -171,7 +178,9 @@ def rows_or_error(replies):
 
 def check(lab, case, form, opening):
     steps = [form(case.read, it) for it in case.values]
-    with lab.pair(case.setup) as pair:
+    is_own = isinstance(case.setup, Own)
+    with lab.pair("" if is_own else case.setup) as pair:
+        pair.succeed(*[case.setup] * is_own)
         before = after = [rows_or_error(pair.direct.run(it)) for it in steps]
         if case.reason:
             earlier = lab.count_reasons(case.reason)
@@ -188,7 +197,7 @@ def check(lab, case, form, opening):
                 lab.reload(change)
             else:
                 lab.sql(change.replace("$role", pair.role))
-            after = [rows_or_error(pair.same(it)) for it in steps]
+            after = [rows_or_error(pair.same(it, lab.has_reloaded)) for it in steps]
             for step in ["COMMIT", *steps * (REPEATS // 3)]:
                 pair.same(step)
         assert after != before or not case.changes, "the change has no effect"
@@ -244,3 +253,45 @@ def an_outdated_admission_does_not_fix_an_enum_label(site):
         second.succeed(*[read] * REPEATS)
         lab.sql(RELABEL)
         second.succeed(read, read)
+
+
+@scenario
+def an_old_snapshot_does_not_hide_a_column_from_the_guard(site):
+    steps = [simple("SELECT count(*) FROM u WHERE day < $1", it) for it in TIMES]
+    with Lab(site) as lab, lab.pair() as pair:
+        pair.succeed("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1")
+        lab.sql("ALTER TABLE u ADD day date DEFAULT '2025-01-02'")
+        pair.succeed(*steps * (REPEATS // 2), "COMMIT", *steps)
+        lab.sql("ALTER TABLE u ALTER day TYPE timestamp")
+        pair.succeed(*steps)
+
+
+@scenario
+def a_generic_plan_causes_no_error_and_hides_none(site):
+    """It would test a long list of parameters last, and compute nothing from an argument in advance."""
+    setup = "CREATE TABLE v AS SELECT n AS id, n::text AS value FROM generate_series(1, 40) n"
+    setup += "; INSERT INTO v VALUES (99, '('); ANALYZE v"
+    listed = f"SELECT count(*) FROM v WHERE id IN ({'$1, ' * 19}$1) AND "
+
+    def check(lab, sql, form, last):
+        with lab.pair(setup) as pair:
+            pair.succeed(*(form(sql, 1 + it % 2) for it in range(2 * REPEATS)))
+            pair.same(form(sql, last))
+
+    conditions = ["value::int > 0", "1 / (id - 99) < 1", "'1' ~ lower(upper(value))"]
+    cases = [(listed + it, form, 99) for it, form in itertools.product(conditions, FORMS)]
+    with Lab(site) as lab:
+        lab.check_all(check, [*cases, ("SELECT id / (1 / $1) FROM t WHERE id < 0", unnamed, 0)])
+
+
+@scenario
+def a_read_with_a_notice_a_new_table_or_a_catalog_type_keeps_its_replies(site):
+    def check(lab, *steps):
+        with lab.pair() as pair:
+            pair.succeed(*steps * REPEATS)
+            assert prepared_runs(pair.proxied) <= 1
+
+    into = ["BEGIN", "SELECT id INTO TEMP copy FROM t", "ROLLBACK"]
+    with Lab(site) as lab:
+        declared = extended("SELECT id FROM t WHERE tableoid = $1", "t", types=[REGCLASS])
+        lab.check_all(check, [["SELECT ''::tsquery FROM t"], into, [declared]])

@@ -6,17 +6,19 @@ role, because the proxy also pauses a role whose prepared statements fail often.
 
 import contextlib
 import functools
+import itertools
 from pathlib import Path
 from string import Template
 
 from testkit import HOST, Postgres, Proxy, until
 
-from .wire import Wire, error_code, extended
+from .wire import Wire, error_code, extended, query
 
 SETTINGS = ["jit=off", "max_parallel_workers_per_gather=0", "autovacuum=off"]
 SHARED = """CREATE ROLE auditor; CREATE ROLE guest; CREATE ROLE app LOGIN PASSWORD 'gcache';
     ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC;
-    CREATE SCHEMA kept; GRANT USAGE ON SCHEMA kept TO PUBLIC; CREATE TABLE kept.log (n int)"""
+    CREATE SCHEMA kept; GRANT USAGE ON SCHEMA kept TO PUBLIC; CREATE TABLE kept.log (n int);
+    ALTER EXTENSION pg_stat_statements SET SCHEMA kept"""
 TABLES = Template(Path(__file__).with_name("plain.sql").read_text())
 OPENINGS = [[], ["BEGIN"], ["BEGIN", "INSERT INTO kept.log VALUES (1)"]]
 # Enough for a new connection to prepare a read, and for the server to choose a generic plan.
@@ -24,6 +26,7 @@ REPEATS, CUSTOM_PLANS = 18, 5
 # The proxy's reads, without their guards. It does not take VALUES for a read.
 PREPARED = """VALUES ((SELECT coalesce({}, '0') FROM pg_catalog.pg_prepared_statements
     WHERE name ~ '^_gcache_proxy_[0-9]+$' AND statement !~ '^WITH _gcache_proxy'))"""
+RETRIES = itertools.count(1)
 LOADED_AT = "SELECT extract(epoch FROM pg_conf_load_time())"
 
 
@@ -41,6 +44,10 @@ FORMS = [simple, unnamed]
 def hidden(command):
     """The command in a form that the proxy does not recognize."""
     return f"DO $do$ BEGIN EXECUTE $it${command}$it$; END $do$"
+
+
+def send(wire, step):
+    wire.send(*[query(step)] if isinstance(step, str) else step)
 
 
 def succeed(wire, *steps):
@@ -61,7 +68,6 @@ def is_prepared(wire, step):
 
 def warm(wires, steps):
     """Repeats the steps, which have one shape, until each connection runs them as a prepared statement."""
-    retries = iter(range(1, 1000))
 
     def is_warm(wire):
         before = prepared_runs(wire)
@@ -70,11 +76,11 @@ def warm(wires, steps):
 
     def start_over():
         """A pause can last minutes, but does not apply to a session with other settings."""
-        setting = f"SET geqo_generations = {next(retries)}"
+        setting = f"SET geqo_generations = {next(RETRIES)}"
         for wire in wires:
             succeed(wire, setting)
 
-    until(f"{steps[0]} is prepared", lambda: all(map(is_warm, wires)), 20, start_over)
+    until(f"{steps[0]} is prepared", lambda: all(map(is_warm, wires)), pause=start_over)
 
 
 class Pair(contextlib.ExitStack):
@@ -83,9 +89,11 @@ class Pair(contextlib.ExitStack):
         self.role = role
         self.proxied, self.direct = (self.enter_context(Wire(it.port, role, **parameters)) for it in (proxy, server))
 
-    def same(self, step):
-        """Returns the replies, which must be equal."""
-        expected, replies = self.direct.run(step), self.proxied.run(step)
+    def same(self, step, is_reloaded=False):
+        """Returns the replies, which must be equal. After a reload, ParameterStatus may have any position."""
+        expected, replies = (
+            sorted(wire.run(step), key=lambda it: is_reloaded and it[0] == "S") for wire in (self.direct, self.proxied)
+        )
         assert replies == expected, (step, replies, expected)
         return replies
 

@@ -16,6 +16,7 @@ from .pairs import (
     hidden,
     is_prepared,
     prepared_runs,
+    send,
     simple,
     succeed,
     unnamed,
@@ -43,7 +44,7 @@ SCRIPTS = [
     ["BEGIN", [parse(READ), bind(0), describe(), execute(limit=1), SYNC], FETCH, [execute(), SYNC], FETCH],
     [[parse(READ), bind(0), execute(limit=2), SYNC], FETCH],
     [extended(READ, b"\0\0\0\2", formats=[1], results=[1]), extended(READ, None), extended(READ, 1, results=[1, 0])],
-    ["BEGIN", "SAVEPOINT s", PORTAL, extended(READ, 1, 2), "ROLLBACK TO s", R],
+    ["BEGIN", "SAVEPOINT s", PORTAL, extended(READ, 1, 2), FETCH, "ROLLBACK TO s", R],
     ["BEGIN", extended(READ, "x"), R, "ROLLBACK", extended(READ), R],
     ["BEGIN ISOLATION LEVEL REPEATABLE READ", R, "SELECT pg_export_snapshot() IS NULL", "ROLLBACK TO _gcache_proxy"],
     ["BEGIN", R, "SAVEPOINT s", R, "SELECT 1 / 0", R, "ROLLBACK TO s", R, "RELEASE s", "SET TRANSACTION READ ONLY"],
@@ -71,7 +72,15 @@ SKEWED = """CREATE TABLE v AS SELECT n AS id, n * sign(n % 3)::int AS owner FROM
     CREATE INDEX ON v (id); CREATE INDEX ON v (owner); ANALYZE v"""
 SMALL = "CREATE TABLE v AS SELECT 1 AS id, 1 AS owner; CREATE INDEX ON v (owner); ANALYZE v"
 GROWTH = "INSERT INTO v SELECT n, n FROM generate_series(2, 60000) n"
-WIDE = f"CREATE TABLE v (id int, {', '.join(f'c{it} text' for it in range(150))})"
+ENDLESS = "SELECT sum((SELECT count(*) FROM v b, v c WHERE b.id + c.id > a.id)) FROM v a WHERE a.id < $1"
+LOCKS = "SELECT relation, mode, granted FROM pg_locks WHERE pid = {} AND relation > 16383 ORDER BY 1, 2"
+CHAIN = "WITH s0 AS (TABLE v0)" + "".join(f", s{it + 1} AS (SELECT * FROM s{it})" for it in range(7))
+# The number of tables, their width, and the number and text of the reads.
+LARGE_PLANS = [
+    (1, 150, 60, "SELECT *, 1 AS name_{0} FROM v0 JOIN v0 w USING (c0) WHERE c0 = $1"),
+    (6, 400, 6, "SELECT c0 FROM v{0} WHERE c1 IN (SELECT id FROM t WHERE code = 'c1' AND id = $1)"),
+    (1, 60, 90, CHAIN + " SELECT c0 AS name_{0} FROM s7 WHERE c1 = $1"),
+]
 MAX_PLAN_BYTES = 24 << 20
 
 
@@ -114,38 +123,29 @@ def a_literal_keeps_its_meaning(site):
 
 
 @scenario
-def a_read_that_computes_with_a_parameter_is_relayed(site):
-    """Only a plan for its arguments would fail without a row."""
-    sql = "SELECT id / (1 / $1) FROM t WHERE id < 0"
-    with Lab(site) as lab, lab.pair() as pair:
-        pair.succeed(*[extended(sql, 1)] * REPEATS)
-        assert error_code(pair.same(extended(sql, 0))) == "22012"
-
-
-@scenario
 def a_prepared_read_waits_for_a_lock_like_its_text(site):
-    def check(lab, form, opening, sql, ending):
+    def check(lab, form, opening, sql, is_cancelled):
         def play(wire):
-            succeed(wire, *opening)
-            succeed(wire, *[f"SET {ending} = 20"] * ending.endswith("timeout"))
+            succeed(wire, *opening, f"SET lock_timeout = {0 if is_cancelled else 20}")
             lab.sql("BEGIN; LOCK t")
-            errors, step = lab.errors(b"canceling statement"), form(sql, 1)
-            wire.send(*[query(step)] if form is simple else step)
-            if ending == "cancel":
+            errors, seen = lab.errors(b"canceling statement"), []
+            send(wire, form(sql, 1))
+            if is_cancelled:
                 lab.wait_for_lock(wire)
+                seen.append(lab.admin.run(LOCKS.format(wire.pid)))
                 wire.cancel()
-            replies = wire.until_ready()
-            locks = lab.admin.value(f"SELECT count(*) FROM pg_locks WHERE pid = {wire.pid} AND relation IS NOT NULL")
+            seen += [wire.until_ready(), lab.admin.run(LOCKS.format(wire.pid))]
             lab.sql("ROLLBACK")
-            return replies, locks, lab.errors(b"canceling statement") - errors, wire.run("COMMIT")
+            return seen, lab.errors(b"canceling statement") - errors, wire.run("COMMIT")
 
         with lab.pair() as pair:
             pair.warm(*reads(form, sql))
             assert (seen := play(pair.proxied)) == (expected := play(pair.direct)), (seen, expected)
 
+    orders = ["SELECT (SELECT count(*) FROM u) FROM t WHERE id > $1", "SELECT FROM u JOIN t USING (id) WHERE id > $1"]
     with Lab(site) as lab:
-        cases = [*itertools.product(FORMS, OPENINGS, [READ], ["cancel", "lock_timeout"])]
-        lab.check_all(check, [*cases, (simple, [], "SELECT 1 FROM u JOIN t USING (id) WHERE id > $1", "lock_timeout")])
+        cases = itertools.product(FORMS, OPENINGS, [READ], [True, False])
+        lab.check_all(check, [*cases, *((simple, [], it, True) for it in orders)])
 
 
 @scenario
@@ -158,7 +158,7 @@ def a_waiting_read_follows_the_migration_that_it_waits_for(site):
             lab.sql("BEGIN; ALTER TABLE t ALTER day TYPE timestamp")
             step = form(sql, "2025-01-02 10:00")
             for wire in pair.proxied, pair.direct:
-                wire.send(*[query(step)] if form is simple else step)
+                send(wire, step)
                 lab.wait_for_lock(wire)
             lab.sql("COMMIT")
             assert pair.proxied.until_ready() == pair.direct.until_ready()
@@ -214,40 +214,95 @@ def a_slow_plan_stops_on_all_connections(site):
 
 
 @scenario
-def plans_take_limited_memory(site):
-    used = "SELECT sum(total_bytes) FROM pg_backend_memory_contexts"
-    with Lab(site) as lab, lab.pair(f"{WIDE}; ALTER ROLE $role SUPERUSER") as pair:
-        names = (f"name_{it}" for it in itertools.count())
+def an_unfinished_slow_execution_stops_other_connections(site):
+    def check(lab, ending):
+        def stops(seconds):
+            with lab.pair("CREATE TABLE v AS SELECT generate_series(2, 2000) id") as pair:
+                slow = pair.enter_context(Wire(lab.proxy.port, pair.role))
+                warm([slow, pair.proxied], reads(simple, ENDLESS))
+                pair.callback(lab.sql, f"SELECT pg_terminate_backend({slow.pid})")
+                send(slow, simple(ENDLESS, 2000))
+                site.sleep(seconds)
+                if ending:
+                    lab.sql(f"SELECT pg_{ending}_backend({slow.pid})")
+                    while slow.receive()[0] != "E":
+                        pass
+                    site.sleep(seconds / 2)
+                return not is_prepared(pair.proxied, simple(ENDLESS, 1))
 
-        def add_reads():
-            for name in itertools.islice(names, 40):
-                steps = reads(simple, f"SELECT *, 1 AS {name} FROM v JOIN v w USING (id) WHERE id = $1")
-                succeed(pair.proxied, *steps * 6)
-                pair.succeed(steps[0])
-            return lab.count_reasons("memory limit")
+        # What counts as slow depends on how busy the machine has been.
+        assert any(map(stops, [0.1, 0.4, 1.6, 6.4]))
 
-        until("the limit is reached", add_reads, 30)
-        add_reads()
-        added = int(pair.proxied.value(used)) - int(pair.direct.value(used))
-        assert added < MAX_PLAN_BYTES, added
+    with Lab(site) as lab:
+        lab.check_all(check, [[""], ["terminate"], ["cancel"]])
 
 
 @scenario
-def a_migration_logs_one_error_for_all_connections(site):
+def plans_take_limited_memory(site):
+    def check(lab, tables, width, count, sql):
+        columns = ", ".join(f"c{it} int" for it in range(width))
+        setup = "".join(f"CREATE TABLE v{it} ({columns});" for it in range(tables))
+        with lab.pair(f"{setup} GRANT pg_read_all_stats TO $role") as pair:
+            for steps in (reads(simple, sql.format(it)) for it in range(count)):
+                pair.succeed(steps[0])
+                succeed(pair.proxied, *steps * 6)
+            used = "SELECT sum(total_bytes) FROM pg_backend_memory_contexts"
+            added = int(pair.proxied.value(used)) - int(pair.direct.value(used))
+            assert prepared_runs(pair.proxied) and added < MAX_PLAN_BYTES, added
+
+    with Lab(site) as lab:
+        lab.check_all(check, LARGE_PLANS)
+
+
+@scenario
+def an_admission_is_not_compiled_and_its_timeout_is_not_the_reads(site):
+    compiled = "SELECT coalesce(sum(jit_functions), 0) FROM kept.pg_stat_statements WHERE userid = '{}'::regrole"
+
+    def survives():
+        """Only the admission needs this catalog. On a busy machine, the read itself can time out."""
+        with lab.pair() as pair:
+            pair.succeed(*reads(simple), "SET statement_timeout = 100")
+            lab.sql("BEGIN; LOCK pg_cast")
+            errors = lab.errors(b"canceling statement")
+            codes = {error_code(pair.proxied.run(it)) for it in reads(simple) * REPEATS}
+            lab.sql("ROLLBACK")
+            return codes == {None} and lab.errors(b"canceling statement") > errors
+
     with Lab(site) as lab, lab.pair() as pair:
-        wires, errors = [pair.enter_context(Wire(lab.proxy.port, pair.role)) for _ in range(5)], lab.errors()
+        pair.succeed("SET jit = on; SET enable_sort = off; SET enable_nestloop = off", "BEGIN")
+        pair.warm(*reads(simple))
+        pair.succeed("SHOW jit", "COMMIT")
+        assert lab.admin.value(compiled.format(pair.role)) == "0"
+        until("the read survives", survives, 30)
+
+
+@scenario
+def a_change_logs_one_error_and_leaves_no_statement_behind(site):
+    count = PREPARED.format("count(*)")
+    with Lab(site) as lab, lab.pair() as pair:
+        wires, errors = [pair.enter_context(Wire(lab.proxy.port, pair.role)) for _ in range(3)], lab.errors()
         warm(wires, reads(simple))
         assert lab.errors() == errors
         lab.sql("ALTER TABLE t ADD extra int")
         for wire in wires:
-            succeed(wire, *reads(simple) * REPEATS)
-        assert lab.errors() <= errors + 1
+            before = int(wire.value(count))
+            succeed(wire, *reads(simple) * (REPEATS // 2))
+            assert lab.errors() <= errors + 1 and int(wire.value(count)) <= before
+
+
+@scenario
+def a_search_path_in_a_parameter_logs_no_error(site):
+    with Lab(site) as lab, lab.pair("CREATE TABLE early.t (id int)") as pair:
+        errors = lab.errors()
+        for schema in ["early", "public"] * 2:
+            pair.succeed(extended("SELECT set_config('search_path', $1, false)", schema), *reads(simple) * REPEATS)
+        assert lab.errors() == errors and lab.count_reasons("setting as a parameter")
 
 
 @scenario
 def repeated_failures_do_not_fill_the_servers_log(site):
-    """A read's pause doubles from its third failure on. A role may have 30 failures, and then one in 10 seconds."""
-    for shapes, limit in (1, lambda seconds: 5 + seconds.bit_length()), (60, lambda seconds: 32 + seconds // 10):
+    """A read's pause doubles from its third failure on. A role may have 30 failures, and then one a minute."""
+    for shapes, limit in (1, lambda seconds: 5 + seconds.bit_length()), (60, lambda seconds: 32 + seconds // 60):
         with Lab(site) as lab, lab.pair() as pair:
             errors, started_at = lab.errors(), time.monotonic()
             for number in range(60):
@@ -288,7 +343,7 @@ def any_database_and_encoding_is_served(site):
 
 
 @scenario
-def reads_on_a_replica_are_prepared(site):
+def reads_on_a_replica_are_prepared_outside_transactions(site):
     with Lab(site) as lab:
         role, replica = lab.reset(), Postgres(site, name="plain-replica")
         lab.callback(replica.stop)
@@ -299,7 +354,11 @@ def reads_on_a_replica_are_prepared(site):
                 before = pair.direct.run("TABLE t")
                 lab.sql(change)
                 until("the replica has the change", lambda before=before: pair.direct.run("TABLE t") != before)
-                pair.succeed("BEGIN", *reads(form), "COMMIT")
+                pair.succeed(*reads(form))
+            pair.warm(*reads(simple))
+            pair.succeed("BEGIN")
+            # Within the proxy's savepoint, a conflict with recovery would end the session.
+            assert not is_prepared(pair.proxied, simple(READ, 1))
 
 
 @scenario

@@ -1,11 +1,12 @@
 """Seeded sequences of repeated reads, migrations and settings get the replies of a direct connection."""
 
-from .pairs import Lab, hidden, simple, unnamed
+from .pairs import FORMS, Lab, hidden, simple, unnamed
 from .sequences import Generator, run
 from .site import scenario
 from .wire import SYNC, close, query
 
-SEQUENCES_PER_CONNECTION, SEQUENCES_PER_PROXY = 50, 2000
+# The proxy pauses a shape or a role after failures, and reports only the shapes that it still has.
+SEQUENCES_PER_SHAPE, SEQUENCES_PER_CONNECTION, SEQUENCES_PER_PROXY = 10, 50, 2000
 # A read of `u` returns none of its columns, because each session's temporary table has another OID.
 READS = [
     "SELECT * FROM t WHERE id > {} ORDER BY id",
@@ -31,7 +32,7 @@ RARE_COMMANDS = [
     "COMMIT AND CHAIN",
     "BEGIN ISOLATION LEVEL REPEATABLE READ",
 ]
-# Each is undone by its second run.
+# Each with the command that undoes it.
 MIGRATIONS = [
     ("ALTER TABLE t ADD extra int", "ALTER TABLE t DROP extra"),
     ("ALTER TABLE t ALTER day TYPE timestamp", "ALTER TABLE t ALTER day TYPE date"),
@@ -45,25 +46,29 @@ MIGRATIONS = [
     ("UPDATE t SET code = code || 'x'", "UPDATE t SET code = left(code, 2); ANALYZE t"),
 ]
 SETUP = "CREATE POLICY p ON u TO auditor USING (id > 1)"
-# The server does not always analyze these again after a migration, so two direct connections can differ too.
-CLOSE_NAMED = [close("S", "a"), close("S", "b"), SYNC]
-RESET = ["ROLLBACK", "RESET ROLE; RESET ALL"]
+# The server does not always analyze a named statement again after a migration, so two direct connections can differ.
+RESET = [query("ROLLBACK"), query("RESET ROLE; RESET ALL"), close("S", "a"), close("S", "b"), SYNC]
 
 
 class Repeater(Generator):
-    """The steps of one connection. Most are plain reads, of only a few shapes."""
+    """The steps of one connection. Most are plain reads of the current shape."""
 
     commands, rare_commands = COMMANDS, RARE_COMMANDS
 
     def __init__(self, seed):
         super().__init__(seed)
-        self.reads, self.applied, self.plain_reads = self.sample(READS, 2), set(), 0
+        self.applied, self.plain_reads = set(), 0
+
+    def new_shape(self, number):
+        """Returns the steps that repeat it."""
+        self.reads = [self.choice(READS).replace("SELECT", f"SELECT 1 AS shape_{number},", 1)]
+        return [form(self.reads[0].format("$1"), it % 2) for form in FORMS for it in range(5)]
 
     def batch(self):
         if self.random() < 0.4:
             return super().batch()
         self.plain_reads += 1
-        sql, value = self.choice(self.reads).format("$1"), self.randrange(4)
+        sql, value = self.reads[0].format("$1"), self.randrange(4)
         return self.choice([[query(simple(sql, value))], unnamed(sql, value)])
 
     def migration(self):
@@ -77,9 +82,12 @@ def compare(lab, first):
     random, history = Repeater(f"{lab.site.options.seed} {first}"), []
     with lab.pair(SETUP) as pair:
         for number in range(first, first + SEQUENCES_PER_CONNECTION):
+            if number % SEQUENCES_PER_SHAPE == 0:
+                for step in random.new_shape(number):
+                    pair.same(step)
             steps = random.sequence()
             migrates_at = random.randrange(8 * len(steps))
-            for index, step in enumerate(steps + RESET):
+            for index, step in enumerate([*steps, RESET]):
                 if index == migrates_at < len(steps):
                     # It fails if the connections have locked its table.
                     history.append(migration := random.migration().replace("$role", pair.role))
@@ -87,7 +95,6 @@ def compare(lab, first):
                 history.append(step)
                 expected, replies = run(pair.direct, step), run(pair.proxied, step)
                 assert replies == expected, "\n".join(map(str, [number, *history[-20:], replies, expected]))
-            pair.succeed(CLOSE_NAMED)
     return random.plain_reads
 
 
@@ -100,4 +107,4 @@ def random_sequences_of_prepared_reads_get_the_same_replies(site):
             reads += sum(compare(lab, it) for it in firsts)
             prepared += lab.proxy.report()["prepared_executions"]
     print(f"{count} sequences: {prepared} prepared executions for {reads} plain reads")
-    assert prepared > reads / 10
+    assert prepared > reads / 5
