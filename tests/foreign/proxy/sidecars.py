@@ -12,11 +12,13 @@ def commands():
     """Yields each file's arguments of `gcache`, and its health checks: arguments too, or a path."""
     unit = (ROOT / "config/package/gcache-proxy.service").read_text()
     [command], [options] = re.findall(r"ExecStart=\S+ (.*)", unit), re.findall(r"OPTIONS=(.*)", unit)
-    yield command.replace("$OPTIONS", options).split(), []
-    patch = (ROOT / "config/kubernetes/proxy-sidecar.yaml").read_text()
-    yield re.findall(r"^ +- (proxy|--\S+)$", patch, re.MULTILINE), re.findall(r"path: (/\w+)", patch)
-    container = json.loads((ROOT / "ecs/proxy-sidecar.json").read_text())
-    yield container["command"], [container["healthCheck"]["command"][2:]]
+    for group in "", " --group app":
+        yield command.replace("$OPTIONS", options + group).split(), []
+    for name in "proxy-sidecar", "proxy-only-sidecar":
+        patch = (ROOT / f"config/kubernetes/{name}.yaml").read_text()
+        yield re.findall(r"^ +- (proxy|--\S+)$", patch, re.MULTILINE), re.findall(r"path: (/\w+)", patch)
+        container = json.loads((ROOT / f"ecs/{name}.json").read_text())
+        yield container["command"], [container["healthCheck"]["command"][2:]]
 
 
 @scenario
@@ -27,16 +29,18 @@ def each_sidecar_relays_and_is_healthy_without_gcache(site):
     for arguments, checks in commands():
         port, admin_port, unused_port = free_ports(3)
         text = " ".join(arguments)
+        has_group = "--group" in text
         for pattern, local in {
             r"postgres://\S+": site.upstream,
             r"--cache=\S+": "",
-            "/etc/gcache/proxy/token": "app.token",
+            "/etc/gcache/proxy/token": "app.token" if has_group else "missing.token",
             "/etc/gcache/proxy/ca.pem": "sidecar-ca.pem",
             "/run/gcache-proxy": ".",
             r"0\.0\.0\.0": HOST,
         }.items():
             text = re.sub(pattern, local, text)
-        addresses = [f"--port={port}", f"--admin-port={admin_port}", f"--cache=rediss://{HOST}:{unused_port}"]
+        addresses = [f"--port={port}", f"--admin-port={admin_port}"]
+        addresses += [f"--cache=rediss://{HOST}:{unused_port}"] * has_group
         site.start("sidecar", "env", ca, site.executable, *text.split(), *addresses)
         try:
             until("the proxy has started", lambda: "proxy started" in site.log("sidecar").read_text())
