@@ -84,6 +84,7 @@ def compare(lab, first):
         for number in range(first, first + SEQUENCES_PER_CONNECTION):
             if number % SEQUENCES_PER_SHAPE == 0:
                 for step in random.new_shape(number):
+                    history.append(step)
                     pair.same(step)
             steps = random.sequence()
             migrates_at = random.randrange(8 * len(steps))
