@@ -34,6 +34,10 @@ def ceiling(result: Result) -> float:
     return result.outcome_seconds["repeated"] / result.cpu_seconds["database"]
 
 
+def prepared_share(counters: dict[str, float]) -> float | None:
+    return counters["prepared"] / counters["statements"] if counters.get("statements") else None
+
+
 def column(name: str, results: dict[str, Result]) -> dict[str, str]:
     result, side = results[name], SIDES[name]
     count, milliseconds = len(result.latencies), [1000 * seconds for seconds in result.latencies]
@@ -54,6 +58,7 @@ def column(name: str, results: dict[str, Result]) -> dict[str, str]:
         "Saved": saved,
         "Saved, as a share of the ceiling": saved / limit if saved is not None and limit else None,
         "Saved against prepared statements": saving("prepared") if side.is_prepared else None,
+        "Statements that the proxy prepared": prepared_share(counters),
     }
     figures = {
         "Proxy CPU, ms": 1000 * result.cpu_seconds["proxy"] / count,

@@ -27,8 +27,8 @@ def write_executed(database: Postgres, output: Path) -> None:
     (output / "executed.tsv").write_text(database.sql(EXECUTED) + "\n")
 
 
-def write_report(report: dict[str, Any], output: Path) -> None:
-    (output / "report.json").write_text(json.dumps(report, indent=1))
+def write_report(report: dict[str, Any], file: Path) -> None:
+    file.write_text(json.dumps(report, indent=1))
 
 
 def write_repeatable(proxy: Proxy, database_seconds: float, output: Path) -> dict[str, float]:

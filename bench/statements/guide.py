@@ -22,17 +22,21 @@ def hook_options(gcache: Gcache, mode: str, share_tokens: bool) -> dict[str, obj
     return {"mode": mode, "group": GROUP, "roles": ["app"], "url": url, **sharing}
 
 
-def start_proxy(supervisor: Supervisor, gcache: Gcache, network: Network, *flags: str) -> Proxy:
-    upstream = f"postgres://{HOST}:{network.database_port}"
-    return Proxy(supervisor, gcache, upstream, f"--token-file={GROUP}.token", *flags, group=GROUP).wait_ready()
+def start_proxy(supervisor: Supervisor, gcache: Gcache | Path, network: Network, *flags: str) -> Proxy:
+    """Given only the executable, the proxy has no group."""
+    upstream, token = f"postgres://{HOST}:{network.database_port}", [f"--token-file={GROUP}.token"]
+    return Proxy(supervisor, gcache, upstream, *token * isinstance(gcache, Gcache), *flags, group=GROUP).wait_ready()
 
 
 def proxy_counters(proxy: Proxy) -> dict[str, float]:
-    """Under the names of a hook's counters."""
+    """Its statements, the prepared ones and, with a group, the counters that a hook has."""
     outcomes = proxy.outcomes()
+    counters = {"statements": outcomes.total(), "prepared": proxy.report()["prepared_executions"]}
+    if not proxy.has_group:
+        return counters
     hits, misses = outcomes["hit"], outcomes["miss"] + outcomes["invalidated"]
     uncached = outcomes.total() - hits - misses - outcomes["write"] - outcomes["token"]
-    return {"hits": hits, "misses": misses, "uncached": uncached, "errors": outcomes["unavailable"]}
+    return counters | {"hits": hits, "misses": misses, "uncached": uncached, "errors": outcomes["unavailable"]}
 
 
 def report(gcache: Gcache) -> dict[str, Any]:

@@ -11,11 +11,11 @@ from testkit import ROOT
 
 class Side(NamedTuple):
     title: str
-    cache: Literal["cachalot", "pgpool", "serve", "cluster"] | None = None
+    cache: Literal["cachalot", "pgpool", "proxy", "serve", "cluster"] | None = None
     is_prepared: bool = False
     hook_mode: Literal["serve", "verify"] = "serve"
     learns: bool = False
-    # Whether the application has no hook. Django then uses psycopg2.
+    # Whether the application has no hook. Django then uses psycopg2, if that side is in the comparison.
     is_unhooked: bool = False
     proxy_flags: tuple[str, ...] = ()
 
@@ -41,6 +41,8 @@ SIDES = {
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
     "psycopg2": Side("No cache, psycopg2", is_unhooked=True),
     "pgpool": Side("Pgpool-II", "pgpool", is_unhooked=True),
+    "prepare": Side("Proxy alone", "proxy", is_unhooked=True),
+    "no-prepare": Side("Proxy alone, `--no-prepare`", "proxy", is_unhooked=True, proxy_flags=("--no-prepare",)),
     "proxy": Side("Proxy", "serve", learns=True, is_unhooked=True),
     "proxy-all": Side(
         "Proxy, `--threshold 0s`", "serve", learns=True, is_unhooked=True, proxy_flags=("--threshold=0s",)
@@ -52,7 +54,7 @@ DEFAULT_SIDES = "direct,ceiling,prepared,cachalot,serve,learn,cluster,serve-prep
 PAIRED_DEFAULTS = {"sides": "direct,learn", "warmup": 500, "requests": 200, "checks": 40, "clients": 1}
 # These run only when named, and have no hook.
 PROXY_PARTS = ["redmine", "dashboard"]
-PROXY_DEFAULTS = {"sides": "direct,pgpool,proxy,proxy-cluster", "warmup": 500, "requests": 400, "clients": 1}
+PROXY_DEFAULTS = {"sides": "direct,pgpool,prepare,proxy,proxy-cluster", "warmup": 500, "requests": 400, "clients": 1}
 # The defaults when `joins` is the only part. Its requests are short, so it needs more of them.
 JOINS_DEFAULTS = {"sides": "direct,ceiling,prepared,cachalot,learn", "warmup": 3000, "requests": 2000}
 

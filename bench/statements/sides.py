@@ -34,10 +34,12 @@ DATABASE_FLAGS = [
     "--pg_stat_statements.max=50000",
     "--pg_stat_statements.track_planning=on",
 ]
+GUARDS = "_gcache_proxy|pg_catalog.to_regclass"
 CHECKS = "AS wrote|AS token|pg_catalog.(has_table_privilege|pg_rewrite|pg_backend_pid)"
 PREPARED = "^SET LOCAL statement_timeout"
 STATEMENT_KINDS = {
-    "Application's statements": f"userid = 'app'::regrole AND query !~ '{CHECKS}|{PREPARED}|pg_sleep|_gcache_proxy'",
+    "Application's statements": f"userid = 'app'::regrole AND query !~ '{CHECKS}|{PREPARED}|pg_sleep|{GUARDS}'",
+    "Proxy's own statements": f"userid = 'app'::regrole AND query ~ '{GUARDS}' AND query !~ '{CHECKS}'",
     "Those that the hook prepared": f"userid = 'app'::regrole AND query ~ '{PREPARED}'",
     "Tokens and session checks": f"userid = 'app'::regrole AND query ~ '{CHECKS}'",
     "Hook's waits for slow loads": "userid = 'app'::regrole AND query ~ 'pg_sleep'",
@@ -142,15 +144,13 @@ def run(
         network = Network(supervisor, database, options.round_trip)
         proxy = Proxy(supervisor, network.database_port) if name == "ceiling" else None
         plain, cache_pids = Setup(dataset / "files", proxy.port if proxy else network.database_port), []
-        setup, proxy_pid, read_counters = plain, None, None
+        setup, proxy_pid, own = plain, None, None
         if side.has_gcache:
             is_cluster, secrets = side.cache == "cluster", options.include_secrets
             processes = guide.start(supervisor, options.gcache, database, network, recording, is_cluster, secrets)
             gcache, cache_pids = processes[0], [it.process.pid for it in processes]
             if side.is_unhooked:
                 own = guide.start_proxy(supervisor, gcache, network, *side.proxy_flags)
-                setup, proxy_pid = replace(plain, database_port=own.port), own.process.pid
-                read_counters = partial(guide.proxy_counters, own)
             else:
                 setup = replace(plain, hook=guide.hook_options(gcache, side.hook_mode, options.share_tokens))
         elif side.cache == "cachalot":
@@ -160,14 +160,19 @@ def run(
         elif side.cache == "pgpool":
             port, proxy_pid = start_pgpool(supervisor, network.database_port)
             setup = replace(plain, database_port=port)
-        setup = replace(setup, clients=options.clients, is_prepared=side.is_prepared, uses_psycopg2=side.is_unhooked)
+        elif side.cache == "proxy":
+            own = guide.start_proxy(supervisor, options.gcache, network, *side.proxy_flags)
+        if own:
+            setup, proxy_pid = replace(plain, database_port=own.port), own.process.pid
+        uses_psycopg2 = side.is_unhooked and "psycopg2" in options.sides
+        setup = replace(setup, clients=options.clients, is_prepared=side.is_prepared, uses_psycopg2=uses_psycopg2)
         server = application.start(supervisor, replace(setup, workers=options.workers, restart=options.restart))
         django, reference = server if isinstance(server, DjangoServer) else None, replace(plain, is_reference=True)
         # Pgpool-II must see every write.
         writing = replace(setup, clients=1) if side.cache == "pgpool" else reference
         writer = Writer(application, application.connect_writer(supervisor, writing), options.seed)
         load, trace = Load(server, writer, options.clients), application.trace(options.seed)
-        count = server.hook_counters if setup.hook else read_counters
+        count = server.hook_counters if setup.hook else partial(guide.proxy_counters, own) if own else None
         if django:
             load.before_request = django.restart_due_worker
 
@@ -181,7 +186,7 @@ def run(
 
         yield Result(0, [])
         progress(f"{application.name}, {name}: warming up")
-        if options.warmup is None and count:
+        if options.warmup is None and side.has_gcache and count:
             result = warm_until_steady(load, trace, options.max_warmup, count)
         else:
             result = Result(options.max_warmup if options.warmup is None else options.warmup, [])
@@ -203,7 +208,10 @@ def run(
         result.round_trip_ms = network.measured_round_trip_ms()
         if count:
             result.hook_counters = {key: value - counters[key] for key, value in count().items()}
-            details.write_report(guide.report(gcache), output)
+        if side.has_gcache:
+            details.write_report(guide.report(gcache), output / "report.json")
+        if own:
+            details.write_report(own.report(), output / "proxy-report.json")
         if proxy:
             proxy.settle()
             result.outcome_seconds = details.write_repeatable(proxy, result.cpu_seconds["database"], output)
