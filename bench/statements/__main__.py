@@ -18,7 +18,7 @@ def main() -> None:
         sections.append(section)
         options.out.write_text("\n".join(sections))
 
-    publish(header("Statement groups", options.gcache, ["Django", "psycopg", "django-cachalot"]))
+    publish(header("Statement groups", options.gcache, ["Django", "psycopg", "django-cachalot"], options.database_core))
     for application in [*APPLICATIONS, joins.APPLICATION, redmine.APPLICATION, dashboard.APPLICATION]:
         if application.name in options.parts:
             text, is_correct = comparison.report(application, options)

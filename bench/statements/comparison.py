@@ -2,7 +2,7 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from statistics import median, quantiles
@@ -12,6 +12,7 @@ from .application import Application
 from .options import SIDES, Options
 from .recording import record
 from .report import progress
+from .servers import database_core
 from .sides import Result
 
 CHECKS = {
@@ -133,10 +134,12 @@ def describe(dataset: Path, options: Options, runs: list[dict[str, Result]]) -> 
     if options.workers and options.workers > 1:
         restarts = f" that restart every {options.restart} requests" if options.restart else ""
         clients += f", with {options.workers} Django workers{restarts},"
+    last_seed = options.seed + (len(runs) - 1) * options.vary_seed
+    seeds = f"seed is {last_seed}" if last_seed == options.seed else f"seeds are {options.seed} to {last_seed}"
     conditions = f"""\
 {(dataset / "summary.txt").read_text()}
 {clients} sent {options.requests:,} measured requests, after {first.warmup:,} to warm up.
-The seed is {options.seed}. {describe_warmup(first)}
+The {seeds}. {describe_warmup(first)}
 """
     if any(SIDES[name].has_gcache and not SIDES[name].is_unhooked for name in results):
         conditions += f"The hook has {'`share_tokens`' if options.share_tokens else 'its default options'}.\n"
@@ -165,10 +168,11 @@ def measure(application: Application, dataset: Path, names: list[str], options: 
             with ThreadPoolExecutor(len(os.sched_getaffinity(0)) + 1) as threads:
                 results = dict(zip(results, threads.map(next, running), strict=True))
         progress(f"{application.name}: measuring after {options.warmup} requests")
-        # The speed of a shared host drifts by tens of percent within minutes, so the sides take turns.
-        for turn in range(1 + len(sides.turns(options))):
-            for side in reversed(running) if turn % 2 else running:
-                next(side)
+        with database_core() if options.database_core else nullcontext():
+            # The speed of a shared host drifts by tens of percent within minutes, so the sides take turns.
+            for turn in range(1 + len(sides.turns(options))):
+                for side in reversed(running) if turn % 2 else running:
+                    next(side)
         for side in running:
             next(side, None)
     return results
@@ -183,8 +187,8 @@ def report(application: Application, options: Options) -> tuple[str, bool]:
         return "None of the chosen sides applies.\n", True
     # The first side of the first run chooses the length of the warm-up for all.
     names.sort(key=lambda name: not SIDES[name].has_gcache)
-    for _ in range(options.runs):
-        runs.append(measure(application, dataset, names, options))
+    for run in range(options.runs):
+        runs.append(measure(application, dataset, names, replace(options, seed=options.seed + run * options.vary_seed)))
         # The first and the last side are idle for longer between their turns.
         names.append(names.pop(0))
         options = replace(options, warmup=next(iter(runs[0].values())).warmup)

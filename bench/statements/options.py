@@ -65,6 +65,8 @@ class Options:
     parts: list[str]
     sides: list[str]
     runs: int
+    vary_seed: bool
+    database_core: bool
     requests: int
     warmup: int | None
     max_warmup: int
@@ -96,6 +98,8 @@ def parse(default_parts: list[str]) -> Options:
     add("parts", nargs="*", help=f"parts to run: {', '.join(all_parts)} ({', '.join(default_parts)})")
     add("--sides", default=DEFAULT_SIDES, help=f"comma-separated sides of {', '.join(SIDES)} (%(default)s)")
     add("--runs", type=int, default=1, help="odd number of runs of each application, for a median (%(default)s)")
+    add("--vary-seed", action="store_true", help="give each further run the next seed")
+    add("--database-core", action="store_true", help="after the warm-up, give PostgreSQL a core of its own")
     add("--requests", type=int, default=1000, help="measured requests per side (%(default)s)")
     add("--warmup", type=int, help="requests before the measurement (until the hit ratio is steady)")
     add("--max-warmup", type=int, default=4000, help="limit of a warm-up without --warmup (%(default)s)")
@@ -142,6 +146,8 @@ def parse(default_parts: list[str]) -> Options:
         parser.error("--workers must be positive, and needs --clients 1")
     if options.restart is not None and (options.restart < 1 or not options.workers):
         parser.error("--restart must be positive, and needs --workers")
+    if options.database_core and len(os.sched_getaffinity(0)) < 2:
+        parser.error("--database-core needs two cores")
     if not 0 <= options.round_trip <= 100:
         parser.error("--round-trip must be from 0 to 100")
     if options.round_trip and "cachalot" in options.sides:

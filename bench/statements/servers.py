@@ -3,6 +3,8 @@
 import ctypes
 import os
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from testkit import HOST, Cluster, Gcache, Postgres, Supervisor, free_ports
@@ -49,6 +51,31 @@ def cpu_seconds(root: int) -> float:
         if family() == (members, exited_ticks):
             return living + exited_ticks / os.sysconf("SC_CLK_TCK")
     raise RuntimeError(f"cannot read the CPU time of process {root}")
+
+
+def set_cores(pid: int, database_cores: set[int], other_cores: set[int]) -> None:
+    """Sets the affinity of a process and its descendants, any of which may exit meanwhile."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                is_database = (thread / "comm").read_text() == "postgres\n"
+                os.sched_setaffinity(int(thread.name), database_cores if is_database else other_cores)
+                for child in (thread / "children").read_text().split():
+                    set_cores(int(child), database_cores, other_cores)
+
+
+@contextmanager
+def database_core() -> Iterator[None]:
+    """Gives the running PostgreSQL servers the last core, and the benchmark's other processes the rest, if any.
+
+    On shared cores, the scheduler's placement can make a mere relay appear to add a third to the database's CPU.
+    """
+    cores = os.sched_getaffinity(0)
+    set_cores(os.getpid(), {max(cores)}, cores - {max(cores)} or cores)
+    try:
+        yield
+    finally:
+        set_cores(os.getpid(), cores, cores)
 
 
 def start_database(supervisor: Supervisor, wal_level: str, source: Path | None = None, *flags: str) -> Postgres:
