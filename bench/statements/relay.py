@@ -1,4 +1,4 @@
-"""Measures what `gcache proxy` costs for statements that it only relays, against PgBouncer, and its memory."""
+"""Measures `gcache proxy` under pgbench, against a direct connection and PgBouncer, and its memory."""
 
 import argparse
 import re
@@ -7,33 +7,78 @@ from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 import psycopg
-from testkit import HOST, ROOT, Gcache, Postgres, Proxy, Supervisor, start_pgbouncer
+from testkit import HOST, ROOT, Postgres, Proxy, Supervisor, start_pgbouncer
 
 from . import guide
 from .network import Network
 from .report import header, progress
-from .servers import cpu_seconds, own_seconds, start_database
+from .servers import cpu_seconds, database_core, own_seconds, start_database
 
 RESULTS = ROOT / "bench/results/relay.md"
-CLIENTS = (1, 16)
-QUERIES_PER_TURN = 8000
 TRANSFER_BYTES = 1 << 30
 ROW_BYTES = 1 << 13
 POOLER = {"pool_mode": "session", "auth_type": "scram-sha-256", "log_connections": 0, "log_disconnections": 0}
+DIRECT, PGBOUNCER, PROXY = "Direct", "PgBouncer", "`gcache proxy`"
+# The statement of `pgbench --select-only`. An alias makes it another shape.
+READ = "\\set aid random(1, 100000)\nSELECT abalance{alias} FROM pgbench_accounts WHERE aid = :aid;\n"
+WRITE = "\\set aid random(1, 100000)\nINSERT INTO pgbench_history (aid, delta) VALUES (:aid, 1);\n"
+READS_PER_CONNECTION = 10
+
+
+class Workload(NamedTuple):
+    title: str
+    flag: str
+    # One statement of the script, which has it once for each shape.
+    statement: str = READ
+    # Its turns are shorter by this factor.
+    cost: int = 1
+
+
+WORKLOADS = {
+    "simple": Workload("Simple reads", "--protocol=simple"),
+    "extended": Workload("Extended reads", "--protocol=extended"),
+    "prepared": Workload("Client-prepared reads", "--protocol=prepared"),
+    "unique": Workload(
+        "Reads that never repeat", "--protocol=simple", "\\set n random(1, 1e15)\n" + READ.format(alias=" AS a:n")
+    ),
+    "writes": Workload("Writes", "--protocol=simple", WRITE),
+    "connect": Workload(f"A connection for {READS_PER_CONNECTION} reads", "--connect", cost=10),
+}
+
+
+class Sample(NamedTuple):
+    """The means of a turn, per statement."""
+
+    latency_us: float
+    database_us: float
+    relay_us: float
+    prepared_share: float
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser("bench/statements/run", "%(prog)s GCACHE relay [OPTIONS]", __doc__)
+    parser = argparse.ArgumentParser("bench/statements/run", "%(prog)s GCACHE relay [WORKLOADS] [OPTIONS]", __doc__)
     add = parser.add_argument
     add("gcache", type=Path, help="gcache executable")
     add("benchmark", choices=["relay"], help=argparse.SUPPRESS)
-    add("--turns", type=int, default=7, help="turns of each side (%(default)s)")
+    add("workloads", nargs="*", help=f"workloads to run: {', '.join(WORKLOADS)} (all)")
+    add("--turns", type=int, default=7, help="turns of each workload and side (%(default)s)")
+    add("--statements", type=int, default=20_000, help="statements of all clients in a turn (%(default)s)")
+    add("--clients", type=int, default=1, help="concurrent connections (%(default)s)")
+    add("--shapes", type=int, default=1, help="different reads that each client sends in turn (%(default)s)")
+    add("--round-trip", type=float, default=0, metavar="MS", help="round trip to the database (0)")
     add("--connections", type=int, default=2000, help="idle connections; 0 omits the memory (%(default)s)")
     add("--out", type=Path, default=RESULTS, help=f"report file ({RESULTS.relative_to(ROOT)})")
-    options = parser.parse_args()
-    options.gcache = options.gcache.resolve()
+    options = parser.parse_intermixed_args()
+    options.gcache, options.workloads = options.gcache.resolve(), options.workloads or list(WORKLOADS)
+    if unknown := [name for name in options.workloads if name not in WORKLOADS]:
+        parser.error(f"unknown workload '{unknown[0]}'; choose from {', '.join(WORKLOADS)}")
+    if min(options.turns, options.statements, options.clients, options.shapes) < 1:
+        parser.error("--turns, --statements, --clients and --shapes must be positive")
+    if not 0 <= options.round_trip <= 100 or options.connections < 0:
+        parser.error("--round-trip must be from 0 to 100, and --connections at least 0")
     return options
 
 
@@ -41,46 +86,77 @@ def url(port: int) -> str:
     return f"postgres://app:gcache@{HOST}:{port}/postgres?sslmode=disable&gssencmode=disable"
 
 
-def turn(supervisor: Supervisor, database: Postgres, side: tuple[int, int | None], flags: list[str]) -> list[float]:
-    """The latency, the database's CPU and the relay's CPU for each query, in microseconds."""
-    port, pid = side
+class Bench:
+    """One database, and the three ways to reach it."""
 
-    def used() -> list[float]:
-        return [cpu_seconds(database.pid), own_seconds(pid) if pid else 0]
+    def __init__(self, supervisor: Supervisor, database: Postgres, options: argparse.Namespace) -> None:
+        self._supervisor, self._database, self._options = supervisor, database, options
+        self.network = Network(supervisor, database, options.round_trip)
+        self.proxy = guide.start_proxy(supervisor, options.gcache, self.network)
+        # PgBouncer may count a closed client a little longer.
+        limits = {"default_pool_size": options.clients, "max_client_conn": 2 * options.clients + 100}
+        # The port and the process ID of each.
+        self.sides: dict[str, tuple[int, int | None]] = {
+            DIRECT: (self.network.database_port, None),
+            PGBOUNCER: start_pgbouncer(supervisor, self.network.database_port, POOLER | limits),
+            PROXY: (self.proxy.port, self.proxy.process.pid),
+        }
 
-    before = used()
-    output = supervisor.run("pgbench", "--select-only", "--no-vacuum", *flags, url(port)).stdout
-    [latency_ms] = re.findall(r"latency average = ([\d.]+)", output)
-    return [
-        1000 * float(latency_ms),
-        *(1e6 * (now - then) / QUERIES_PER_TURN for now, then in zip(used(), before, strict=True)),
-    ]
+    def turn(self, workload: Workload, side: str, seed: int) -> Sample:
+        (port, pid), clients, shapes = self.sides[side], self._options.clients, self._options.shapes
+        length = READS_PER_CONNECTION if workload.flag == "--connect" else shapes
+        script = (workload.statement.format(alias=f" AS a{it % shapes}" * (shapes > 1)) for it in range(length))
+        (self._supervisor.directory / "turn.pgbench").write_text("".join(script))
+        repetitions = max(1, self._options.statements // (workload.cost * clients * length))
+        flags = [workload.flag, f"--client={clients}", f"--transactions={repetitions}", f"--random-seed={seed}"]
+
+        def used() -> list[float]:
+            return [1e6 * cpu_seconds(self._database.pid), 1e6 * own_seconds(pid) if pid else 0]
+
+        def prepared() -> float:
+            return guide.proxy_counters(self.proxy)["prepared"] if side == PROXY else 0
+
+        before = [prepared(), *used()]
+        output = self._supervisor.run("pgbench", "--no-vacuum", "--file=turn.pgbench", *flags, url(port)).stdout
+        after, count = used(), clients * repetitions * length
+        share, *cpu = ((now - then) / count for now, then in zip([prepared(), *after], before, strict=True))
+        # The reported latency has fewer digits.
+        [rate] = re.findall(r"tps = ([\d.]+)", output)
+        return Sample(1e6 * clients / (float(rate) * length), cpu[0], cpu[1], share)
 
 
-def relaying(supervisor: Supervisor, database: Postgres, proxy: Proxy, turns: int) -> list[str]:
-    sides: dict[str, tuple[int, int | None]] = {
-        "Direct": (database.port, None),
-        "PgBouncer": start_pgbouncer(supervisor, database.port, POOLER | {"default_pool_size": max(CLIENTS)}),
-        "`gcache proxy`": (proxy.port, proxy.process.pid),
-    }
-    lines = ["| Per query, µs | Side | Latency | Database CPU | Relay CPU |", "| --- | --- | --: | --: | --: |"]
-    for protocol in "simple", "prepared":
-        for clients in CLIENTS:
-            progress(f"{protocol}, {clients} clients")
-            flags = [f"--protocol={protocol}", f"--client={clients}", f"--transactions={QUERIES_PER_TURN // clients}"]
-            samples = defaultdict(list)
-            for number in range(turns):
-                for name in reversed(sides) if number % 2 else sides:
-                    samples[name].append(turn(supervisor, database, sides[name], flags))
-            for name in sides:
-                cells = " | ".join(f"{median(it):.0f}" if any(it) else "" for it in zip(*samples[name], strict=True))
-                lines.append(f"| {protocol.title()}, {clients} client{'s' * (clients > 1)} | {name} | {cells} |")
-    outcomes = proxy.outcomes()
-    return [
-        *lines,
-        "",
-        f"The proxy relayed {outcomes['direct'] / outcomes.total():.1%} of the statements as faster than a hit.",
-    ]
+def measure(bench: Bench, options: argparse.Namespace) -> dict[tuple[str, str], list[Sample]]:
+    """By workload and side. Each round has one turn of each, and the sides of a round have the same seed."""
+    order, samples = [(name, side) for name in options.workloads for side in bench.sides], defaultdict(list)
+    for number in range(options.turns):
+        progress(f"turn {number + 1} of {options.turns}")
+        for name, side in reversed(order) if number % 2 else order:
+            samples[name, side].append(bench.turn(WORKLOADS[name], side, number + 1))
+    return samples
+
+
+def table(samples: dict[tuple[str, str], list[Sample]]) -> list[str]:
+    """Compares the turns of each round, and takes the medians afterwards."""
+    columns = ["Latency", "Against PgBouncer", "Database CPU", "Saved", "Relay CPU", "Prepared"]
+    lines = [f"| Per statement, µs | Side | {' | '.join(columns)} |", "| --- | --- |" + " --: |" * len(columns)]
+    for (name, side), own in samples.items():
+        latency, database, relay, prepared = map(median, zip(*own, strict=True))
+        ratio = median(a.latency_us / b.latency_us for a, b in zip(own, samples[name, PGBOUNCER], strict=True))
+        savings = [1 - a.database_us / b.database_us for a, b in zip(own, samples[name, DIRECT], strict=True)]
+        saved = f"{median(savings):.0%} ({min(savings):.0%} to {max(savings):.0%})"
+        cells = [WORKLOADS[name].title, side, f"{latency:.0f}", f"{ratio:.3f}×" * (side != PGBOUNCER)]
+        cells += [f"{database:.1f}", *([saved, f"{relay:.1f}"] if side != DIRECT else ["", ""])]
+        lines.append(f"| {' | '.join(cells)} | {f'{prepared:.0%}' * (side == PROXY)} |")
+    lines.append("")
+    for name in "simple", "extended":
+        if (name, DIRECT) in samples and ("prepared", DIRECT) in samples:
+            rounds = [*zip(samples[name, DIRECT], samples[name, PROXY], samples["prepared", DIRECT], strict=True)]
+            by_proxy, by_client = (median(1 - it[n].database_us / it[0].database_us for it in rounds) for n in (1, 2))
+            lines.append(
+                f"Of the database's CPU for {name} reads, the proxy saves {by_proxy:.0%}, "
+                f"and `--protocol=prepared` on a direct connection {by_client:.0%}."
+            )
+    return lines
 
 
 def memory(proxy: Proxy, count: int) -> list[str]:
@@ -113,15 +189,19 @@ def memory(proxy: Proxy, count: int) -> list[str]:
 def main() -> None:
     options = parse_arguments()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    lines = [header("Relaying", options.gcache, ["psycopg"])]
+    lines = [header("The proxy under pgbench", options.gcache, ["psycopg"], has_database_core=True)]
     with Supervisor() as supervisor:
-        database = start_database(supervisor, "logical", None, f"--max_connections={options.connections + 100}")
+        limit = options.connections + 3 * options.clients + 100
+        # A vacuum or a checkpoint would fall into only some turns.
+        flags = f"--max_connections={limit}", "--autovacuum=off", "--checkpoint_timeout=1d"
+        database = start_database(supervisor, "replica", None, *flags)
         supervisor.run("pgbench", "--initialize", url(database.port))
-        network = Network(supervisor, database, 0)
-        gcache: Gcache = guide.start(supervisor, options.gcache, database, network, None, is_cluster=False)[0]
-        proxy = guide.start_proxy(supervisor, gcache, network)
-        lines += relaying(supervisor, database, proxy, options.turns)
-        lines += memory(proxy, options.connections) if options.connections else []
+        supervisor.enter_context(database_core())
+        bench = Bench(supervisor, database, options)
+        lines += table(measure(bench, options))
+        if options.round_trip:
+            lines.append(f"The measured round trip is {bench.network.measured_round_trip_ms():.2f} ms.")
+        lines += memory(bench.proxy, options.connections) if options.connections else []
     print(report := "\n".join(lines))
     options.out.write_text(report + "\n")
 
