@@ -245,7 +245,7 @@ def plans_take_limited_memory(site):
         with lab.pair(f"{setup} GRANT pg_read_all_stats TO $role") as pair:
             for steps in (reads(simple, sql.format(it)) for it in range(count)):
                 pair.succeed(steps[0])
-                succeed(pair.proxied, *steps * 6)
+                succeed(pair.proxied, *steps * 12)
             used = "SELECT sum(total_bytes) FROM pg_backend_memory_contexts"
             added = int(pair.proxied.value(used)) - int(pair.direct.value(used))
             assert prepared_runs(pair.proxied) and added < MAX_PLAN_BYTES, added

@@ -62,7 +62,7 @@ class Repeater(Generator):
     def new_shape(self, number):
         """Returns the steps that repeat it."""
         self.reads = [self.choice(READS).replace("SELECT", f"SELECT 1 AS shape_{number},", 1)]
-        return [form(self.reads[0].format("$1"), it % 2) for form in FORMS for it in range(5)]
+        return [form(self.reads[0].format("$1"), it % 2) for form in FORMS for it in range(9)]
 
     def batch(self):
         if self.random() < 0.4:
