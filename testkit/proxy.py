@@ -30,13 +30,13 @@ class Proxy:
         self.supervisor, self.name = supervisor, name
         self.port, admin_port = free_ports(2)
         self.admin = f"http://{HOST}:{admin_port}"
-        self.has_group = isinstance(cache, Gcache)
+        self.has_group = not isinstance(cache, Path)
         options = [f"--upstream={upstream}", f"--port={self.port}", f"--admin-port={admin_port}"]
-        if isinstance(cache, Gcache):
+        if isinstance(cache, Path):
+            self.executable = cache.resolve()
+        else:
             self.executable = cache.executable
             options += [f"--group={group}", f"--cache=redis://{HOST}:{cache.resp_port}"]
-        else:
-            self.executable = cache.resolve()
         self.process = supervisor.start(name, *wrapper, self.executable, "proxy", *options, *flags)
 
     def wait_ready(self) -> Self:
