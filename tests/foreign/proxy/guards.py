@@ -223,6 +223,21 @@ def a_prepared_read_follows_privileges_and_row_security(site):
 
 
 @scenario
+def a_transaction_that_has_the_reads_locks_notices_a_change(site):
+    def check(lab, form, change):
+        with lab.pair("ALTER TABLE t OWNER TO postgres; GRANT SELECT ON t TO $role") as pair:
+            pair.warm(form(COUNT, 1), form(COUNT, 2))
+            pair.succeed("BEGIN")
+            before = pair.same(form(COUNT, 1))
+            lab.sql(change.replace("$role", pair.role))
+            assert pair.same(form(COUNT, 1)) != before
+
+    changes = SHADOW, "REVOKE SELECT ON t FROM $role, PUBLIC"
+    with Lab(site) as lab:
+        lab.check_all(check, itertools.product(FORMS, changes))
+
+
+@scenario
 def a_prepared_read_follows_the_types_of_its_columns(site):
     check_guards(site, COLUMNS)
 

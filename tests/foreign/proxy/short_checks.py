@@ -39,6 +39,21 @@ def a_change_of_privileges_applies_at_once(site):
 
 
 @scenario
+def a_lost_membership_applies_within_a_transaction(site):
+    with site.connect("visitor") as wire:
+        wire.run([parse(NAME, "a"), SYNC])
+        for read in NAME, [bind(name="a"), execute(), SYNC]:
+            wire.run("BEGIN")
+            for _ in range(5):
+                until("the read is a hit", lambda read=read: is_hit(site.proxy, wire, read))
+            site.sql("REVOKE guest FROM visitor")
+            replies = wire.run(read)
+            site.sql("GRANT guest TO visitor")
+            wire.run("ROLLBACK")
+            assert error_code(replies) == "42501", (read, replies)
+
+
+@scenario
 def the_connections_own_changes_are_noticed(site):
     site.warm(NAME, THIRD, COUNTER)
     named = [bind(name="a"), execute(), SYNC]

@@ -11,6 +11,10 @@ use crate::protocol::wire::{self, BINARY, Description};
 /// A portal that does not exist. The server logs its name.
 const CANCELLED_PORTAL: &[u8] = b"gcache proxy: the read was cancelled";
 
+/// Parsing a table's name makes a backend take in other sessions' changes of the catalog. Within a transaction, a
+/// prepared statement does that only for a lock that is new.
+const CATCH_UP: &str = "SELECT FROM pg_catalog.pg_am";
+
 const STATEMENT: u8 = b'S';
 const PORTAL: u8 = b'P';
 
@@ -189,6 +193,7 @@ impl Requests {
     pub(crate) fn set_savepoint(&mut self) {
         self.parse(Purpose::Savepoint, b"", "SAVEPOINT _gcache_proxy", &[]);
         self.execute(Purpose::Savepoint, b"", b"", &[]);
+        self.parse(Purpose::Control, b"", CATCH_UP, &[]);
     }
 
     pub(crate) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {
@@ -217,6 +222,8 @@ impl Requests {
         self.close(STATEMENT, NAME);
         if is_in_transaction {
             self.run(Purpose::Savepoint, "SAVEPOINT _gcache_proxy", &[]);
+            self.parse(Purpose::Control, NAME, CATCH_UP, &[]);
+            self.close(STATEMENT, NAME);
         }
         body(self);
         if is_in_transaction {
