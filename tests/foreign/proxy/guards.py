@@ -188,6 +188,9 @@ def check(lab, case, form, opening):
             assert not prepared_runs(pair.proxied) and lab.count_reasons(case.reason) > earlier
         else:
             pair.warm(*steps)
+            # A guard has another form for transactions, which may be prepared before or after the change.
+            if opening == OPENINGS[-1]:
+                pair.succeed("BEGIN", *steps, "COMMIT")
         for change in [case.changes] if isinstance(case.changes, str) else case.changes:
             # After the change, any other step would show the proxy a reloaded setting before the read does.
             pair.succeed(*opening)
@@ -224,17 +227,23 @@ def a_prepared_read_follows_privileges_and_row_security(site):
 
 @scenario
 def a_transaction_that_has_the_reads_locks_notices_a_change(site):
-    def check(lab, form, change):
-        with lab.pair("ALTER TABLE t OWNER TO postgres; GRANT SELECT ON t TO $role") as pair:
-            pair.warm(form(COUNT, 1), form(COUNT, 2))
-            pair.succeed("BEGIN")
-            before = pair.same(form(COUNT, 1))
-            lab.sql(change.replace("$role", pair.role))
-            assert pair.same(form(COUNT, 1)) != before
+    def check(lab, form, case):
+        with lab.pair(case.setup) as pair:
+            pair.warm(form(case.read, 1), form(case.read, 2))
+            pair.succeed("BEGIN", form(case.read, 2))
+            before = pair.same(form(case.read, 1))
+            lab.sql(case.changes.replace("$role", pair.role))
+            assert pair.same(form(case.read, 1)) != before
 
-    changes = SHADOW, "REVOKE SELECT ON t FROM $role, PUBLIC"
+    cases = [
+        Case(COUNT, SHADOW),
+        Case(COUNT, "REVOKE SELECT ON t FROM PUBLIC"),
+        Case(COUNT, "REVOKE USAGE ON SCHEMA office FROM auditor", OFFICE),
+        Case("SELECT count(*) FROM office.t WHERE id > $1", DISMISS, OFFICE),
+        Case(beside("length(code)"), function("length(varchar)")),
+    ]
     with Lab(site) as lab:
-        lab.check_all(check, itertools.product(FORMS, changes))
+        lab.check_all(check, itertools.product(FORMS, cases))
 
 
 @scenario

@@ -193,7 +193,6 @@ impl Requests {
     pub(crate) fn set_savepoint(&mut self) {
         self.parse(Purpose::Savepoint, b"", "SAVEPOINT _gcache_proxy", &[]);
         self.execute(Purpose::Savepoint, b"", b"", &[]);
-        self.parse(Purpose::Control, b"", CATCH_UP, &[]);
     }
 
     pub(crate) fn prepare(&mut self, purpose: Purpose, name: &str, sql: &str) {

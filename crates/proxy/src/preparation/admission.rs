@@ -11,7 +11,7 @@ use super::reason::Reason;
 use crate::check::queries::with_qualified_operators;
 use crate::protocol::values::array_text;
 use crate::protocol::wire::Reader;
-use gcache_types::sql_names::quote_identifier;
+use gcache_types::sql_names::{TableName, quote_identifier};
 
 pub(super) static QUERY: LazyLock<String> =
     LazyLock::new(|| with_qualified_operators(include_str!("admission.sql")));
@@ -35,6 +35,10 @@ const SETTINGS: [&str; 10] = [
 
 /// A guard fails by reading a setting with this name, which the server logs.
 const FAILURE: &str = "gcache proxy must prepare a statement again";
+
+/// Within a transaction, a backend takes in other sessions' changes of the catalog only when it parses a table's name or
+/// takes a new lock. This locks and releases a relation that cannot exist, which costs much less than a `Parse`.
+const CATCH_UP: &str = "pg_catalog.pg_relation_is_updatable('1', false) IS NOT NULL AND ";
 
 const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
@@ -116,10 +120,17 @@ struct Column {
 /// A statement that takes the read's locks, and fails unless a prepared read still means what its text would.
 #[derive(Debug)]
 pub(super) struct Guard {
-    pub(super) sql: String,
+    /// The text before its conditions, and the rest.
+    parts: [String; 2],
     /// Reads with the same key can share a prepared guard.
     pub(super) key: u128,
     pub(super) bytes: usize,
+}
+
+impl Guard {
+    pub(super) fn sql(&self, is_in_transaction: bool) -> String {
+        (self.parts).join(if is_in_transaction { CATCH_UP } else { "" })
+    }
 }
 
 #[derive(Debug)]
@@ -166,11 +177,12 @@ impl Admission {
         let version = format!("{:?} {last_change:?}", facts.columns);
         let width: usize = facts.tables.iter().map(|it| it.width).sum();
         let guards = [false, true].map(|has_settings| {
-            let sql = guard(analysis, &facts, has_settings);
+            let parts = guard(analysis, &facts, has_settings);
+            let sql = parts.concat();
             Guard {
                 key: xxh3_128([sql.as_bytes(), version.as_bytes()].concat().as_slice()),
                 bytes: (24 << 10) + 64 * sql.len() + 150 * width + 1_200 * facts.columns.len(),
-                sql,
+                parts,
             }
         });
         Ok(Self {
@@ -200,9 +212,22 @@ fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 
+/// Holds if the name still means this table, and no policy applies to it.
+fn table_condition(table: &TableName, oid: u32) -> String {
+    let (name, oid) = (literal(&table.sql()), format!("'{oid}'::pg_catalog.oid"));
+    let is_same = match table.schema {
+        Some(_) => format!("pg_catalog.to_regclass({name})::pg_catalog.oid {EQUALS} {oid}"),
+        // Only an analysis resolves the constant, so an execution parses no name.
+        None => format!(
+            "{name}::pg_catalog.regclass::pg_catalog.oid {EQUALS} {oid} AND pg_catalog.pg_table_is_visible({oid})"
+        ),
+    };
+    format!("{is_same} AND NOT pg_catalog.row_security_active({oid})")
+}
+
 /// The unused `WITH` query locks the tables, and makes the server analyze the guard again whenever one changes. That
 /// fails if the type of a returned column differs. The planner removes all but the condition.
-fn guard(analysis: &Analysis, facts: &Facts, has_settings: bool) -> String {
+fn guard(analysis: &Analysis, facts: &Facts, has_settings: bool) -> [String; 2] {
     let (mut locks, mut columns, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
     for (index, ((table, _), Table { oid, row_type, .. })) in
         analysis.tables.iter().zip(&facts.tables).enumerate()
@@ -210,8 +235,10 @@ fn guard(analysis: &Analysis, facts: &Facts, has_settings: bool) -> String {
         if analysis.tables[..index].iter().any(|(it, _)| it == table) {
             continue;
         }
-        let (table, oid) = (table.sql(), format!("'{oid}'::pg_catalog.oid"));
-        locks.push(format!("_gcache_proxy_{index} AS (SELECT FROM {table})"));
+        locks.push(format!(
+            "_gcache_proxy_{index} AS (SELECT FROM {})",
+            table.sql()
+        ));
         if has_all_columns(analysis) {
             columns.push(format!("(NULL::{row_type}).*"));
         } else {
@@ -219,10 +246,7 @@ fn guard(analysis: &Analysis, facts: &Facts, has_settings: bool) -> String {
             columns
                 .extend(own.map(|it| format!("(NULL::{row_type}).{}", quote_identifier(&it.name))));
         }
-        conditions.push(format!(
-            "pg_catalog.to_regclass({})::pg_catalog.oid {EQUALS} {oid} AND NOT pg_catalog.row_security_active({oid})",
-            literal(&table)
-        ));
+        conditions.push(table_condition(table, *oid));
     }
     if !analysis.guarded_functions.is_empty() {
         let names = array_text(analysis.guarded_functions.iter().map(Some));
@@ -250,10 +274,12 @@ fn guard(analysis: &Analysis, facts: &Facts, has_settings: bool) -> String {
             literal(value)
         ));
     }
-    format!(
-        "WITH {} SELECT {} WHERE CASE WHEN {} THEN false ELSE pg_catalog.current_setting('{FAILURE}') IS NULL END",
-        locks.join(", "),
-        columns.join(", "),
-        conditions.join(" AND ")
-    )
+    let (locks, columns) = (locks.join(", "), columns.join(", "));
+    [
+        format!("WITH {locks} SELECT {columns} WHERE CASE WHEN "),
+        format!(
+            "{} THEN false ELSE pg_catalog.current_setting('{FAILURE}') IS NULL END",
+            conditions.join(" AND ")
+        ),
+    ]
 }

@@ -15,8 +15,7 @@ use super::rewrite::Original;
 use super::scope::Scope;
 use super::shapes::{Shape, Shapes};
 use super::text::{Literal, Mask, Text};
-use crate::prepared::automatic::{Automatic, Wanted};
-use crate::prepared::reserved::Name;
+use crate::prepared::automatic::{Automatic, Statements, Wanted};
 
 /// A connection's tables of shapes and of sightings start over at this size.
 const MAX_ENTRIES: usize = 4_096;
@@ -46,8 +45,7 @@ pub(super) struct Plan {
     pub(super) lifted: Mask,
     /// How many parameters are the client's.
     pub(super) parameters: usize,
-    /// Of the read and of its guard.
-    pub(super) names: [Name; 2],
+    pub(super) names: Statements,
 }
 
 impl Plan {
@@ -216,7 +214,7 @@ impl Chooser {
             key: guard.key,
             bytes: guard.bytes,
         };
-        let names = automatic.names(Wanted { key, bytes }, guard, epoch, now);
+        let names = automatic.names(Wanted { key, bytes }, guard, epoch, is_in_transaction, now);
         let names = names.ok_or(Reason::Memory)?;
         self.sightings.remove(&key);
         self.has_prepared = true;

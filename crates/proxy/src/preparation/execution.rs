@@ -37,7 +37,7 @@ impl Execution {
             shape: Arc::clone(shape),
             started_at: now,
             prepared: plan.map(|it| Prepared {
-                is_new: it.names[0].is_new,
+                is_new: it.names.read.is_new,
                 has_parameters: it.lifted != 0 || it.parameters > 0,
             }),
             has_failed: false,

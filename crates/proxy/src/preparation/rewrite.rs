@@ -75,7 +75,8 @@ impl<'a> Original<'a> {
         automatic: &mut Automatic,
         is_in_transaction: bool,
     ) -> Requests {
-        let (mut requests, [read, guard]) = (Requests::with_capacity(16), &plan.names);
+        let (mut requests, names) = (Requests::with_capacity(16), &plan.names);
+        let read = &names.read;
         automatic
             .take_abandoned()
             .for_each(|it| requests.close_statement(&it));
@@ -83,14 +84,24 @@ impl<'a> Original<'a> {
             requests.set_savepoint();
         }
         requests.close_unnamed();
+        let guard = names.transaction_guard.as_ref().unwrap_or(&names.guard);
         if guard.is_new {
-            requests.parse(
-                Purpose::Guard,
-                guard.name.as_bytes(),
-                &plan.guard().sql,
-                &[],
-            );
-            requests.describe(Purpose::Guard, guard.name.as_bytes());
+            let forms = [Some(&names.guard), names.transaction_guard.as_ref()];
+            for (index, form) in forms
+                .into_iter()
+                .flatten()
+                .enumerate()
+                .filter(|(_, it)| it.is_new)
+            {
+                requests.parse(
+                    Purpose::Guard,
+                    form.name.as_bytes(),
+                    &plan.guard().sql(index == 1),
+                    &[],
+                );
+            }
+            // Only the first form is older than its reads, so it must vouch for the other's column types.
+            requests.describe(Purpose::Guard, names.guard.name.as_bytes());
         }
         requests.execute(Purpose::Guard, b"", guard.name.as_bytes(), &[]);
         if read.is_new {

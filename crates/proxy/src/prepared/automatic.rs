@@ -24,6 +24,14 @@ pub(crate) struct Wanted {
     pub(crate) bytes: usize,
 }
 
+/// The statements of one execution.
+pub(crate) struct Statements {
+    pub(crate) read: Name,
+    pub(crate) guard: Name,
+    /// The guard's form for a transaction, which then runs in its place.
+    pub(crate) transaction_guard: Option<Name>,
+}
+
 struct Read {
     number: u64,
     bytes: usize,
@@ -39,6 +47,9 @@ struct Read {
 
 struct Guard {
     number: u64,
+    /// That of its form for transactions.
+    second_number: Option<u64>,
+    /// Of each form.
     bytes: usize,
     reads: usize,
 }
@@ -71,49 +82,63 @@ impl Automatic {
         self.statements.contains_key(&key)
     }
 
-    /// The names of a read and its guard. `None` at the limit. A plan of another `epoch` is replaced.
+    /// `None` at the limit. A plan of another `epoch` is replaced.
     pub(crate) fn names(
         &mut self,
         read: Wanted,
         guard: Wanted,
         epoch: u32,
+        is_in_transaction: bool,
         now: Duration,
-    ) -> Option<[Name; 2]> {
+    ) -> Option<Statements> {
         self.reads += 1;
-        if let Some(known) = self.statements.get_mut(&read.key)
-            && (known.guard, known.epoch) == (guard.key, epoch)
-            && now < known.parsed_at + MAX_AGE
-        {
-            known.used_at = self.reads;
-            return Some(
-                [known.number, self.guards.get(&guard.key)?.number].map(|it| name(it, false)),
-            );
+        let is_current = |it: &&mut Read| {
+            (it.guard, it.epoch) == (guard.key, epoch) && now < it.parsed_at + MAX_AGE
+        };
+        match self.statements.get_mut(&read.key).filter(is_current) {
+            Some(known) => known.used_at = self.reads,
+            None => self.forget(read.key),
         }
-        self.forget(read.key);
-        if !self.has_room(read, guard) && self.reads >= self.next_eviction {
+        let with_new = |it: &Self| {
+            let known = it.guards.get(&guard.key);
+            let lacks_form = is_in_transaction && known.is_none_or(|it| it.second_number.is_none());
+            let forms = usize::from(known.is_none()) + usize::from(lacks_form);
+            it.bytes + read.bytes * usize::from(!it.has(read.key)) + guard.bytes * forms
+        };
+        if with_new(self) > MAX_BYTES && self.reads >= self.next_eviction {
             self.evict();
         }
-        self.has_room(read, guard).then_some(())?;
-        let is_new = !self.guards.contains_key(&guard.key);
-        self.bytes += read.bytes + guard.bytes * usize::from(is_new);
-        self.last_number += 2;
-        let shared = self.guards.entry(guard.key).or_insert(Guard {
-            number: self.last_number - 1,
+        self.bytes = Some(with_new(self)).filter(|it| *it <= MAX_BYTES)?;
+        let known_numbers = self.last_number;
+        let mut next_number = || {
+            self.last_number += 1;
+            self.last_number
+        };
+        let shared = self.guards.entry(guard.key).or_insert_with(|| Guard {
+            number: next_number(),
+            second_number: None,
             bytes: guard.bytes,
             reads: 0,
         });
-        shared.reads += 1;
-        let entry = Read {
-            number: self.last_number,
-            bytes: read.bytes,
-            guard: guard.key,
-            epoch,
-            parsed_at: now,
-            types: Vec::new(),
-            used_at: self.reads,
-        };
-        self.statements.insert(read.key, entry);
-        Some([name(self.last_number, true), name(shared.number, is_new)])
+        let own = self.statements.entry(read.key).or_insert_with(|| {
+            shared.reads += 1;
+            Read {
+                number: next_number(),
+                bytes: read.bytes,
+                guard: guard.key,
+                epoch,
+                parsed_at: now,
+                types: Vec::new(),
+                used_at: self.reads,
+            }
+        });
+        let name = |number| name(number, number > known_numbers);
+        Some(Statements {
+            read: name(own.number),
+            guard: name(shared.number),
+            transaction_guard: is_in_transaction
+                .then(|| name(*shared.second_number.get_or_insert_with(next_number))),
+        })
     }
 
     pub(crate) fn set_types(&mut self, key: u128, types: Vec<u32>) {
@@ -126,10 +151,6 @@ impl Automatic {
     pub(crate) fn get(&self, key: u128) -> Option<(String, &[u32])> {
         let read = self.statements.get(&key)?;
         Some((name(read.number, false).name, &read.types))
-    }
-
-    fn has_room(&self, read: Wanted, guard: Wanted) -> bool {
-        self.bytes + read.bytes + guard.bytes <= MAX_BYTES
     }
 
     /// Forgets the idler half of the idle statements.
@@ -151,8 +172,10 @@ impl Automatic {
         if let Some(guard) = self.guards.get_mut(&read.guard) {
             guard.reads -= 1;
             if guard.reads == 0 {
-                self.bytes -= guard.bytes;
-                self.abandoned.push(guard.number);
+                for number in [guard.number].into_iter().chain(guard.second_number) {
+                    self.bytes -= guard.bytes;
+                    self.abandoned.push(number);
+                }
                 self.guards.remove(&read.guard);
             }
         }
@@ -183,11 +206,8 @@ mod tests {
     /// Whether the read and its guard are new.
     fn ask(automatic: &mut Automatic, key: u128, epoch: u32, now: Duration) -> Option<[bool; 2]> {
         let bytes = MAX_BYTES / 3 - 1;
-        Some(
-            automatic
-                .names(Wanted { key, bytes }, GUARD, epoch, now)?
-                .map(|it| it.is_new),
-        )
+        let names = automatic.names(Wanted { key, bytes }, GUARD, epoch, false, now)?;
+        Some([names.read.is_new, names.guard.is_new])
     }
 
     #[test]
@@ -201,7 +221,39 @@ mod tests {
         assert_eq!(ask(automatic, 4, 0, now), Some([true, false]));
         assert_eq!(
             Vec::from_iter(automatic.take_abandoned()),
-            ["_gcache_proxy_4"]
+            ["_gcache_proxy_3"]
+        );
+    }
+
+    #[test]
+    fn a_guards_form_for_transactions_counts_and_is_closed_with_it() {
+        let automatic = &mut Automatic::default();
+        let mut is_new = |bytes, is_in_transaction| {
+            let (read, guard) = (
+                Wanted {
+                    key: bytes as u128,
+                    bytes: 0,
+                },
+                Wanted {
+                    key: bytes as u128,
+                    bytes,
+                },
+            );
+            let names = automatic.names(read, guard, 0, is_in_transaction, Duration::ZERO)?;
+            Some(names.transaction_guard.map(|it| it.is_new))
+        };
+        assert_eq!(
+            [false, true, true].map(|it| is_new(1, it).unwrap()),
+            [None, Some(true), Some(false)]
+        );
+        assert_eq!(
+            [false, true].map(|it| is_new(MAX_BYTES / 2, it)),
+            [Some(None), None]
+        );
+        automatic.forget_guarded_by(None);
+        assert_eq!(
+            (automatic.take_abandoned().count(), automatic.bytes),
+            (5, 0)
         );
     }
 
