@@ -196,7 +196,8 @@ impl Chooser {
             return self.scope.check_server().and(Ok(Path::Identify));
         }
         let Some(admission) = admission else {
-            return Ok(Path::Admit);
+            let is_first = read.shape.state.lock().starts_admission(now);
+            return is_first.then_some(Path::Admit).ok_or(Reason::Rare);
         };
         // The server rejects a wrong count before it replaces the unnamed portal, which a guard would have done.
         if read.original.argument_count() != analysis.parameters {

@@ -9,8 +9,9 @@ const FIRST_ORIGINALS: u64 = 2;
 /// After this many prepared executions, one is an original.
 const SAMPLE_INTERVAL: u32 = 50;
 
-/// With this lead of the samples, preparation makes a read slightly slower every time.
-const MAX_LEAD: u32 = 12;
+/// With this lead of the samples, preparation makes a read slightly slower every time. On a busy server, a sample wins
+/// half of the time by chance, so a defeat counts twice.
+const MAX_LEAD: u32 = 24;
 
 const KEPT_SAMPLES: usize = 9;
 
@@ -67,10 +68,12 @@ pub(super) struct Ledger {
     /// The median of the originals, and a time that they rarely exceed. On a busy server, the two are far apart.
     typical: Duration,
     high: Duration,
-    /// How many more samples have beaten the prepared execution before them than have lost to it.
+    /// How far the samples are ahead of the prepared executions before them.
     lead: u32,
     /// By how much prepared executions have exceeded `high`, less what later ones have stayed below it.
     loss: Duration,
+    /// When the last of those ended. A stall of the server delays all running executions, but counts once.
+    lost_until: Duration,
     since_sample: u32,
     is_sampling: bool,
     paused_until: Duration,
@@ -119,7 +122,7 @@ impl Ledger {
             self.lead = if time < prepared {
                 self.lead + 1
             } else {
-                self.lead.saturating_sub(1)
+                self.lead.saturating_sub(2)
             };
             if self.lead == MAX_LEAD {
                 (self.lead, self.gain) = (0, Duration::ZERO);
@@ -137,7 +140,13 @@ impl Ledger {
         } else {
             time
         };
-        self.loss = (self.loss + time).saturating_sub(self.high);
+        match time.checked_sub(self.high) {
+            Some(excess) => {
+                self.loss += excess.min(now.saturating_sub(self.lost_until));
+                self.lost_until = now;
+            }
+            None => self.loss = (self.loss + time).saturating_sub(self.high),
+        }
         self.gain += self.typical.saturating_sub(time);
         if self.loss > self.allowance() {
             self.pause(self.loss, now);
@@ -181,7 +190,7 @@ mod tests {
     fn one_slow_execution_pauses_the_shape_for_longer_until_it_gains() {
         let mut ledger = ledger();
         let mut pause_after = |fast, slow: Duration| {
-            let now = ledger.paused_until;
+            let now = ledger.paused_until + 2 * slow;
             (0..fast).for_each(|_| ledger.record_prepared(100 * US, false, now));
             ledger.record_prepared(slow + 200 * US, false, now);
             (ledger.paused_until - now).as_secs()
@@ -219,6 +228,26 @@ mod tests {
     }
 
     #[test]
+    fn a_queue_at_the_server_causes_no_pause() {
+        let (mut ledger, mut random) = (Ledger::default(), fastrand::Rng::with_seed(1));
+        for count in 0..500_000 {
+            // Sixteen clients each wait for a random number of the others, and sometimes all for a stall.
+            let stall = if count % 5_000 > 4_983 { 10_000 } else { 0 };
+            let (time, now) = (
+                (random.u32(60..1_860) + stall) * US,
+                SECOND + count * 60 * US + count / 4_984 * 10_000 * US,
+            );
+            if ledger.originals.count < 9 || ledger.takes_sample() {
+                ledger.record_original(time + 20 * US, now);
+            } else {
+                ledger.record_prepared(time, false, now);
+            }
+        }
+        assert_eq!(ledger.unpaid_pauses, 0);
+        assert!(ledger.epoch < 5, "{} pauses", ledger.epoch);
+    }
+
+    #[test]
     fn a_slow_execution_is_noticed_before_it_ends() {
         let mut ledger = ledger();
         ledger.running.push_back(SECOND);
@@ -234,12 +263,14 @@ mod tests {
             ledger.record_prepared(
                 if count % 200 == 0 { 10_000 } else { 100 } * US,
                 false,
-                SECOND,
+                SECOND * count,
             );
-            ledger.record_prepared(1_500 * US, true, SECOND);
+            ledger.record_prepared(1_500 * US, true, SECOND * count);
         }
         assert!(!ledger.is_paused(SECOND));
-        (0..1_000).for_each(|_| ledger.record_prepared(230 * US, false, SECOND));
+        (0..1_000).for_each(|it| {
+            ledger.record_prepared(230 * US, false, 10_000 * SECOND + it * 230 * US)
+        });
         assert!(ledger.is_paused(SECOND));
     }
 }

@@ -30,6 +30,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 const ADMITTED_FOR: Duration = Duration::from_mins(5);
 const REFUSED_FOR: Duration = Duration::from_mins(1);
 
+const ADMISSION_TIME: Duration = Duration::from_secs(1);
+
 /// The pause after a shape's third failure. It doubles with each further one, up to the limit.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_mins(10);
@@ -111,6 +113,8 @@ pub(super) struct State {
     pub(super) varied: Mask,
     /// The catalog's verdict or a pause, and its end.
     verdict: Option<(Result<Arc<Admission>, Reason>, Duration)>,
+    /// Until then, other connections leave the catalog query to the one that has sent it.
+    admitting_until: Duration,
     recent_failures: u32,
     failed_at: Duration,
     pub(super) ledger: Ledger,
@@ -151,6 +155,15 @@ impl State {
         }
     }
 
+    /// False while another connection is asking the catalog.
+    pub(super) fn starts_admission(&mut self, now: Duration) -> bool {
+        let is_free = now >= self.admitting_until;
+        if is_free {
+            self.admitting_until = now + ADMISSION_TIME;
+        }
+        is_free
+    }
+
     pub(super) fn set_verdict(&mut self, verdict: Result<Arc<Admission>, Reason>, now: Duration) {
         let until = now
             + if verdict.is_ok() {
@@ -158,7 +171,7 @@ impl State {
             } else {
                 REFUSED_FOR
             };
-        self.verdict = Some((verdict, until));
+        (self.verdict, self.admitting_until) = (Some((verdict, until)), now);
     }
 
     pub(super) fn pause(&mut self, reason: Reason, until: Duration) {
@@ -172,7 +185,8 @@ impl State {
         } else {
             1
         };
-        (self.failed_at, self.reason) = (now, Some(Reason::Failure));
+        (self.failed_at, self.admitting_until) = (now, now);
+        self.reason = Some(Reason::Failure);
         if let Some(doublings) = self.recent_failures.checked_sub(3) {
             let pause = (FIRST_PAUSE * (1 << doublings.min(16))).min(MAX_PAUSE);
             self.pause(Reason::Failure, now + pause);
