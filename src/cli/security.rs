@@ -15,7 +15,8 @@ use gcache_runtime::config::{
 };
 use gcache_runtime::identity::VARIABLE;
 use gcache_runtime::security::{
-    ClientCredentials, FrontendTls, Identity, Role, Security, SecurityError, read_token_file,
+    ClientCredentials, FrontendTls, Identity, Role, Security, SecurityError, TlsService,
+    read_token_file,
 };
 use gcache_runtime::telemetry::complain;
 
@@ -128,7 +129,8 @@ pub(super) fn for_client_ports(config: &RuntimeConfig) -> Result<ClientSecurity,
         .tls_certificate
         .clone()
         .zip(frontend.tls_key.clone());
-    let frontend_tls = files.map(|(certificate, key)| FrontendTls::open(certificate, key));
+    let frontend_tls =
+        files.map(|(certificate, key)| FrontendTls::open(TlsService::HTTPS, certificate, key));
     Ok(ClientSecurity {
         access,
         front: frontend_tls.transpose()?,

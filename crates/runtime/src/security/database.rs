@@ -6,6 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
 use openssl::stack::Stack;
 use openssl::x509::store::{X509Store, X509StoreBuilder};
 use openssl::x509::verify::X509VerifyParam;
@@ -116,6 +118,17 @@ pub fn public_key(
 ) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
     let anchor = anchor_from_trusted_cert(certificate).map_err(malformed)?;
     Ok(spki_for_anchor(&anchor))
+}
+
+/// The `tls-server-end-point` of RFC 5929. `None` if the certificate's signature names no hash function.
+pub fn server_end_point(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    let certificate = X509::from_der(certificate).ok()?;
+    let signature = certificate.signature_algorithm().object().nid();
+    let digest = match signature.signature_algorithms()?.digest {
+        Nid::MD5 | Nid::SHA1 => MessageDigest::sha256(),
+        other => MessageDigest::from_nid(other)?,
+    };
+    Some(certificate.digest(digest).ok()?.to_vec())
 }
 
 fn malformed<E>(_: E) -> Error {

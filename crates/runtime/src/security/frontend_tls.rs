@@ -1,4 +1,4 @@
-//! Client-facing TLS on a frontend, without client certificates.
+//! Client-facing TLS on a frontend or a proxy, without client certificates.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,12 +25,36 @@ use crate::task::spawn_blocking;
 /// Interval between checks of the files for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The ALPN identifier of HTTP/1.1.
-const HTTP_1: &[u8] = b"http/1.1";
+/// What a certificate is for.
+#[derive(Clone, Copy, Debug)]
+pub struct TlsService {
+    /// For the log.
+    name: &'static str,
+    /// The settings that name the certificate and the key.
+    settings: [&'static str; 2],
+    alpn: &'static [u8],
+}
+
+impl TlsService {
+    /// A frontend's.
+    pub const HTTPS: Self = Self {
+        name: "HTTPS",
+        settings: ["frontend.tls_certificate", "frontend.tls_key"],
+        alpn: b"http/1.1",
+    };
+
+    /// A proxy's.
+    pub const POSTGRESQL: Self = Self {
+        name: "TLS",
+        settings: ["--tls-certificate", "--tls-key"],
+        alpn: b"postgresql",
+    };
+}
 
 /// A TLS acceptor for clients, with a reloadable certificate. Clones share the certificate.
 #[derive(Clone)]
 pub struct FrontendTls {
+    service: TlsService,
     certificate: PathBuf,
     key: PathBuf,
     current: Arc<watch::Sender<LoadedCertificate>>,
@@ -55,26 +79,27 @@ impl std::fmt::Debug for FrontendTls {
 }
 
 impl LoadedCertificate {
-    fn read(certificate: &Path, key: &Path) -> Result<Self, SecurityError> {
+    fn read(service: TlsService, certificate: &Path, key: &Path) -> Result<Self, SecurityError> {
+        let [certificate_setting, key_setting] = service.settings;
         let pem = (
-            file("frontend.tls_certificate", certificate)?,
-            file("frontend.tls_key", key)?,
+            file(certificate_setting, certificate)?,
+            file(key_setting, key)?,
         );
-        let fail = |reason: String| SecurityError::Front(reason);
+        let fail = |reason: String| SecurityError::Front(certificate_setting, reason);
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.0.as_bytes()).collect();
         let chain = chain.map_err(|error| fail(pem_error(&error).to_owned()))?;
         let validity = chain.first().and_then(validity);
         let key = PrivateKeyDer::from_pem_slice(pem.1.as_bytes());
         let key = key.map_err(|error| {
             let reason = pem_error(&error);
-            fail(format!("failed to parse frontend.tls_key: {reason}"))
+            fail(format!("failed to parse {key_setting}: {reason}"))
         })?;
         let provider = Arc::new(ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
         let mut config = config.map_err(|error| fail(error.to_string()))?;
-        config.alpn_protocols = vec![HTTP_1.to_vec()];
+        config.alpn_protocols = vec![service.alpn.to_vec()];
         Ok(Self {
             pem,
             config: Arc::new(config),
@@ -89,9 +114,14 @@ impl FrontendTls {
     ///
     /// # Errors
     /// A file cannot be read, or the key does not match the certificate.
-    pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, SecurityError> {
-        let current = LoadedCertificate::read(&certificate, &key)?;
+    pub fn open(
+        service: TlsService,
+        certificate: PathBuf,
+        key: PathBuf,
+    ) -> Result<Self, SecurityError> {
+        let current = LoadedCertificate::read(service, &certificate, &key)?;
         Ok(Self {
+            service,
             certificate,
             key,
             current: Arc::new(watch::Sender::new(current)),
@@ -101,7 +131,7 @@ impl FrontendTls {
     /// Spawns a task that reloads the files when they change, until `shutdown`.
     pub fn keep(&self, shutdown: &Shutdown) {
         let reloading = self.clone().reload_loop(shutdown.reloads());
-        shutdown.spawn_critical_loop("HTTPS certificate reloader", reloading);
+        shutdown.spawn_critical_loop("certificate reloader", reloading);
     }
 
     /// Exports the certificate's remaining validity.
@@ -126,10 +156,11 @@ impl FrontendTls {
     }
 
     async fn reload_loop(self, mut reloads: Reloads) {
+        let (service, name) = (self.service, self.service.name);
         loop {
             reloads.tick(RELOAD_INTERVAL).await;
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
-            let read = spawn_blocking(move || LoadedCertificate::read(&certificate, &key));
+            let read = spawn_blocking(move || LoadedCertificate::read(service, &certificate, &key));
             match read.await {
                 Ok(Ok(next)) => {
                     if next.pem == self.current.borrow().pem {
@@ -137,12 +168,12 @@ impl FrontendTls {
                         self.current
                             .send_modify(|current| current.reload_error = None);
                     } else {
-                        tracing::info!("HTTPS certificate reloaded");
+                        tracing::info!("{name} certificate reloaded");
                         self.current.send_replace(next);
                     }
                 }
                 Ok(Err(error)) => {
-                    tracing::error!(%error, "failed to reload the HTTPS certificate, keeping the previous one");
+                    tracing::error!(%error, "failed to reload the {name} certificate, keeping the previous one");
                     self.current
                         .send_modify(|current| current.reload_error = Some(error.to_string()));
                 }

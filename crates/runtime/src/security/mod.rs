@@ -46,8 +46,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 pub use self::bundle::{Bundles, Step, issue, new_bundles, rotate};
 pub use self::client_credentials::ClientCredentials;
 use self::credentials::Credentials;
-pub use self::database::{DatabaseCa, DatabaseRoots, DatabaseVerifier, public_key};
-pub use self::frontend_tls::FrontendTls;
+pub use self::database::{
+    DatabaseCa, DatabaseRoots, DatabaseVerifier, public_key, server_end_point,
+};
+pub use self::frontend_tls::{FrontendTls, TlsService};
 pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 use self::peer_authentication::PeerAuthentication;
@@ -117,9 +119,9 @@ pub enum SecurityError {
     /// The token is not a valid header value.
     #[error("the token contains characters that are not allowed in a header")]
     Token,
-    /// The frontend's client-facing certificate cannot be loaded.
-    #[error("failed to load frontend.tls_certificate: {0}")]
-    Front(String),
+    /// The client-facing certificate of this setting cannot be loaded.
+    #[error("failed to load {0}: {1}")]
+    Front(&'static str, String),
     /// Certificate generation failed.
     #[error("tls: failed to generate a certificate: {0}")]
     Making(#[from] rcgen::Error),

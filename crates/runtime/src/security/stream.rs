@@ -142,11 +142,17 @@ impl Stream {
     }
 
     /// The underlying socket. Reading or writing it would corrupt an encrypted stream.
-    pub(crate) fn socket_mut(&mut self) -> &mut TcpStream {
+    pub fn socket_mut(&mut self) -> &mut TcpStream {
         match &mut self.io {
             Io::Plain(stream) => stream,
             Io::Encrypted(stream) => stream.get_mut().0,
         }
+    }
+
+    /// Whether TLS has negotiated an application protocol.
+    #[must_use]
+    pub fn has_alpn(&self) -> bool {
+        matches!(&self.io, Io::Encrypted(stream) if stream.get_ref().1.alpn_protocol().is_some())
     }
 
     /// Returns the remote end.
