@@ -13,6 +13,8 @@ spec:
           args:
             - proxy
             - --upstream=postgres://db.example.com:5432?sslrootcert=/etc/gcache/proxy/database-ca.pem
+            # Remove this if the application keeps its connections.
+            - --pool
             - --admin-host=0.0.0.0
           ports:
             - {name: gcache-admin, containerPort: 2114}

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::failure::Failure;
 use super::print::{plain, print_json, write};
-use super::serve::proxy::{DEFAULT_PORT, loopback};
+use super::serve::proxy::{DEFAULT_PORT, host};
 use gcache_proxy::{Report, ReportedStatement, fetch_report};
 
 /// The limits of the text output.
@@ -20,7 +20,7 @@ const SHOWN_START_CHARS: usize = 60;
 #[derive(Debug, ClapArgs)]
 pub(super) struct ProxyReport {
     /// Loopback address of the proxy
-    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), value_parser = loopback)]
+    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), value_parser = host)]
     host: IpAddr,
     /// The proxy's port for PostgreSQL clients
     #[arg(long, value_name = "PORT", default_value_t = DEFAULT_PORT)]

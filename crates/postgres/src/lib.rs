@@ -46,7 +46,7 @@ pub(crate) use self::error::OpenError;
 pub use self::finding::Finding;
 pub use self::keys::redacted;
 pub use self::pg_error::PgError;
-pub use self::pool::dial::upstream::{Duplex, Upstream};
+pub use self::pool::dial::upstream::{Duplex, Link, Upstream};
 pub use self::pool::session::OUTPUT_SETTINGS;
 pub use self::request::{FallbackRequest, ValueLimit};
 pub use self::request::{MarkedRowCallback, Row, RowCallback};

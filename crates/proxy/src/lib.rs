@@ -1,7 +1,7 @@
 //! The proxy: relays PostgreSQL's protocol for an application, and runs its repeated reads as prepared statements.
 //!
-//! It has one server connection for each client, and stores nothing. With a statement group, it also answers costly
-//! reads from gcache, as a RESP client like a driver hook.
+//! A client has one server connection, which a pool can pass on to the next. With a statement group, it also answers
+//! costly reads from gcache, as a RESP client like a driver hook.
 //! docs/internals/proxy.md describes its directories, and has the argument for its guarantees.
 
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
@@ -11,6 +11,7 @@ mod client;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod policy;
+mod pool;
 mod preparation;
 mod prepared;
 mod protocol;
@@ -23,4 +24,4 @@ mod stack;
 pub use self::client::pool::CacheOptions;
 pub use self::preparation::report::{Report, ReportedStatement};
 pub use self::server::report::fetch_report;
-pub use self::server::{ProxyContext, UnixSocket, spawn};
+pub use self::server::{PoolOptions, ProxyContext, UnixSocket, spawn};

@@ -19,10 +19,11 @@ use crate::cli::setup::bind;
 use gcache_core::topology::model::rules::is_group_name;
 use gcache_loadgen::plan::resp_target;
 use gcache_postgres::Upstream;
-use gcache_proxy::{CacheOptions, ProxyContext, UnixSocket};
+use gcache_proxy::{CacheOptions, PoolOptions, ProxyContext, UnixSocket};
 use gcache_runtime::admin::{self, AdminContext};
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{BACKLOG, Cores, raise_open_files};
+use gcache_runtime::security::{FrontendTls, TlsService};
 use gcache_runtime::shutdown::{Shutdown, Signals};
 use gcache_runtime::task::spawn_blocking;
 use gcache_runtime::{identity, machine, telemetry};
@@ -56,6 +57,15 @@ pub(in crate::cli) struct Proxy {
     /// PostgreSQL server, without a password; sslmode defaults to verify-full unless it is on loopback
     #[arg(long, value_name = "URL", required = true)]
     upstream: Option<String>,
+    /// Reuse server connections between clients, for applications that connect for each request
+    #[arg(long)]
+    pool: bool,
+    /// Most server connections of the pool; further clients wait
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..), requires = "pool")]
+    pool_size: u16,
+    /// Longest wait for a server connection of the pool
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = positive, requires = "pool")]
+    pool_timeout: Duration,
     /// Relay repeated reads as they are, instead of running them as prepared statements
     #[arg(long)]
     no_prepare: bool,
@@ -82,12 +92,18 @@ pub(in crate::cli) struct Proxy {
     /// Answer from the database, and compare each result with gcache's
     #[arg(long, requires = "group")]
     verify: bool,
-    /// Loopback address to listen on
-    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), value_parser = loopback, help_heading = NETWORK)]
+    /// IP address to listen on; one that is not loopback needs --tls-certificate
+    #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into(), value_parser = host, help_heading = NETWORK)]
     host: IpAddr,
     /// Port for PostgreSQL clients
     #[arg(long, value_name = "PORT", default_value_t = DEFAULT_PORT, help_heading = NETWORK)]
     port: u16,
+    /// Certificate chain (PEM) for clients, which need TLS unless they are on loopback
+    #[arg(long, value_name = "FILE", requires = "tls_key", help_heading = NETWORK)]
+    tls_certificate: Option<PathBuf>,
+    /// Private key (PEM) of --tls-certificate
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = NETWORK)]
+    tls_key: Option<PathBuf>,
     /// Directory in which to listen on a Unix socket as well
     #[arg(long, value_name = "DIR", help_heading = NETWORK)]
     socket_dir: Option<PathBuf>,
@@ -111,15 +127,11 @@ pub(in crate::cli) struct Proxy {
     log: String,
 }
 
-pub(in crate::cli) fn loopback(text: &str) -> Result<IpAddr, &'static str> {
-    let address = if text == "localhost" {
-        Some(Ipv4Addr::LOCALHOST.into())
-    } else {
-        text.parse().ok()
-    };
-    address
-        .filter(IpAddr::is_loopback)
-        .ok_or("expected a loopback address, because clients connect without TLS; run a proxy beside each application")
+pub(in crate::cli) fn host(text: &str) -> Result<IpAddr, &'static str> {
+    match text {
+        "localhost" => Ok(Ipv4Addr::LOCALHOST.into()),
+        _ => text.parse().map_err(|_| "expected an IP address"),
+    }
 }
 
 fn positive(text: &str) -> Result<Duration, String> {
@@ -146,6 +158,25 @@ impl Proxy {
             ));
         }
         Ok(upstream)
+    }
+
+    fn tls(&self) -> Result<Option<FrontendTls>, Failure> {
+        match self.tls_certificate.clone().zip(self.tls_key.clone()) {
+            Some((certificate, key)) => FrontendTls::open(TlsService::POSTGRESQL, certificate, key)
+                .map(Some)
+                .map_err(|it| Failure::Usage(it.to_string())),
+            None if self.host.to_canonical().is_loopback() => Ok(None),
+            None => Err(Failure::Usage(
+                "--host is not a loopback address, so clients need TLS; add --tls-certificate and --tls-key".to_owned(),
+            )),
+        }
+    }
+
+    fn pool(&self) -> Option<PoolOptions> {
+        self.pool.then_some(PoolOptions {
+            size: self.pool_size.into(),
+            timeout: self.pool_timeout,
+        })
     }
 
     fn cache(&self) -> Result<Option<Arc<CacheOptions>>, Failure> {
@@ -212,12 +243,12 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     let is_json = std::env::var_os(identity::VARIABLE).is_some();
     let lost_lines =
         telemetry::start(&args.log, is_json).map_err(|it| Failure::Usage(it.to_string()))?;
-    let (upstream, cache) = (args.upstream()?, args.cache()?);
+    let (tls, upstream, cache) = (args.tls()?, args.upstream()?, args.cache()?);
     let (mut signals, shutdown) = (
         Signals::catch().map_err(anyhow::Error::from)?,
         Shutdown::new(),
     );
-    reload_token(&args, cache.clone(), &shutdown)?;
+    reload_files(&args, cache.clone(), tls.as_ref(), &shutdown)?;
     raise_open_files();
     let listener = bind(args.host, args.port, "PostgreSQL clients (--port)", BACKLOG)?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
@@ -230,10 +261,12 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
         .min(MAX_WORKERS);
     let cores = Cores::start(workers)
         .map_err(|it| Failure::Failed(format!("failed to start threads: {it}")))?;
-    tracing::info!(%address, upstream = upstream.describe(), verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
+    tracing::info!(%address, upstream = upstream.describe(), pool = args.pool, verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
     let running = gcache_proxy::spawn(ProxyContext {
         listener,
         socket,
+        tls,
+        pool: args.pool(),
         upstream,
         is_preparing: !args.no_prepare,
         cache,
@@ -277,19 +310,23 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     failure.map_or(Ok(()), Err)
 }
 
-/// Reads the token file again at each SIGHUP.
-fn reload_token(
+/// Reads the token and the certificate again at each SIGHUP.
+fn reload_files(
     args: &Proxy,
     cache: Option<Arc<CacheOptions>>,
+    tls: Option<&FrontendTls>,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
     let (mut hangups, client) = (reload::catch()?, Arc::new(args.client()));
+    tls.inspect(|it| it.keep(shutdown));
+    let reloads = shutdown.clone();
     shutdown.spawn_critical_loop("token reloader", async move {
         while hangups.recv().await.is_some() {
+            tracing::info!(signal = "SIGHUP", "reloading");
+            reloads.request_reload();
             let Some(cache) = &cache else {
                 continue;
             };
-            tracing::info!(signal = "SIGHUP", "reloading");
             let client = Arc::clone(&client);
             match spawn_blocking(move || security::for_client(&client)).await {
                 Ok(Ok(credentials)) => *cache.credentials.write() = credentials,

@@ -6,6 +6,8 @@ from pathlib import Path
 
 from testkit import HOST, until
 
+from .encryption import certificate
+from .pairs import lone_proxy
 from .site import SERVED, scenario
 
 HERE = Path(__file__).with_name("programs")
@@ -50,3 +52,20 @@ def each_driver_gets_hits(site):
 
         until(f"every read of {name} is served", is_served)
         print(f"served {READS} of {READS} reads: {name}")
+
+
+@scenario
+def each_driver_reuses_a_connection_with_and_without_tls(site):
+    """Most drivers prefer TLS by default. The variables ask the others for it."""
+    flags = certificate(site, "drivers")
+    variables = ["env", "PGSSLMODE=require", "NODE_EXTRA_CA_CERTS=drivers.crt"]
+    for name, command in programs(site):
+        expected = site.run(*command, str(site.postgres.port)).stdout
+        for tls, prefix in ([], []), (flags, variables):
+            with lone_proxy(site, site.upstream, "--pool", *tls) as proxy:
+
+                def is_reused(line=(*prefix, *command, str(proxy.port)), proxy=proxy, expected=expected):
+                    assert site.run(*line).stdout == expected, line
+                    return proxy.metric("pool_clients_total", outcome="reused")
+
+                until(f"{name} gets a used connection", is_reused)

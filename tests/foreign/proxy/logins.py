@@ -9,7 +9,7 @@ from struct import pack
 from testkit import HOST, Postgres, until
 
 from .site import scenario
-from .wire import TIMEOUT_SECONDS, Wire, encode
+from .wire import TERMINATE, TIMEOUT_SECONDS, Wire, encode
 
 IS_ENCRYPTED = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
 
@@ -71,6 +71,14 @@ def the_second_login_keeps_the_servers_error(site):
                     server.sendall(encode([greeting]))
                     assert not server.recv(1024)
             assert refused.result()["C"] == "53300"
+
+
+@scenario
+def a_client_that_ends_before_its_startup_gets_no_error(site):
+    for port in site.postgres.port, site.proxy.port:
+        with socket.create_connection((HOST, port), TIMEOUT_SECONDS) as client:
+            client.sendall(encode([TERMINATE]))
+            assert not client.recv(1024)
 
 
 @contextlib.contextmanager

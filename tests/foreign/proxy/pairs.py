@@ -113,6 +113,16 @@ def own_server(site):
     return server
 
 
+@contextlib.contextmanager
+def lone_proxy(site, upstream, *flags):
+    proxy = Proxy(site, site.executable, upstream, *flags, name=f"proxy-{next(site.numbers)}")
+    try:
+        yield proxy.wait_ready()
+    finally:
+        if proxy.name in site.servers:
+            site.kill(proxy.name)
+
+
 class Lab(contextlib.ExitStack):
     """A new proxy, and a superuser's direct connection."""
 
@@ -125,10 +135,7 @@ class Lab(contextlib.ExitStack):
         self.verifier = self.admin.value("SELECT rolpassword FROM pg_authid WHERE rolname = 'app'")
 
     def new_proxy(self, port, *flags):
-        name, upstream = f"proxy-{next(self.site.numbers)}", f"postgres://{HOST}:{port}"
-        proxy = Proxy(self.site, self.site.executable, upstream, *flags, name=name)
-        self.callback(self.site.kill, name)
-        return proxy.wait_ready()
+        return self.enter_context(lone_proxy(self.site, f"postgres://{HOST}:{port}", *flags))
 
     def sql(self, script):
         succeed(self.admin, script)

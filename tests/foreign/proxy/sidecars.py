@@ -1,4 +1,4 @@
-"""The commands and health checks of the systemd unit and of the sidecars."""
+"""The commands and health checks of the systemd unit, the Compose service and the sidecars."""
 
 import json
 import re
@@ -12,8 +12,11 @@ def commands():
     """Yields each file's arguments of `gcache`, and its health checks: arguments too, or a path."""
     unit = (ROOT / "config/package/gcache-proxy.service").read_text()
     [command], [options] = re.findall(r"ExecStart=\S+ (.*)", unit), re.findall(r"OPTIONS=(.*)", unit)
-    for group in "", " --group app":
+    for group in "", " --pool", " --group app":
         yield command.replace("$OPTIONS", options + group).split(), []
+    service = (ROOT / "config/compose/proxy.yaml").read_text()
+    [check] = re.findall(r"test: \[CMD, /gcache, (.*)\]", service)
+    yield re.findall(r"^ +- (proxy|--\S+)$", service, re.MULTILINE), [check.split(", ")]
     for name in "proxy-sidecar", "proxy-only-sidecar":
         patch = (ROOT / f"config/kubernetes/{name}.yaml").read_text()
         yield re.findall(r"^ +- (proxy|--\S+)$", patch, re.MULTILINE), re.findall(r"path: (/\w+)", patch)

@@ -10,7 +10,8 @@ from struct import pack, unpack_from
 from testkit import HOST
 
 TIMEOUT_SECONDS = 60
-SYNC, FLUSH = ("S", b""), ("H", b"")
+SYNC, FLUSH, TERMINATE = ("S", b""), ("H", b""), ("X", b"")
+CLEARTEXT = 3
 # An error's source location depends on the message that has raised it.
 COMPARED_FIELDS = b"SVCMDHP"
 
@@ -78,26 +79,36 @@ def error_code(replies):
 
 
 @functools.cache
-def salted_password(salt, iterations):
-    return hashlib.pbkdf2_hmac("sha256", b"gcache", base64.b64decode(salt), int(iterations))
+def salted_password(password, salt, iterations):
+    return hashlib.pbkdf2_hmac("sha256", password.encode(), base64.b64decode(salt), int(iterations))
 
 
 class Wire:
-    def __init__(self, port, user="app", binding_flag=b"n", **parameters):
-        """`port` can also be the path of a Unix socket."""
+    def __init__(
+        self, port, user="app", binding_flag=b"n", password="gcache", host=HOST, tls=None, is_direct=False, **parameters
+    ):
+        """`port` can also be the path of a Unix socket. `tls` is an SSLContext."""
         if isinstance(port, str):
             self.socket = socket.socket(socket.AF_UNIX)
             self.socket.settimeout(TIMEOUT_SECONDS)
             self.socket.connect(port)
         else:
-            self.port, self.socket = port, socket.create_connection((HOST, port), TIMEOUT_SECONDS)
+            self.port, self.socket = port, socket.create_connection((host, port), TIMEOUT_SECONDS)
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls and not is_direct:
+            self.socket.sendall(pack("!ii", 8, 80877103))
+            assert self.socket.recv(1) == b"S"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
         self.file = self.socket.makefile("rb")
         pairs = {"user": user, "database": "postgres", **parameters}
         body = pack("!i", 3 << 16) + b"".join(string(name) + string(value) for name, value in pairs.items()) + b"\0"
         self.socket.sendall(pack("!i", len(body) + 4) + body)
-        self._log_in(binding_flag + b",,")
-        self.key = dict(self.until_ready())["K"]
+        self._log_in(binding_flag + b",,", password)
+        replies = [self._accepted()]
+        while replies[-1][0] != "Z":
+            replies.append(self._accepted())
+        self.key, self.greeting = dict(replies)["K"], [it for it in replies if it[0] != "K"]
         self.pid = int.from_bytes(self.key[:4])
 
     def __enter__(self):
@@ -107,24 +118,34 @@ class Wire:
         self.file.close()
         self.socket.close()
 
-    def _authentication(self):
+    def _accepted(self):
         kind, body = self.receive()
-        if kind != "R":
+        if kind == "E":
             raise ConnectionRefusedError(body)
-        return body[4:]
+        return kind, body
 
-    def _log_in(self, header):
-        if not self._authentication():
+    def _authentication(self):
+        kind, body = self._accepted()
+        assert kind == "R", (kind, body)
+        return int.from_bytes(body[:4]), body[4:]
+
+    def _log_in(self, header, password):
+        method, _ = self._authentication()
+        if method == CLEARTEXT:
+            self.send(("p", string(password)))
+            method, _ = self._authentication()
+        if not method:
             return
         first = b"n=,r=test"
         self.send(("p", b"SCRAM-SHA-256\0" + pack("!i", len(header + first)) + header + first))
-        challenge = self._authentication()
+        _, challenge = self._authentication()
         nonce, salt, iterations = (it[2:] for it in challenge.split(b","))
         final = b"c=" + base64.b64encode(header) + b",r=" + nonce
-        key = hmac.digest(salted_password(salt, iterations), b"Client Key", "sha256")
+        key = hmac.digest(salted_password(password, salt, iterations), b"Client Key", "sha256")
         signature = hmac.digest(hashlib.sha256(key).digest(), b",".join([first, challenge, final]), "sha256")
         proof = bytes(a ^ b for a, b in zip(key, signature, strict=True))
         self.send(("p", final + b",p=" + base64.b64encode(proof)))
+        self._authentication()
         self._authentication()
 
     def send(self, *messages):

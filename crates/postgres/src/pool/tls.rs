@@ -84,8 +84,12 @@ impl TlsContext {
         let _finished = timeout(RELOAD_TIMEOUT, reload).await;
     }
 
-    /// Builds a connector. It verifies the server's chain if there are trusted CAs, and its name for `verify-full`.
     pub(super) fn connector(&self) -> MakeRustlsConnect {
+        MakeRustlsConnect::new(self.config())
+    }
+
+    /// It verifies the server's chain if there are trusted CAs, and its name for `verify-full`.
+    pub(super) fn config(&self) -> ClientConfig {
         let verifier = match self.roots.as_ref().map(Reloaded::current) {
             Some(roots) if self.mode() == SslMode::VerifyFull => {
                 DatabaseVerifier::ChainAndName(roots)
@@ -113,7 +117,7 @@ impl TlsContext {
             None => builder.with_no_client_auth(),
         };
         config.enable_sni = self.settings.has_sni;
-        MakeRustlsConnect::new(config)
+        config
     }
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Local {
     pub(super) causes: BTreeMap<Cause, u64>,
     /// Since the start, by [`Outcome`].
     pub(crate) totals: [u64; Outcome::ALL.len()],
+    /// Since the start, the reads that it has sent as prepared statements.
+    pub(crate) prepared: u64,
 }
 
 impl Local {

@@ -84,6 +84,8 @@ pub(crate) struct Preparer {
     key: Box<[u8]>,
     held: Option<Box<Held>>,
     execution: Option<Execution>,
+    /// The client's reads that are known to call no function of the user's.
+    plain_reads: u64,
 }
 
 impl Preparer {
@@ -93,7 +95,17 @@ impl Preparer {
             key: Box::default(),
             held: None,
             execution: None,
+            plain_reads: 0,
         }
+    }
+
+    /// Takes the next client of a pooled connection, whose session has been reset.
+    pub(crate) fn restart(&mut self) {
+        self.chooser.scope.reset();
+    }
+
+    pub(crate) fn take_plain_reads(&mut self) -> u64 {
+        std::mem::take(&mut self.plain_reads)
     }
 
     pub(crate) fn is_holding(&self) -> bool {
@@ -223,8 +235,9 @@ impl Preparer {
                 (Phase::Bind(plan), step)
             }
             Ok(Path::Sample) | Err(_) => {
-                if let Err(reason) = path {
-                    read.shape.state.lock().reason = Some(reason);
+                match path {
+                    Err(reason) => read.shape.state.lock().reason = Some(reason),
+                    Ok(_) => self.plain_reads += 1,
                 }
                 self.execution = Some(Execution::start(&read.shape, None, event.now));
                 return None;
@@ -268,6 +281,7 @@ impl Preparer {
             return;
         };
         let (automatic, parse) = (&mut event.names.automatic, wire::messages(&bytes).next());
+        self.plain_reads += 1;
         out.extend_from_slice(&notices);
         if let Some(parse) = parse.filter(|it| it.kind == b'P') {
             wire::write(out, b'1', &[]);

@@ -112,6 +112,12 @@ impl Scope {
         self.set(Source::Reported, &name, value.into_owned());
     }
 
+    /// Forgets what the client has set.
+    pub(super) fn reset(&mut self) {
+        self.forget(|source, _| source != Source::Reported);
+        self.is_unknown = false;
+    }
+
     pub(super) fn end_transaction(&mut self) {
         if (self.settings.last_key_value()).is_some_and(|((it, _), _)| *it == Source::Transaction) {
             self.forget(|source, _| source == Source::Transaction);

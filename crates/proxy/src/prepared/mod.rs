@@ -78,6 +78,11 @@ impl Names {
         self.client_bytes -= removed.map_or(0, |it| it.size());
     }
 
+    pub(crate) fn forget_client(&mut self) {
+        self.forget_if(|_| true);
+        self.lent_unnamed = None;
+    }
+
     fn forget_if(&mut self, condition: impl Fn(&Statement) -> bool) {
         self.client.retain(|_, it| !condition(it));
         self.client_bytes = self.client.values().map(Statement::size).sum();

@@ -20,8 +20,8 @@ const AUTHENTICATION_SASL: [u8; 4] = 10_u32.to_be_bytes();
 /// A packet that precedes authentication.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Packet<'a> {
-    /// A request for TLS or GSSAPI encryption.
-    Encryption,
+    Tls,
+    Gssapi,
     /// With the body of the session's `BackendKeyData`.
     Cancel(&'a [u8]),
     Report,
@@ -30,7 +30,7 @@ pub(crate) enum Packet<'a> {
 }
 
 /// What the proxy needs of a startup message.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) user: Box<[u8]>,
     pub(crate) database: Box<[u8]>,
@@ -45,12 +45,37 @@ pub(crate) fn packet_length(start: [u8; 4]) -> Option<usize> {
     Some(u32::from_be_bytes(start) as usize).filter(|it| (8..=MAX_PACKET_BYTES).contains(it))
 }
 
+/// A startup message with its parameters in order, since Go's drivers shuffle them. An invalid one stays as it is.
+pub(crate) fn sorted(packet: &[u8]) -> Vec<u8> {
+    let (header, body) = packet.split_at(packet.len().min(8));
+    let strings = Vec::from_iter(body.split_inclusive(|it| *it == 0));
+    let (pairs, end) = strings.as_chunks::<2>();
+    if end != [b"\0"] || pairs.iter().any(|[name, _]| name == b"\0") {
+        return packet.into();
+    }
+    // The sort is stable, and the server takes the last value of a setting, whatever its case.
+    let mut pairs = pairs.to_vec();
+    pairs.sort_by_key(|[name, _]| name.to_ascii_lowercase());
+    [header, &pairs.as_flattened().concat(), b"\0"].concat()
+}
+
+/// Takes the body of a `BackendKeyData`.
+pub(crate) fn cancel_request(key: &[u8]) -> Vec<u8> {
+    [
+        &(8 + key.len() as u32).to_be_bytes(),
+        &CANCEL_REQUEST.to_be_bytes(),
+        key,
+    ]
+    .concat()
+}
+
 impl<'a> Packet<'a> {
     /// Takes a packet without its length.
     pub(crate) fn parse(body: &'a [u8]) -> Self {
         let mut reader = Reader(body);
         let version = match reader.u32().unwrap_or_default() {
-            SSL_REQUEST | GSS_REQUEST => return Self::Encryption,
+            SSL_REQUEST => return Self::Tls,
+            GSS_REQUEST => return Self::Gssapi,
             CANCEL_REQUEST => return Self::Cancel(reader.0),
             REPORT_REQUEST => return Self::Report,
             version => version,
@@ -147,6 +172,14 @@ mod tests {
         assert_eq!(login("user\0a\0user\0b\0\0"), (b"b".into(), true));
         assert!(login("replication\0false\0\0").1);
         assert!(!login("user\0a\0replication\0database\0\0").1);
+    }
+
+    #[test]
+    fn only_the_order_of_different_parameters_is_ignored() {
+        let sorted = |it: &str| sorted(format!("12345678{it}").as_bytes());
+        assert_eq!(sorted("b\0\0a\0c\0\0"), sorted("a\0c\0b\0\0\0"));
+        assert_ne!(sorted("a\0b\0A\0c\0\0"), sorted("A\0c\0a\0b\0\0"));
+        assert_ne!(sorted("b\0x\0\0a\0\0"), sorted("\0a\0b\0x\0\0"));
     }
 
     #[test]

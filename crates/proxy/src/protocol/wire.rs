@@ -12,6 +12,9 @@ pub(crate) const BINARY: u16 = 1;
 pub(crate) const IDLE: u8 = b'I';
 pub(crate) const FAILED: u8 = b'E';
 
+pub(crate) const SYNC: &[u8] = b"S\0\0\0\x04";
+pub(crate) const TERMINATE: &[u8] = b"X\0\0\0\x04";
+
 /// A complete message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a> {

@@ -108,4 +108,10 @@ impl Machine {
             comparison: None,
         }
     }
+
+    /// Takes the next client of a pooled connection, whose session has been reset.
+    pub(crate) fn restart(&mut self) {
+        self.names.forget_client();
+        (self.session.may_have_changed, self.ddl) = (true, Ddl::default());
+    }
 }

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll};
@@ -11,16 +10,18 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
+use super::client::{Client, Owner};
+use super::failure::{CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT, PROTOCOL_VIOLATION};
+use super::pooling::Pooler;
 use super::sessions::{Registration, Signal};
 use super::{Worker, background, silence};
 use crate::client::commands::Reply;
 use crate::session::relay::{Action, Relay};
-use gcache_postgres::Duplex;
-use gcache_runtime::security::{is_own_user, is_trusted_user};
+use gcache_postgres::{Duplex, Link};
 use gcache_runtime::sock_diag::{self, SocketId};
 use gcache_runtime::task::boxed;
 
@@ -30,13 +31,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a connection lasts without traffic once its client has closed its socket.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// With this error, libpq and other drivers try the next host of their connection string.
-pub(super) const CANNOT_CONNECT_NOW: &str = "57P03";
-pub(super) const PROTOCOL_VIOLATION: &str = "08P01";
 const CONNECTION_FAILURE: &str = "08006";
-
-pub(super) const LOGIN_TIMED_OUT: &str =
-    "gcache proxy cannot connect to PostgreSQL: the login has timed out";
 
 const SILENT: &str = "gcache proxy has lost its connection to PostgreSQL, which does not respond; \
     the outcome of the last statement is unknown";
@@ -50,67 +45,44 @@ thread_local! {
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// An accepted connection.
-pub(super) struct Client {
-    pub(super) stream: Box<dyn Duplex>,
-    pub(super) owner: Owner,
-}
-
-/// A client's operating system user.
-#[derive(Clone, Copy)]
-pub(super) enum Owner {
-    User(u32),
-    /// That of the TCP socket with this address.
-    OfSocket(SocketAddr),
-}
-
-impl Owner {
-    /// Whether it is root or the user of this process, which listens at `server`.
-    pub(super) async fn is_own(self, server: SocketAddr) -> bool {
-        match self {
-            Self::User(user) => is_trusted_user(user),
-            Self::OfSocket(client) => is_own_user(client, server).await,
-        }
-    }
-}
-
-/// A connection to the server.
-pub(super) struct Link {
-    pub(super) stream: Box<dyn Duplex>,
-    pub(super) socket: SocketId,
-}
-
-/// Relays until either side closes the connection.
+/// Relays until either side closes the connection. Returns whether a pool can reset the server's session.
 pub(super) async fn run(
-    relay: Relay,
+    relay: &mut Relay,
     client: &mut Client,
-    mut server: Link,
+    server: &mut Link,
     worker: &Arc<Worker>,
-    login_deadline: Instant,
-) {
+    login_deadline: Option<Instant>,
+) -> bool {
+    let server_key = relay.traces().map(|it| it.server_key.clone());
     let mut connection = Connection {
         relay,
-        client: Peer::new(&mut client.stream),
         owner: client.owner,
-        server: Peer::new(&mut server.stream),
+        client: Peer::new(client.stream()),
+        server: Peer::new(&mut *server.stream),
         socket: server.socket,
-        registration: worker.state.sessions.register(server.socket.remote.ip()),
+        registration: (worker.state.sessions).register(server.socket.remote.ip(), server_key),
         worker,
         lookup: None,
         batch_timer: None,
-        login_timer: Some(Box::pin(sleep_until(login_deadline))),
+        login_timer: login_deadline.map(|it| Box::pin(sleep_until(it))),
         close_timer: None,
         delivery: None,
         cancel_reply: None,
         is_draining: false,
     };
-    poll_fn(|cx| connection.poll(cx)).await;
-    worker.with_context(|it| connection.relay.close(it));
+    // A client must not have its key before a cancel request can find that.
+    connection.start_actions();
+    let is_released = poll_fn(|cx| connection.poll(cx)).await;
+    let is_cancelled = connection.finish();
+    if client.is_encrypted() {
+        let _is_gone = client.stream().shutdown().now_or_never();
+    }
+    is_released && !is_cancelled
 }
 
 /// One of the two sockets.
 struct Peer<'a> {
-    stream: &'a mut Box<dyn Duplex>,
+    stream: &'a mut dyn Duplex,
     has_ended: bool,
     /// Whether a write has failed. The peer's last messages can still be read.
     is_gone: bool,
@@ -122,7 +94,7 @@ struct Peer<'a> {
 }
 
 impl<'a> Peer<'a> {
-    fn new(stream: &'a mut Box<dyn Duplex>) -> Self {
+    fn new(stream: &'a mut dyn Duplex) -> Self {
         Self {
             stream,
             has_ended: false,
@@ -175,7 +147,7 @@ impl<'a> Peer<'a> {
 }
 
 struct Connection<'a> {
-    relay: Relay,
+    relay: &'a mut Relay,
     client: Peer<'a>,
     owner: Owner,
     server: Peer<'a>,
@@ -196,7 +168,7 @@ struct Connection<'a> {
 
 impl Connection<'_> {
     /// Tokio's cooperative budget ends the loop of a busy connection.
-    fn poll(&mut self, cx: &mut task::Context<'_>) -> Poll<()> {
+    fn poll(&mut self, cx: &mut task::Context<'_>) -> Poll<bool> {
         self.receive_signals(cx);
         loop {
             let mut has_progress = self.transfer(cx);
@@ -206,7 +178,8 @@ impl Connection<'_> {
                 self.relay.fail(code, message);
                 (self.server.has_ended, self.server.is_gone, has_progress) = (true, true, true);
             }
-            let relay = &mut self.relay;
+            let relay = &mut *self.relay;
+            self.client.has_ended |= relay.has_quit;
             if let Some(reply) = self.cancel_reply.take_if(|_| !relay.is_holding()) {
                 // The read may have gone to the database instead.
                 let _is_waiting = reply.send(relay.is_running());
@@ -218,9 +191,9 @@ impl Connection<'_> {
             if self.server.has_ended {
                 relay.end();
             }
-            let is_delivered = self.server.has_ended && relay.client_output().is_empty();
-            if is_delivered || self.client.is_gone {
-                return Poll::Ready(());
+            let is_delivered = relay.client_output().is_empty() && !self.client.needs_flush;
+            if is_delivered && self.server.has_ended || self.client.is_gone {
+                return Poll::Ready(false);
             }
             // The server still answers the requests of a client that has closed only its own direction.
             if self.client.has_ended
@@ -228,6 +201,13 @@ impl Connection<'_> {
                 && !relay.is_holding()
                 && relay.server_output().is_empty()
             {
+                if relay.is_reusable()
+                    && !self.server.has_ended
+                    && !self.server.is_gone
+                    && is_delivered
+                {
+                    return Poll::Ready(true);
+                }
                 self.server.is_shut_down = Pin::new(&mut self.server.stream)
                     .poll_shutdown(cx)
                     .is_ready();
@@ -239,7 +219,7 @@ impl Connection<'_> {
             if has_progress {
                 self.close_timer = None;
             } else if self.server.is_shut_down {
-                return self.poll_abandoned(cx);
+                return self.poll_abandoned(cx).map(|()| false);
             } else {
                 return Poll::Pending;
             }
@@ -254,10 +234,8 @@ impl Connection<'_> {
             self.close_timer = None;
             // TCP sends the same packet whether one direction is closed or both.
             let is_open = match self.owner {
-                Owner::OfSocket(local) => {
-                    let remote = self.worker.state.address;
-                    (SocketId { local, remote }.query()).is_ok_and(|it| it.owner.is_some())
-                }
+                Owner::OfSocket(socket) => socket.query().is_ok_and(|it| it.owner.is_some()),
+                Owner::Remote => false,
                 Owner::User(_) => {
                     let written = Pin::new(&mut self.client.stream).poll_write(cx, &[]);
                     !matches!(written, Poll::Ready(Err(_)))
@@ -314,7 +292,7 @@ impl Connection<'_> {
 
     /// Reads and writes each socket once. Returns whether anything has happened.
     fn transfer(&mut self, cx: &mut task::Context<'_>) -> bool {
-        let (relay, worker) = (&mut self.relay, self.worker);
+        let (relay, worker) = (&mut *self.relay, self.worker);
         let mut has_read = relay.accepts_client_input()
             && (self.client).read(cx, |data| {
                 worker.with_context(|it| relay.receive_from_client(data, it))
@@ -350,8 +328,12 @@ impl Connection<'_> {
         is_over
     }
 
-    /// Starts the relay's actions, and completes its lookup. Returns whether that has happened.
-    fn act(&mut self, cx: &mut task::Context<'_>) -> bool {
+    /// Returns whether a cancel request may still reach the server.
+    fn finish(self) -> bool {
+        self.registration.end()
+    }
+
+    fn start_actions(&mut self) {
         let worker = self.worker;
         for action in self.relay.actions.drain(..) {
             match action {
@@ -363,8 +345,14 @@ impl Connection<'_> {
                 Action::Compare(comparison) => {
                     worker.spawn(background::compare(Arc::clone(worker), comparison))
                 }
+                Action::RetirePool => worker.state.pooler.iter().for_each(Pooler::retire_all),
             }
         }
+    }
+
+    /// Starts the relay's actions, and completes its lookup. Returns whether that has happened.
+    fn act(&mut self, cx: &mut task::Context<'_>) -> bool {
+        self.start_actions();
         if !self.relay.is_looking_up() {
             self.lookup = None;
         }
@@ -372,7 +360,8 @@ impl Connection<'_> {
             return false;
         };
         self.lookup = None;
-        worker.with_context(|it| self.relay.complete_lookup(reply.as_ref(), it));
+        self.worker
+            .with_context(|it| self.relay.complete_lookup(reply.as_ref(), it));
         true
     }
 }

@@ -1,4 +1,4 @@
-//! Accepts clients on loopback and on a Unix socket, and hands each to a worker.
+//! Accepts clients on a TCP port and on a Unix socket, and hands each to a worker.
 
 use std::fs::{self, Permissions};
 use std::future::pending;
@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::connection::{Client, Owner};
+use super::client::{Accepted, Client};
 use super::limits::Limits;
 use super::{Worker, login};
-use gcache_postgres::Duplex;
 
 /// The pause after an error, such as a lack of memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -49,30 +48,6 @@ impl Drop for UnixSocket {
     }
 }
 
-/// A connection that belongs to no runtime yet.
-enum Accepted {
-    Tcp(std::net::TcpStream),
-    Unix(std::os::unix::net::UnixStream),
-}
-
-impl Accepted {
-    fn register(self) -> io::Result<Client> {
-        let (stream, owner): (Box<dyn Duplex>, _) = match self {
-            Self::Tcp(stream) => {
-                stream.set_nodelay(true)?;
-                let owner = Owner::OfSocket(stream.peer_addr()?);
-                (Box::new(TcpStream::from_std(stream)?), owner)
-            }
-            Self::Unix(stream) => {
-                let stream = UnixStream::from_std(stream)?;
-                let owner = Owner::User(stream.peer_cred()?.uid());
-                (Box::new(stream), owner)
-            }
-        };
-        Ok(Client { stream, owner })
-    }
-}
-
 /// Never returns. Dropping it closes the sockets.
 ///
 /// Further clients wait in the kernel's backlog only until a surplus connection has got its error.
@@ -85,23 +60,21 @@ pub(super) async fn accept(
     let permits = Arc::new(Semaphore::new(limits.sessions + limits.surplus));
     let mut is_failing = false;
     loop {
-        let permit = Arc::clone(&permits).acquire_owned().await;
+        let permit = (Arc::clone(&permits).acquire_owned().await).expect("it is never closed");
         let accepted = next(&tcp, unix.as_ref()).await;
         match (accepted, workers.iter().min_by_key(|it| it.clients.len())) {
             (Ok(accepted), Some(worker)) => {
                 is_failing = false;
                 let own = Arc::clone(worker);
                 let is_crowded = permits.available_permits() < limits.surplus;
-                let serve = async move {
-                    let _permit = permit;
-                    login::serve(accepted.register()?, own, is_crowded).await
-                };
-                let task = worker.clients.track_future(async move {
-                    if let Err(error) = serve.await {
-                        tracing::debug!(%error, "a connection has ended before its startup");
+                worker.spawn_client(async move {
+                    match Client::new(accepted, permit) {
+                        Ok(client) => login::serve(client, own, is_crowded).await,
+                        Err(error) => {
+                            tracing::debug!(%error, "a connection has ended before its startup")
+                        }
                     }
                 });
-                worker.spawn(task);
             }
             (result, _) => {
                 if let (Err(error), false) = (result, std::mem::replace(&mut is_failing, true)) {

@@ -7,14 +7,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::connection::{
-    self, CANNOT_CONNECT_NOW, Client, LOGIN_TIMED_OUT, Link, PROTOCOL_VIOLATION,
-};
-use super::{State, Worker, report};
+use super::authentication::Credentials;
+use super::client::{Client, Owner};
+use super::failure::{Failure, INVALID_AUTHORIZATION, PROTOCOL_VIOLATION, TOO_MANY_CONNECTIONS};
+use super::{State, Worker, connection, pooling, report};
 use crate::protocol::startup::{self, Login, Offer, Packet, packet_length};
 use crate::protocol::wire;
 use crate::session::relay::Relay;
-use gcache_postgres::{Duplex, Upstream};
+use gcache_postgres::{Duplex, Link, Upstream};
+use gcache_runtime::security::FrontendTls;
 use gcache_runtime::task::boxed;
 
 /// The time for a client's startup message, and for the delivery of a cancel request.
@@ -24,7 +25,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const CROWDED_STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time from the startup message to the end of the login.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(50);
+pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// If a held read does not end within this time of a cancel request, the server is probably waiting for a lock.
 const HELD_CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -35,59 +36,59 @@ const MAX_STARTUP_PACKETS: usize = 3;
 /// A longer message of a login is relayed without inspection.
 const MAX_INSPECTED_BYTES: usize = 16 << 10;
 
-const TOO_MANY_CONNECTIONS: &str = "53300";
-const INVALID_AUTHORIZATION: &str = "28000";
-
 const INVALID_STARTUP: &str = "gcache proxy has received no valid startup message; it speaks \
-    PostgreSQL's protocol without TLS";
+    PostgreSQL's protocol, without TLS unless it has a certificate";
+
+const NEEDS_TLS: &str = "gcache proxy accepts a client on another machine only with TLS; connect with sslmode=verify-full";
 
 const CANNOT_BIND: &str = "gcache proxy cannot relay this SCRAM login over TLS, because the client \
-    announces channel binding, as Npgsql does; such a client needs a server on loopback that accepts connections \
-    without TLS, and sslmode=prefer or sslmode=disable in --upstream";
+    announces channel binding, as Npgsql does; start the proxy with --pool, or connect to it with TLS";
 
-const NEEDS_PASSWORD: &str = "gcache proxy relays a login without a password only for root and for its own \
-    user, because PostgreSQL has identified only the proxy; require a password in pg_hba.conf";
-
-/// Why a connection ends before its session.
-enum Failure {
-    /// The SQLSTATE and the message for the client.
-    Refused(&'static str, String),
-    /// The body of the server's `ErrorResponse`.
-    Server(Vec<u8>),
-    Client(io::Error),
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::Client(error)
-    }
-}
-
-fn cannot_connect(reason: impl std::fmt::Display) -> Failure {
-    let message = format!("gcache proxy cannot connect to PostgreSQL: {reason}");
-    Failure::Refused(CANNOT_CONNECT_NOW, message)
-}
+const USE_POOL: &str = "clients connect for a short time, so PostgreSQL starts a backend for each and keeps \
+    no prepared statement; add --pool to reuse server connections";
 
 /// Serves a client until either side closes the connection.
-pub(super) async fn serve(
-    mut client: Client,
-    worker: Arc<Worker>,
-    is_crowded: bool,
-) -> io::Result<()> {
-    let mut error = Vec::new();
-    match run(&mut client, &worker, is_crowded).await {
-        Ok(()) => return Ok(()),
-        Err(Failure::Client(error)) => return Err(error),
-        Err(Failure::Server(body)) => wire::write(&mut error, b'E', &[&body]),
-        Err(Failure::Refused(code, message)) => {
-            wire::write_error(&mut error, "FATAL", code, &message);
-        }
+pub(super) async fn serve(mut client: Client, worker: Arc<Worker>, is_crowded: bool) {
+    let (login, packet) = match boxed(receive(&mut client, &worker.state, is_crowded)).await {
+        Ok(Some(startup)) => startup,
+        Ok(None) => return,
+        Err(failure) => return failure.report(&mut client).await,
+    };
+    let credentials = Credentials {
+        packet,
+        user: login.user.clone(),
+        password: None,
+    };
+    if let Some(pooler) = worker.state.pooler.clone().filter(|_| login.is_cacheable) {
+        return boxed(pooling::admit(client, login, credentials, worker, pooler)).await;
     }
-    client.stream.write_all(&error).await
+    let (state, started_at) = (&*worker.state, Instant::now());
+    let deadline = started_at + LOGIN_TIMEOUT;
+    let started = timeout_at(
+        deadline,
+        boxed(start(&mut client, login, credentials, &worker)),
+    )
+    .await;
+    let (mut relay, mut link) = match started.unwrap_or(Err(Failure::timed_out())) {
+        Ok(started) => started,
+        Err(failure) => return failure.report(&mut client).await,
+    };
+    connection::run(&mut relay, &mut client, &mut link, &worker, Some(deadline)).await;
+    worker.with_context(|it| relay.close(it));
+    if relay.is_logged_in
+        && state.pooler.is_none()
+        && (state.advice.lock()).is_due(started_at.elapsed(), state.started_at.elapsed())
+    {
+        tracing::info!("{USE_POOL}");
+    }
 }
 
-async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Result<(), Failure> {
-    let (state, stream) = (&*worker.state, &mut client.stream);
+/// Returns the client's startup message, or `None` after a request without a session.
+async fn receive(
+    client: &mut Client,
+    state: &State,
+    is_crowded: bool,
+) -> Result<Option<(Login, Vec<u8>)>, Failure> {
     let too_many = || {
         let message = format!(
             "too many connections to gcache proxy, whose limit is {}",
@@ -95,94 +96,109 @@ async fn run(client: &mut Client, worker: &Arc<Worker>, is_crowded: bool) -> Res
         );
         Failure::Refused(TOO_MANY_CONNECTIONS, message)
     };
-    let invalid = || Failure::Refused(PROTOCOL_VIOLATION, INVALID_STARTUP.to_owned());
+    let invalid = || Failure::refused(PROTOCOL_VIOLATION, INVALID_STARTUP);
+    let startup = read_startup(client, state.tls.as_ref());
     let packet = if is_crowded {
-        let packet = timeout(CROWDED_STARTUP_TIMEOUT, read_startup(stream)).await;
-        packet.map_err(|_| too_many())?
+        (timeout(CROWDED_STARTUP_TIMEOUT, startup).await).map_err(|_| too_many())?
     } else {
-        let packet = timeout(STARTUP_TIMEOUT, read_startup(stream)).await;
-        packet.map_err(|_| invalid())?
+        (timeout(STARTUP_TIMEOUT, startup).await).map_err(|_| invalid())?
     };
     let packet = packet?.ok_or_else(invalid)?;
-    let login = match Packet::parse(&packet[4..]) {
-        Packet::Startup(login) => login,
+    let served = match Packet::parse(&packet[4..]) {
+        Packet::Startup(_) if matches!(client.owner, Owner::Remote) && !client.is_encrypted() => {
+            return Err(Failure::refused(INVALID_AUTHORIZATION, NEEDS_TLS));
+        }
+        Packet::Startup(_) if state.sessions.is_draining() => return Err(Failure::shutting_down()),
+        Packet::Startup(login) => {
+            let permit = Arc::clone(&state.session_permits).try_acquire_owned();
+            client.permits.push(permit.map_err(|_| too_many())?);
+            return Ok(Some((login, packet)));
+        }
         Packet::Cancel(key) => {
-            let cancelled = timeout(STARTUP_TIMEOUT, boxed(cancel(key, &packet, state))).await;
-            return Ok(cancelled.map_err(io::Error::from)??);
+            timeout(STARTUP_TIMEOUT, boxed(cancel(key, client.owner, state))).await
         }
-        Packet::Report => {
-            let sent = timeout(STARTUP_TIMEOUT, boxed(report::send(client, state))).await;
-            return Ok(sent.map_err(io::Error::from)??);
-        }
-        Packet::Encryption => return Err(invalid()),
+        Packet::Report => timeout(STARTUP_TIMEOUT, boxed(report::send(client, state))).await,
+        Packet::Tls | Packet::Gssapi => return Err(invalid()),
     };
-    if state.sessions.is_draining() {
-        let message = "gcache proxy is shutting down".to_owned();
-        return Err(Failure::Refused(CANNOT_CONNECT_NOW, message));
-    }
-    let _permit = (state.session_permits.try_acquire()).map_err(|_| too_many())?;
-    let deadline = Instant::now() + LOGIN_TIMEOUT;
-    let started = timeout_at(deadline, boxed(start(client, login, packet, worker))).await;
-    let (relay, link) =
-        started.map_err(|_| Failure::Refused(CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT.to_owned()))??;
-    connection::run(relay, client, link, worker, deadline).await;
-    Ok(())
+    served.map_err(io::Error::from)??;
+    Ok(None)
 }
 
-/// Declines encryption, and returns the first other packet with its length. `None` if there is no valid one.
-async fn read_startup(client: &mut Box<dyn Duplex>) -> io::Result<Option<Vec<u8>>> {
+/// Negotiates encryption, and returns the first other packet with its length. `None` if there is no valid one.
+///
+/// It reads no byte ahead, so none that precedes the handshake can be taken for an encrypted one.
+async fn read_startup(
+    client: &mut Client,
+    tls: Option<&FrontendTls>,
+) -> io::Result<Option<Vec<u8>>> {
+    if let Some(tls) = tls {
+        boxed(client.accept_direct_tls(tls)).await?;
+    }
     for _ in 0..MAX_STARTUP_PACKETS {
-        let start = client.read_u32().await?.to_be_bytes();
+        let start = client.stream().read_u32().await?.to_be_bytes();
+        // node-postgres ends a connection in this way before its startup, and takes a reply for an error.
+        if wire::TERMINATE.starts_with(&start) {
+            client.stream().read_u8().await?;
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         let Some(length) = packet_length(start) else {
             break;
         };
         let mut packet = start.to_vec();
         packet.resize(length, 0);
-        client.read_exact(&mut packet[4..]).await?;
-        if Packet::parse(&packet[4..]) != Packet::Encryption {
-            return Ok(Some(packet));
+        client.stream().read_exact(&mut packet[4..]).await?;
+        match (Packet::parse(&packet[4..]), tls) {
+            (Packet::Tls | Packet::Gssapi, _) if client.is_encrypted() => break,
+            (Packet::Tls, Some(tls)) if client.can_encrypt() => {
+                client.stream().write_all(b"S").await?;
+                boxed(client.encrypt(tls)).await?;
+            }
+            (Packet::Tls | Packet::Gssapi, _) => client.stream().write_all(b"N").await?,
+            _ => return Ok(Some(packet)),
         }
-        client.write_all(b"N").await?;
     }
     Ok(None)
 }
 
-async fn connect(worker: &Worker) -> Result<Link, Failure> {
+pub(super) async fn connect(worker: &Worker) -> Result<Link, Failure> {
     let (state, started_at) = (&*worker.state, Instant::now());
-    let connected = (state.upstream.connect(None).await).and_then(|(stream, socket)| {
+    let connected = (state.upstream.connect(None).await).and_then(|link| {
         // A name can lead elsewhere than it did at the start.
-        if Upstream::leads_to(socket.remote, state.address) {
+        if Upstream::leads_to(link.socket.remote, state.address) {
             return Err("--upstream is the proxy's own address".to_owned());
         }
-        Ok(Link { stream, socket })
+        Ok(link)
     });
     state.set_upstream_problem(connected.as_ref().err());
-    let link = connected.map_err(cannot_connect)?;
+    let link = connected.map_err(Failure::cannot_connect)?;
     worker.local.lock().record_round_trip(started_at.elapsed());
     Ok(link)
 }
 
-/// Connects to the server, and relays the login for as long as it could need another connection.
+/// Connects to the server, and logs in for a client with TLS. It relays any other's login for as long as that could need
+/// another connection.
 ///
 /// A client that is offered no channel binding can report that in its SCRAM exchange, which a server with TLS takes for
 /// an attack. The proof covers that flag, so the login can succeed only on a connection without TLS.
 async fn start(
     client: &mut Client,
     login: Login,
-    packet: Vec<u8>,
+    mut credentials: Credentials,
     worker: &Worker,
 ) -> Result<(Relay, Link), Failure> {
-    let (state, owner, client) = (&*worker.state, client.owner, &mut client.stream);
     let (mut relay, mut link) = (Relay::new(login), connect(worker).await?);
-    let greeting = greet(&mut link.stream, &packet).await?;
+    if client.is_encrypted() {
+        let greeting = credentials.log_in(&mut link, client).await?;
+        worker.with_context(|it| relay.receive_from_server(&greeting.messages, it));
+        return Ok((relay, link));
+    }
+    let (state, owner, client) = (&*worker.state, client.owner, client.stream());
+    let greeting = greet(&mut *link.stream, &credentials.packet).await?;
     let offer = startup::offer(&greeting);
     // Under `ident`, the server has queried this machine for the user of the proxy's socket.
     let is_too_long = offer.is_none() && greeting.len() >= MAX_INSPECTED_BYTES;
-    if (offer == Some(Offer::Unchallenged) || is_too_long) && !owner.is_own(state.address).await {
-        return Err(Failure::Refused(
-            INVALID_AUTHORIZATION,
-            NEEDS_PASSWORD.to_owned(),
-        ));
+    if (offer == Some(Offer::Unchallenged) || is_too_long) && !owner.is_own().await {
+        return Err(Failure::needs_password());
     }
     worker.with_context(|it| relay.receive_from_server(&greeting, it));
     if offer != Some(Offer::ScramWithBinding) {
@@ -192,7 +208,7 @@ async fn start(
     relay.sent_to_client(relay.client_output().len());
     let response = read_until(client, |it| wire::messages(it).next().is_some()).await?;
     if startup::announces_binding(&response) {
-        link = restart_without_tls(link, &packet, state).await?;
+        link = restart_without_tls(link, &credentials.packet, state).await?;
     }
     worker.with_context(|it| relay.receive_from_client(&response, it));
     Ok((relay, link))
@@ -208,14 +224,16 @@ async fn restart_without_tls(
     let address = link.socket.remote.ip();
     // The backend counts against `max_connections` until it has closed its end.
     if link.stream.shutdown().await.is_ok() {
-        let _end = read_until(&mut link.stream, |_| false).await;
+        let _end = read_until(&mut *link.stream, |_| false).await;
     }
     drop(link);
     let connected = state.upstream.connect_without_tls(address).await;
-    let (mut stream, socket) = connected.ok_or_else(refusal)?.map_err(cannot_connect)?;
-    let greeting = greet(&mut stream, packet).await?;
+    let mut link = connected
+        .ok_or_else(refusal)?
+        .map_err(Failure::cannot_connect)?;
+    let greeting = greet(&mut *link.stream, packet).await?;
     if startup::offer(&greeting) == Some(Offer::Scram) {
-        return Ok(Link { stream, socket });
+        return Ok(link);
     }
     // A driver retries or tries its next host only after some errors, such as one for too many connections.
     let error = wire::messages(&greeting).find(|it| it.kind == b'E');
@@ -226,16 +244,19 @@ async fn restart_without_tls(
 }
 
 /// Sends the startup message, and returns at least the replies up to the first request for authentication.
-async fn greet(server: &mut Box<dyn Duplex>, packet: &[u8]) -> Result<Vec<u8>, Failure> {
-    server.write_all(packet).await.map_err(cannot_connect)?;
-    server.flush().await.map_err(cannot_connect)?;
+async fn greet(server: &mut dyn Duplex, packet: &[u8]) -> Result<Vec<u8>, Failure> {
+    server
+        .write_all(packet)
+        .await
+        .map_err(Failure::cannot_connect)?;
+    server.flush().await.map_err(Failure::cannot_connect)?;
     let greeting = read_until(server, |it| startup::offer(it).is_some()).await;
-    greeting.map_err(cannot_connect)
+    greeting.map_err(Failure::cannot_connect)
 }
 
 /// Also returns at the end of the stream, and at the limit.
 async fn read_until(
-    stream: &mut Box<dyn Duplex>,
+    stream: &mut dyn Duplex,
     is_complete: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<u8>> {
     let mut input = Vec::with_capacity(1024);
@@ -250,20 +271,25 @@ async fn read_until(
 }
 
 /// Returns once the cancellation has taken effect, which a client may wait for before its next statement.
-async fn cancel(key: &[u8], packet: &[u8], state: &State) -> io::Result<()> {
-    let (address, reply) = state.sessions.cancel(key).unzip();
-    // A request that the server got after the held read had ended could cancel the client's next statement.
-    if let Some(reply) = reply
-        && timeout(HELD_CANCEL_TIMEOUT, reply).await == Ok(Ok(false))
-    {
+async fn cancel(key: &[u8], owner: Owner, state: &State) -> io::Result<()> {
+    let (address, packet) = match state.sessions.cancel(key) {
+        Some(target) => {
+            // A request that the server got after the held read had ended could cancel the client's next statement.
+            if timeout(HELD_CANCEL_TIMEOUT, target.reply).await == Ok(Ok(false)) {
+                return Ok(());
+            }
+            (Some(target.server), startup::cancel_request(&target.key))
+        }
+        // A pooled session has ended, and its backend may be another client's.
+        None if state.pooler.is_some() || matches!(owner, Owner::Remote) => return Ok(()),
+        None => (None, startup::cancel_request(key)),
+    };
+    let link = (state.upstream.connect(address).await).map_err(io::Error::other)?;
+    if Upstream::leads_to(link.socket.remote, state.address) {
         return Ok(());
     }
-    let connected = state.upstream.connect(address).await;
-    let (mut server, socket) = connected.map_err(io::Error::other)?;
-    if Upstream::leads_to(socket.remote, state.address) {
-        return Ok(());
-    }
-    server.write_all(packet).await?;
+    let mut server = link.stream;
+    server.write_all(&packet).await?;
     server.flush().await?;
     server.read_u8().await.map(drop)
 }

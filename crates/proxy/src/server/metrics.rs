@@ -38,6 +38,7 @@ impl Metrics {
 pub(super) fn export(state: &Arc<State>, registry: &Registry) {
     let counter = |name| registry.counter("gcache_proxy_statements_total", &[("outcome", name)]);
     let statements = Outcome::ALL.map(|(outcome, name)| (outcome, counter(name)));
+    let prepared = registry.counter("gcache_proxy_prepared_reads_total", &[]);
     let (connections, state) = (
         registry.gauge("gcache_proxy_connections", &[]),
         Arc::downgrade(state),
@@ -47,6 +48,7 @@ pub(super) fn export(state: &Arc<State>, registry: &Registry) {
             return false;
         };
         connections.set(state.sessions.count() as f64);
+        prepared.absolute(state.locals.iter().map(|it| it.lock().prepared).sum());
         for (outcome, counter) in &statements {
             let totals = state
                 .locals

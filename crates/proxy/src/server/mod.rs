@@ -1,11 +1,17 @@
 //! Accepts clients, runs their connections on worker threads, and drains them at shutdown.
 
+mod advice;
+mod authentication;
 mod background;
+mod client;
 mod connection;
+mod dialog;
+mod failure;
 mod limits;
 mod listener;
 mod login;
 mod metrics;
+mod pooling;
 pub(crate) mod report;
 mod sessions;
 mod silence;
@@ -21,9 +27,12 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
+use self::advice::Advice;
 use self::limits::Limits;
 pub use self::listener::UnixSocket;
 use self::metrics::Metrics;
+pub use self::pooling::PoolOptions;
+use self::pooling::Pooler;
 use self::sessions::Sessions;
 use crate::client::commands::{Lookup, Reply};
 use crate::client::pool::{Cache, CacheOptions};
@@ -33,6 +42,7 @@ use gcache_postgres::Upstream;
 use gcache_runtime::admin::{Probe, Readiness};
 use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{Cores, open_file_limit};
+use gcache_runtime::security::FrontendTls;
 use gcache_runtime::shutdown::Shutdown;
 
 /// What a proxy is started with.
@@ -41,6 +51,10 @@ pub struct ProxyContext {
     pub listener: TcpListener,
     /// A Unix socket on which to accept clients as well.
     pub socket: Option<UnixSocket>,
+    /// The certificate for clients. Without one, only those on loopback can log in.
+    pub tls: Option<FrontendTls>,
+    /// `None` if each client has a new server connection.
+    pub pool: Option<PoolOptions>,
     /// The PostgreSQL server to which sessions are relayed.
     pub upstream: Upstream,
     /// Whether to run repeated reads as prepared statements.
@@ -71,7 +85,10 @@ struct State {
     /// Where the proxy listens.
     address: SocketAddr,
     limits: Limits,
-    session_permits: Semaphore,
+    session_permits: Arc<Semaphore>,
+    tls: Option<FrontendTls>,
+    pooler: Option<Arc<Pooler>>,
+    advice: Mutex<Advice>,
     upstream: Upstream,
     started_at: Instant,
     shared: Shared,
@@ -104,6 +121,11 @@ impl State {
                 Some(problem) => readiness.warn(name, problem),
                 None => readiness.check(name, Ok(None)),
             }
+        }
+        match self.tls.as_ref().map(FrontendTls::problem) {
+            Some(Some(problem)) => readiness.warn("certificate", problem),
+            Some(None) => readiness.check("certificate", Ok(None)),
+            None => {}
         }
         readiness
     }
@@ -143,6 +165,11 @@ impl Worker {
         self.shutdown.spawn(task);
     }
 
+    /// The same for a task that a shutdown waits for.
+    fn spawn_client(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(self.clients.track_future(task));
+    }
+
     /// `None` if the read must go to the database.
     async fn look_up(&self, lookup: &Lookup) -> Option<Reply> {
         let (state, started_at) = (&self.state, Instant::now());
@@ -175,10 +202,17 @@ fn limits(threads: usize) -> Limits {
 /// Starts accepting clients. Their tasks end with `context.cores`.
 pub fn spawn(context: ProxyContext) -> Proxy {
     let limits = limits(context.cores.count() + 1);
+    let pooler = context.pool.map(|options| {
+        let size = options.size.min(limits.sessions);
+        Pooler::new(PoolOptions { size, ..options }, &context.registry)
+    });
     let state = Arc::new(State {
         address: (context.listener.local_addr()).unwrap_or((Ipv4Addr::LOCALHOST, 0).into()),
         limits,
-        session_permits: Semaphore::new(limits.sessions),
+        session_permits: Arc::new(Semaphore::new(limits.sessions)),
+        tls: context.tls,
+        pooler: pooler.clone(),
+        advice: Mutex::default(),
         upstream: context.upstream,
         started_at: Instant::now(),
         shared: Shared {
@@ -212,6 +246,9 @@ pub fn spawn(context: ProxyContext) -> Proxy {
         let watcher = worker(shutdown.clone(), Arc::default());
         shutdown.spawn_critical_loop("gcache watcher", background::watch(watcher, options));
     }
+    if let Some(pooler) = pooler {
+        shutdown.spawn_critical_loop("pool", pooler.keep());
+    }
     let accept = listener::accept(context.listener, context.socket, workers.clone(), limits);
     shutdown.spawn_critical_loop("PostgreSQL port", accept);
     let ready = Arc::new(move || state.readiness());
@@ -226,6 +263,7 @@ impl Proxy {
             return 0;
         };
         first.state.sessions.drain();
+        first.state.pooler.iter().for_each(Pooler::drain);
         let closed = async {
             for worker in &self.workers {
                 worker.clients.close();

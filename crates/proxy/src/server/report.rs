@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::State;
-use super::connection::Client;
+use super::client::Client;
 use crate::preparation::report::Report;
 use crate::preparation::shapes::Shapes;
 use crate::protocol::startup::REPORT_REQUEST;
@@ -19,7 +19,7 @@ const MAX_REPLY_BYTES: u64 = 64 << 20;
 
 /// Sends a JSON value and closes the connection.
 pub(super) async fn send(client: &mut Client, state: &State) -> io::Result<()> {
-    let reply = if client.owner.is_own(state.address).await {
+    let reply = if client.owner.is_own().await {
         Ok(state
             .shared
             .preparation
@@ -29,7 +29,11 @@ pub(super) async fn send(client: &mut Client, state: &State) -> io::Result<()> {
     } else {
         Err("only root and the proxy's own user may read its report")
     };
-    client.stream.write_all(&serde_json::to_vec(&reply)?).await
+    client
+        .stream()
+        .write_all(&serde_json::to_vec(&reply)?)
+        .await?;
+    client.stream().flush().await
 }
 
 /// Asks the proxy that listens at `address`.

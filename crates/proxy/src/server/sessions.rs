@@ -24,7 +24,18 @@ struct Entry {
     key: Option<Box<[u8]>>,
     /// A host name can lead to several servers.
     server: IpAddr,
+    /// The server's own key, if the client has another.
+    server_key: Option<Box<[u8]>>,
+    is_cancelled: bool,
     signals: mpsc::Sender<Signal>,
+}
+
+/// Where a cancel request goes.
+pub(super) struct Target {
+    pub(super) server: IpAddr,
+    pub(super) key: Box<[u8]>,
+    /// Whether the server should get the request.
+    pub(super) reply: oneshot::Receiver<bool>,
 }
 
 #[derive(Default)]
@@ -45,7 +56,11 @@ pub(super) struct Registration<'a> {
 }
 
 impl Sessions {
-    pub(super) fn register(&self, server: IpAddr) -> Registration<'_> {
+    pub(super) fn register(
+        &self,
+        server: IpAddr,
+        server_key: Option<Box<[u8]>>,
+    ) -> Registration<'_> {
         let ((sender, signals), mut table) = (mpsc::channel(MAX_SIGNALS), self.0.lock());
         if table.is_draining {
             let _has_room = sender.try_send(Signal::Drain);
@@ -57,6 +72,8 @@ impl Sessions {
             Entry {
                 key,
                 server,
+                server_key,
+                is_cancelled: false,
                 signals: sender,
             },
         );
@@ -84,17 +101,32 @@ impl Sessions {
         }
     }
 
-    /// The server of the session with this key, and whether it should get the cancel request.
-    pub(super) fn cancel(&self, key: &[u8]) -> Option<(IpAddr, oneshot::Receiver<bool>)> {
-        let table = self.0.lock();
-        let has_key = |entry: &&Entry| entry.key.as_ref().is_some_and(|it| it.ct_eq(key).into());
-        let (entry, (sender, reply)) = (table.entries.values().find(has_key)?, oneshot::channel());
+    /// Takes a cancel request. `None` if no session has this key.
+    pub(super) fn cancel(&self, key: &[u8]) -> Option<Target> {
+        let mut table = self.0.lock();
+        let has_key =
+            |entry: &&mut Entry| entry.key.as_ref().is_some_and(|it| it.ct_eq(key).into());
+        let (entry, (sender, reply)) = (
+            table.entries.values_mut().find(has_key)?,
+            oneshot::channel(),
+        );
         let _has_room = entry.signals.try_send(Signal::Cancel(sender));
-        Some((entry.server, reply))
+        entry.is_cancelled = true;
+        Some(Target {
+            server: entry.server,
+            key: entry.server_key.as_deref().unwrap_or(key).into(),
+            reply,
+        })
     }
 }
 
 impl Registration<'_> {
+    /// Returns whether a cancel request has used its key, and so may still reach the server.
+    pub(super) fn end(self) -> bool {
+        let entry = self.sessions.0.lock().entries.remove(&self.id);
+        entry.is_none_or(|it| it.is_cancelled)
+    }
+
     pub(super) fn set_key(&self, key: Box<[u8]>) {
         if let Some(entry) = self.sessions.0.lock().entries.get_mut(&self.id) {
             entry.key = Some(key);

@@ -2,6 +2,7 @@
 //!
 //! Only the messages that it interprets are buffered, up to a limit. All others pass as their bytes arrive.
 
+mod pooling;
 mod preparing;
 mod replies;
 mod requests;
@@ -12,6 +13,7 @@ use super::tracker::{Effect, Tracker};
 use crate::check::exchange::Requests;
 use crate::client::commands::{Lookup, Reply};
 use crate::policy::Context;
+use crate::pool::traces::Traces;
 use crate::preparation::Preparer;
 use crate::protocol::startup::Login;
 use crate::protocol::wire;
@@ -34,6 +36,8 @@ pub(crate) enum Action {
     /// Pass the reply to [`Relay::complete_lookup`], for as long as [`Relay::is_looking_up`].
     LookUp(Lookup),
     Offer(Offer),
+    /// The client's command needs a database without other sessions.
+    RetirePool,
     /// The database has sent its rows.
     Compare(Box<Comparison>),
 }
@@ -85,6 +89,10 @@ pub(crate) struct Relay {
     /// The effect of the client's unnamed portal, from its `Bind` to the next `Execute`.
     bound: Effect,
     batch_wait: BatchWait,
+    /// `None` unless the connection is pooled.
+    traces: Option<Box<Traces>>,
+    /// Whether the client of a pooled connection has sent `Terminate`.
+    pub(crate) has_quit: bool,
     pub(crate) is_logged_in: bool,
     /// Whether the proxy's own replies can no longer be told from the client's.
     pub(crate) is_broken: bool,
@@ -121,6 +129,8 @@ impl Relay {
             portal_description: None,
             bound: Effect::Unknown,
             batch_wait: BatchWait::None,
+            traces: None,
+            has_quit: false,
             is_logged_in: false,
             is_broken: false,
         }
@@ -197,7 +207,7 @@ impl Relay {
     pub(crate) fn terminate(&mut self) {
         let message = "terminating connection because gcache proxy is shutting down";
         self.fail("57P01", message);
-        wire::write(&mut self.to_server, b'X', &[]);
+        self.to_server.extend_from_slice(wire::TERMINATE);
     }
 
     /// The server has closed the connection.

@@ -7,18 +7,20 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_rustls::TlsConnector;
 
 use super::dedicated::Purpose;
 use super::login_error::LoginError;
 use super::metered::Metered;
 use super::opened::Driver;
 use super::replication::{self, Handover, Negotiated, Transport};
+use super::upstream::Duplex;
 use crate::pool::passfile::{self, UserMatch};
 use crate::pool::permits::Permit;
 use crate::pool::socket::Socket;
@@ -62,7 +64,9 @@ impl Connected {
 /// A socket on which the next step is the TLS handshake if `is_encrypted`, and otherwise the startup message.
 pub(super) struct Channel {
     socket: Socket,
-    handshake: <MakeRustlsConnect as MakeTlsConnect<Socket>>::TlsConnect,
+    tls: Arc<TlsContext>,
+    /// The server's name for TLS.
+    name: String,
     is_encrypted: bool,
     meter: Option<Meter>,
 }
@@ -167,11 +171,10 @@ impl Connector {
                 name = "0.0.0.0";
             }
         }
-        let Ok(handshake) =
-            MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.connector(), name);
         Ok(Channel {
             socket,
-            handshake,
+            tls: Arc::clone(&self.tls),
+            name: name.to_owned(),
             is_encrypted,
             meter: self.meter.clone(),
         })
@@ -191,10 +194,31 @@ impl Channel {
         self.socket.local_address
     }
 
+    fn handshake(&self) -> <MakeRustlsConnect as MakeTlsConnect<Socket>>::TlsConnect {
+        let Ok(handshake) =
+            MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.connector(), &self.name);
+        handshake
+    }
+
+    /// Like [`Self::into_transport`], with the server's certificate, which the driver's transport hides.
+    pub(super) async fn into_stream(
+        self,
+    ) -> io::Result<(Box<dyn Duplex>, Option<CertificateDer<'static>>)> {
+        if !self.is_encrypted {
+            return Ok((Box::new(self.socket), None));
+        }
+        let name = ServerName::try_from(self.name).map_err(io::Error::other)?;
+        let stream =
+            (TlsConnector::from(Arc::new(self.tls.config())).connect(name, self.socket)).await?;
+        let certificate =
+            (stream.get_ref().1.peer_certificates()).and_then(|it| it.first().cloned());
+        Ok((Box::new(stream), certificate))
+    }
+
     /// Performs the TLS handshake, if there is one.
     pub(super) async fn into_transport(self) -> io::Result<Transport> {
         if self.is_encrypted {
-            Ok(Box::new(self.handshake.connect(self.socket).await?))
+            Ok(Box::new(self.handshake().connect(self.socket).await?))
         } else {
             Ok(Box::new(self.socket))
         }
@@ -219,7 +243,8 @@ impl Channel {
             } else {
                 SslMode::Disable
             });
-            let (client, connection) = config.connect_raw(self.socket, self.handshake).await?;
+            let handshake = self.handshake();
+            let (client, connection) = config.connect_raw(self.socket, handshake).await?;
             (client, Driver::spawn(connection), None)
         };
         Ok(Connected {

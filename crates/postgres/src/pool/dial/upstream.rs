@@ -1,10 +1,11 @@
-//! Opens the proxy's connections to PostgreSQL, as far as the TLS handshake. Its clients log in themselves.
+//! Opens the proxy's connections to PostgreSQL, as far as the TLS handshake.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_postgres::Config;
@@ -15,6 +16,7 @@ use super::resolve::resolve_endpoints;
 use crate::pool::permits::Permits;
 use crate::pool::tls::explain;
 use crate::url::{Address, Endpoint, upstream};
+use gcache_runtime::security::server_end_point;
 use gcache_runtime::sock_diag::{self, SocketId};
 
 /// Detects a silent server where the proxy cannot ask the kernel about its sockets. It also ends a connection whose
@@ -25,6 +27,22 @@ const FALLBACK_USER_TIMEOUT: Duration = Duration::from_secs(45);
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
+
+/// A connection to the server.
+pub struct Link {
+    /// Above TLS, if it is encrypted.
+    pub stream: Box<dyn Duplex>,
+    /// Its two addresses.
+    pub socket: SocketId,
+    certificate: Option<CertificateDer<'static>>,
+}
+
+impl Link {
+    /// The data with which SCRAM binds a login to this connection's TLS, if it can.
+    pub fn channel_binding(&self) -> Option<Vec<u8>> {
+        server_end_point(self.certificate.as_ref()?)
+    }
+}
 
 /// The server that a proxy relays to.
 pub struct Upstream {
@@ -70,36 +88,30 @@ impl Upstream {
 
     /// Whether a connection to `target` reaches the listener at `listener`.
     pub fn leads_to(target: SocketAddr, listener: SocketAddr) -> bool {
-        (destination(target.ip()), target.port()) == (listener.ip().to_canonical(), listener.port())
+        let (address, own) = (destination(target.ip()), listener.ip().to_canonical());
+        // Only an address of this machine can be bound.
+        let is_covered =
+            || (own.is_ipv6() || address.is_ipv4()) && UdpSocket::bind((address, 0)).is_ok();
+        target.port() == listener.port() && (address == own || own.is_unspecified() && is_covered())
     }
 
     /// Connects to the first of the host's addresses that accepts, or to `address`.
     ///
     /// # Errors
     /// The cause, with a remedy if it concerns TLS.
-    pub async fn connect(
-        &self,
-        address: Option<IpAddr>,
-    ) -> Result<(Box<dyn Duplex>, SocketId), String> {
+    pub async fn connect(&self, address: Option<IpAddr>) -> Result<Link, String> {
         self.connect_with(&self.address.config, address).await
     }
 
     /// Like [`Self::connect`]. `None` unless the server is on loopback, and `sslmode` makes TLS optional.
-    pub async fn connect_without_tls(
-        &self,
-        address: IpAddr,
-    ) -> Option<Result<(Box<dyn Duplex>, SocketId), String>> {
+    pub async fn connect_without_tls(&self, address: IpAddr) -> Option<Result<Link, String>> {
         let mut config = self.address.config.clone();
         (address.is_loopback() && config.get_ssl_mode() == SslMode::Prefer).then_some(())?;
         config.ssl_mode(SslMode::Disable);
         Some(self.connect_with(&config, Some(address)).await)
     }
 
-    async fn connect_with(
-        &self,
-        config: &Config,
-        address: Option<IpAddr>,
-    ) -> Result<(Box<dyn Duplex>, SocketId), String> {
+    async fn connect_with(&self, config: &Config, address: Option<IpAddr>) -> Result<Link, String> {
         let endpoint = &self.address.endpoints[0];
         let limit = config
             .get_connect_timeout()
@@ -119,17 +131,22 @@ impl Upstream {
                 let permit = Arc::new(self.permits.take().await);
                 let channel = self.connector.open(config, &endpoint, &permit).await?;
                 let local = channel.local_address();
-                io::Result::Ok((channel.into_transport().await?, local))
+                io::Result::Ok((channel.into_stream().await?, local))
             };
             let connected = timeout(limit, connect)
                 .await
                 .map_err(io::Error::from)
                 .flatten();
             match (connected, endpoint.address) {
-                (Ok((transport, Some(local))), Some(address)) => {
+                (Ok(((stream, certificate), Some(local))), Some(address)) => {
                     let local = (local.ip().to_canonical(), local.port()).into();
                     let remote = (destination(address), endpoint.port).into();
-                    return Ok((Box::new(transport), SocketId { local, remote }));
+                    let socket = SocketId { local, remote };
+                    return Ok(Link {
+                        stream,
+                        socket,
+                        certificate,
+                    });
                 }
                 (Ok(_), _) => {}
                 (Err(error), _) => {

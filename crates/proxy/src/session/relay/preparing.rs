@@ -6,9 +6,7 @@ use crate::policy::Context;
 use crate::preparation::{Event, Preparer, Step, may_be_read};
 use crate::protocol::batch::{Extent, unnamed_extent};
 use crate::protocol::statement::Statement;
-use crate::protocol::wire::{FAILED, Reader};
-
-const SYNC: &[u8] = b"S\0\0\0\x04";
+use crate::protocol::wire::{FAILED, Reader, SYNC};
 
 impl Relay {
     /// `None` if no read is prepared.
@@ -78,6 +76,7 @@ impl Relay {
                 execution,
                 after,
             } => {
+                cx.local.prepared += 1;
                 self.send(before);
                 self.release(&execution, cx);
                 self.send(after);

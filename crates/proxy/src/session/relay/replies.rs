@@ -183,6 +183,9 @@ impl Relay {
             self.lose_track();
         }
         self.reads.note_reply(kind, body, cx);
+        if let Some(traces) = self.traces() {
+            traces.note_reply(kind, body);
+        }
         if let Some(shapes) = &cx.shared.preparation {
             self.preparer.note_reply(kind, body, shapes, cx.now);
         }

@@ -56,6 +56,9 @@ impl Relay {
             let (part, after) = rest.split_at(self.client.remaining.min(rest.len()));
             self.to_server.extend_from_slice(part);
             (self.client.remaining, rest) = (self.client.remaining - part.len(), after);
+            if self.quits(rest) {
+                return input.len();
+            }
             let Some((kind, length)) = wire::header(rest) else {
                 break;
             };
@@ -84,6 +87,9 @@ impl Relay {
             }
             if is_inspected && extent == Extent::Other && matches!(kind, b'B' | b'Q') {
                 extent = self.start(statement.clone(), rest, cx);
+            }
+            if extent != Extent::Incomplete {
+                self.trace_request(kind, body);
             }
             match extent {
                 Extent::Lone(count) => rest = &rest[count..],

@@ -4,10 +4,10 @@ use super::{Part, counter, gauge, latency, one_of};
 
 pub(super) const PART: Part = Part {
     title: "Proxy",
-    about: "Each proxy exports these on its own admin port, which `/targets` does not list. Without a group, it exports \
-        only the first two, and every statement is `direct`.",
+    about: "Each proxy exports these on its own admin port, which `/targets` does not list. Those of the pool need `--pool`, \
+        and the last three a group. Without a group, every statement is `direct`.",
     metrics: &[
-        gauge("gcache_proxy_connections", &[], "Open client connections"),
+        gauge("gcache_proxy_connections", &[], "Open client sessions"),
         counter(
             "gcache_proxy_statements_total",
             &[one_of(
@@ -31,6 +31,26 @@ pub(super) const PART: Part = Part {
             )],
             "Statements by their outcome, as in `gcache group report`. `direct`: faster than a hit; `write`: not a \
              read of a table; `token`: the proxy's own round trips to the database",
+        ),
+        counter(
+            "gcache_proxy_prepared_reads_total",
+            &[],
+            "Reads that the proxy has sent as prepared statements",
+        ),
+        gauge(
+            "gcache_proxy_pool_connections",
+            &[one_of("state", &["active", "idle"])],
+            "Server connections of the pool. `active` includes those that are opening, resetting or closing",
+        ),
+        gauge(
+            "gcache_proxy_pool_waiting_clients",
+            &[],
+            "Clients that wait for a server connection",
+        ),
+        counter(
+            "gcache_proxy_pool_clients_total",
+            &[one_of("outcome", &["new", "reused", "timeout"])],
+            "Clients by the server connection that they have got. `timeout`: none within `--pool-timeout`",
         ),
         latency(
             "gcache_proxy_lookup_seconds",
