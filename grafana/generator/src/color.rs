@@ -53,7 +53,7 @@ const FAILURE_METRICS: [&str; 12] = [
 ];
 
 /// Colors of series that are not failures.
-const COLORS: [(&str, &str); 53] = [
+const COLORS: [(&str, &str); 55] = [
     ("2xx", "green"),
     ("3xx", "blue"),
     ("4xx", "#8e8e8e"),
@@ -86,6 +86,7 @@ const COLORS: [(&str, &str); 53] = [
     ("miss", "orange"),
     ("missing", "orange"),
     ("negative-hit", "light-green"),
+    ("new", "blue"),
     ("not-owner", "#a6a6a6"),
     ("ok", "super-light-green"),
     ("other reads", "purple"),
@@ -94,6 +95,7 @@ const COLORS: [(&str, &str); 53] = [
     ("raced", "yellow"),
     ("reordered", "blue"),
     ("replaced", "blue"),
+    ("reused", "green"),
     ("sent", "green"),
     ("session", "dark-orange"),
     ("stale", "blue"),
