@@ -25,6 +25,8 @@ class Setup:
     # If set, one client's requests go to this many Django workers in turn, which restart after `restart` requests.
     workers: int | None = None
     restart: int | None = None
+    # Whether Django connects for each request.
+    reconnects: bool = False
     is_prepared: bool = False
     # Whether Django uses psycopg2, which has no hook.
     uses_psycopg2: bool = False

@@ -14,6 +14,7 @@ from typing import Any
 import django
 from django.apps import apps
 from django.conf import settings
+from django.core.signals import request_finished
 from django.db import connection, transaction
 from django.test import Client
 from testkit import HOST, ROOT
@@ -79,6 +80,9 @@ def start(package: str, setup: Setup) -> None:
     django.setup()
     if setup.uses_psycopg2 and import_module("django.db.backends.postgresql.psycopg_any").is_psycopg3:
         raise RuntimeError("Django has loaded psycopg 3, but this side needs psycopg2")
+    if setup.reconnects:
+        # The test client disconnects the receiver that would apply CONN_MAX_AGE.
+        request_finished.connect(lambda **_: connection.close(), weak=False)
     connection.execute_wrappers.insert(0, _timed)
     connection.commit = partial(_timed, connection.commit)  # type: ignore[method-assign]
     if setup.valkey_url and setup.is_reference:

@@ -15,6 +15,12 @@ COMMIT;
 """
 OTHER_TABLE = """CREATE TABLE other_commits (id int PRIMARY KEY, total int);
     INSERT INTO other_commits SELECT n, 0 FROM generate_series(1, 20000) n; ANALYZE other_commits"""
+PGBOUNCER_SETTINGS = {
+    "pool_mode": "session",
+    "auth_type": "scram-sha-256",
+    "log_connections": 0,
+    "log_disconnections": 0,
+}
 
 
 def start_other_writers(supervisor: Supervisor, database: Postgres, rate: int) -> list[int]:

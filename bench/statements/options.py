@@ -11,7 +11,7 @@ from testkit import ROOT
 
 class Side(NamedTuple):
     title: str
-    cache: Literal["cachalot", "pgpool", "proxy", "serve", "cluster"] | None = None
+    cache: Literal["cachalot", "pgbouncer", "pgpool", "proxy", "serve", "cluster"] | None = None
     is_prepared: bool = False
     hook_mode: Literal["serve", "verify"] = "serve"
     learns: bool = False
@@ -40,8 +40,10 @@ SIDES = {
     "serve-prepared": Side("`serve`, prepared", "serve", is_prepared=True),
     "verify": Side("`serve`, hook in `verify` mode", "serve", hook_mode="verify"),
     "psycopg2": Side("No cache, psycopg2", is_unhooked=True),
+    "pgbouncer": Side("PgBouncer", "pgbouncer", is_unhooked=True),
     "pgpool": Side("Pgpool-II", "pgpool", is_unhooked=True),
     "prepare": Side("Proxy alone", "proxy", is_unhooked=True),
+    "pool": Side("Proxy alone, `--pool`", "proxy", is_unhooked=True, proxy_flags=("--pool",)),
     "no-prepare": Side("Proxy alone, `--no-prepare`", "proxy", is_unhooked=True, proxy_flags=("--no-prepare",)),
     "proxy": Side("Proxy", "serve", learns=True, is_unhooked=True),
     "proxy-all": Side(
@@ -78,6 +80,7 @@ class Options:
     clients: int
     workers: int | None
     restart: int | None
+    reconnect: bool
     rate: float | None
     round_trip: float
     seed: int
@@ -112,6 +115,7 @@ def parse(default_parts: list[str]) -> Options:
     add("--clients", type=int, default=4, help="concurrent clients (%(default)s)")
     add("--workers", type=int, help="pair the sides' requests, from one client to this many Django workers in turn")
     add("--restart", type=int, metavar="N", help="with --workers: restart each worker after N requests (never)")
+    add("--reconnect", action="store_true", help="make Django connect for each request, as with CONN_MAX_AGE = 0")
     add("--rate", type=float, help="limit of measured requests per second (none)")
     add("--round-trip", type=float, default=0, metavar="MS", help="round trip to the database and nodes (0)")
     add("--seed", type=int, default=1, help="seed of the trace; the recording uses the next one (%(default)s)")

@@ -1,10 +1,12 @@
 """Measures `gcache proxy` under pgbench, against a direct connection and PgBouncer, and its memory."""
 
 import argparse
+import asyncio
 import re
 import resource
 from collections import defaultdict
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -12,7 +14,8 @@ from typing import NamedTuple
 import psycopg
 from testkit import HOST, ROOT, Postgres, Proxy, Supervisor, start_pgbouncer
 
-from . import guide
+from . import crowd, guide
+from .neighbors import PGBOUNCER_SETTINGS
 from .network import Network
 from .report import header, progress
 from .servers import cpu_seconds, database_core, own_seconds, start_database
@@ -20,7 +23,6 @@ from .servers import cpu_seconds, database_core, own_seconds, start_database
 RESULTS = ROOT / "bench/results/relay.md"
 TRANSFER_BYTES = 1 << 30
 ROW_BYTES = 1 << 13
-POOLER = {"pool_mode": "session", "auth_type": "scram-sha-256", "log_connections": 0, "log_disconnections": 0}
 DIRECT, PGBOUNCER, PROXY = "Direct", "PgBouncer", "`gcache proxy`"
 # The statement of `pgbench --select-only`. An alias makes it another shape.
 READ = "\\set aid random(1, 100000)\nSELECT abalance{alias} FROM pgbench_accounts WHERE aid = :aid;\n"
@@ -35,6 +37,8 @@ class Workload(NamedTuple):
     statement: str = READ
     # Its turns are shorter by this factor.
     cost: int = 1
+    # With --connect.
+    reads_per_connection: int | None = None
 
 
 WORKLOADS = {
@@ -45,7 +49,8 @@ WORKLOADS = {
         "Reads that never repeat", "--protocol=simple", "\\set n random(1, 1e15)\n" + READ.format(alias=" AS a:n")
     ),
     "writes": Workload("Writes", "--protocol=simple", WRITE),
-    "connect": Workload(f"A connection for {READS_PER_CONNECTION} reads", "--connect", cost=10),
+    "connect": Workload(f"A connection for {READS_PER_CONNECTION} reads", "--connect", READ, 10, READS_PER_CONNECTION),
+    "connect-each": Workload("A connection for each read", "--connect", READ, 50, 1),
 }
 
 
@@ -68,8 +73,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--statements", type=int, default=20_000, help="statements of all clients in a turn (%(default)s)")
     add("--clients", type=int, default=1, help="concurrent connections (%(default)s)")
     add("--shapes", type=int, default=1, help="different reads that each client sends in turn (%(default)s)")
+    add("--pool", type=int, metavar="N", help="server connections of PgBouncer, and of the proxy with --pool (no pool)")
     add("--round-trip", type=float, default=0, metavar="MS", help="round trip to the database (0)")
-    add("--connections", type=int, default=2000, help="idle connections; 0 omits the memory (%(default)s)")
+    add("--connections", type=int, default=2000, help="idle or waiting clients; 0 omits the memory (%(default)s)")
     add("--out", type=Path, default=RESULTS, help=f"report file ({RESULTS.relative_to(ROOT)})")
     options = parser.parse_intermixed_args()
     options.gcache, options.workloads = options.gcache.resolve(), options.workloads or list(WORKLOADS)
@@ -92,19 +98,21 @@ class Bench:
     def __init__(self, supervisor: Supervisor, database: Postgres, options: argparse.Namespace) -> None:
         self._supervisor, self._database, self._options = supervisor, database, options
         self.network = Network(supervisor, database, options.round_trip)
-        self.proxy = guide.start_proxy(supervisor, options.gcache, self.network)
+        size = options.pool or options.clients
+        pool = ["--pool", f"--pool-size={size}"] * bool(options.pool)
+        self.proxy = guide.start_proxy(supervisor, options.gcache, self.network, *pool)
         # PgBouncer may count a closed client a little longer.
-        limits = {"default_pool_size": options.clients, "max_client_conn": 2 * options.clients + 100}
+        limits = {"default_pool_size": size, "max_client_conn": 2 * options.clients + 100}
         # The port and the process ID of each.
         self.sides: dict[str, tuple[int, int | None]] = {
             DIRECT: (self.network.database_port, None),
-            PGBOUNCER: start_pgbouncer(supervisor, self.network.database_port, POOLER | limits),
+            PGBOUNCER: start_pgbouncer(supervisor, self.network.database_port, PGBOUNCER_SETTINGS | limits),
             PROXY: (self.proxy.port, self.proxy.process.pid),
         }
 
     def turn(self, workload: Workload, side: str, seed: int) -> Sample:
         (port, pid), clients, shapes = self.sides[side], self._options.clients, self._options.shapes
-        length = READS_PER_CONNECTION if workload.flag == "--connect" else shapes
+        length = workload.reads_per_connection or shapes
         script = (workload.statement.format(alias=f" AS a{it % shapes}" * (shapes > 1)) for it in range(length))
         (self._supervisor.directory / "turn.pgbench").write_text("".join(script))
         repetitions = max(1, self._options.statements // (workload.cost * clients * length))
@@ -159,10 +167,12 @@ def table(samples: dict[tuple[str, str], list[Sample]]) -> list[str]:
     return lines
 
 
-def memory(proxy: Proxy, count: int) -> list[str]:
-    def kib(field: str) -> int:
-        return int(re.findall(rf"{field}:\s*(\d+)", Path(f"/proc/{proxy.process.pid}/status").read_text())[0])
+def status_kib(proxy: Proxy, field: str) -> int:
+    return int(re.findall(rf"{field}:\s*(\d+)", Path(f"/proc/{proxy.process.pid}/status").read_text())[0])
 
+
+def memory(proxy: Proxy, count: int) -> list[str]:
+    kib = partial(status_kib, proxy)
     progress("transferring")
     before, rows = kib("VmRSS"), TRANSFER_BYTES // ROW_BYTES
     with psycopg.connect(url(proxy.port), autocommit=True) as connection, connection.cursor() as cursor:
@@ -191,7 +201,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     lines = [header("The proxy under pgbench", options.gcache, ["psycopg"], has_database_core=True)]
     with Supervisor() as supervisor:
-        limit = options.connections + 3 * options.clients + 100
+        limit = (2 * options.pool if options.pool else options.connections) + 3 * options.clients + 100
         # A vacuum or a checkpoint would fall into only some turns.
         flags = f"--max_connections={limit}", "--autovacuum=off", "--checkpoint_timeout=1d"
         database = start_database(supervisor, "replica", None, *flags)
@@ -201,7 +211,11 @@ def main() -> None:
         lines += table(measure(bench, options))
         if options.round_trip:
             lines.append(f"The measured round trip is {bench.network.measured_round_trip_ms():.2f} ms.")
-        lines += memory(bench.proxy, options.connections) if options.connections else []
+        if options.connections and options.pool:
+            resident = partial(status_kib, bench.proxy, "VmRSS")
+            lines += asyncio.run(crowd.measure(bench.proxy, options.connections, options.pool, resident))
+        elif options.connections:
+            lines += memory(bench.proxy, options.connections)
     print(report := "\n".join(lines))
     options.out.write_text(report + "\n")
 

@@ -9,14 +9,14 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 
-from testkit import Postgres, Supervisor
+from testkit import Postgres, Supervisor, start_pgbouncer
 
 from . import checks, details, guide
 from .application import Application, Setup
 from .ceiling import Proxy
 from .django_server import DjangoServer
 from .load import Load, Writer
-from .neighbors import start_other_writers, start_pgpool
+from .neighbors import PGBOUNCER_SETTINGS, start_other_writers, start_pgpool
 from .network import Network
 from .options import SIDES, Options
 from .report import progress
@@ -34,7 +34,7 @@ DATABASE_FLAGS = [
     "--pg_stat_statements.max=50000",
     "--pg_stat_statements.track_planning=on",
 ]
-GUARDS = "_gcache_proxy|pg_catalog.to_regclass"
+GUARDS = "_gcache_proxy|pg_catalog.(to_regclass|setseed)|^(DISCARD|RESET|CLOSE ALL|UNLISTEN|SET SESSION AUTH)"
 CHECKS = "AS wrote|AS token|pg_catalog.(has_table_privilege|pg_rewrite|pg_backend_pid)"
 PREPARED = "^SET LOCAL statement_timeout"
 STATEMENT_KINDS = {
@@ -157,6 +157,9 @@ def run(
             url, pid = start_valkey(supervisor)
             setup = plain = replace(plain, valkey_url=url)
             cache_pids = [pid]
+        elif side.cache == "pgbouncer":
+            port, proxy_pid = start_pgbouncer(supervisor, network.database_port, PGBOUNCER_SETTINGS)
+            setup = replace(plain, database_port=port)
         elif side.cache == "pgpool":
             port, proxy_pid = start_pgpool(supervisor, network.database_port)
             setup = replace(plain, database_port=port)
@@ -166,7 +169,8 @@ def run(
             setup, proxy_pid = replace(plain, database_port=own.port), own.process.pid
         uses_psycopg2 = side.is_unhooked and "psycopg2" in options.sides
         setup = replace(setup, clients=options.clients, is_prepared=side.is_prepared, uses_psycopg2=uses_psycopg2)
-        server = application.start(supervisor, replace(setup, workers=options.workers, restart=options.restart))
+        lifetimes = replace(setup, workers=options.workers, restart=options.restart, reconnects=options.reconnect)
+        server = application.start(supervisor, lifetimes)
         django, reference = server if isinstance(server, DjangoServer) else None, replace(plain, is_reference=True)
         # Pgpool-II must see every write.
         writing = replace(setup, clients=1) if side.cache == "pgpool" else reference
