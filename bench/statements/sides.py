@@ -48,6 +48,7 @@ STATEMENT_KINDS = {
 }
 TURN_REQUESTS = 50
 PAIRED_TURN_REQUESTS = 10
+RECONNECTING_TURN_REQUESTS = 5
 WINDOW_REQUESTS = 200
 STEADY_WINDOWS = 2
 STEADY_GAIN = 0.01
@@ -101,6 +102,8 @@ def count_statements(database: Postgres) -> dict[str, int]:
 def turns(options: Options) -> list[int]:
     """The number of measured requests in each turn."""
     size = PAIRED_TURN_REQUESTS if options.workers else TURN_REQUESTS
+    # Otherwise a pool would close its idle connections during the other sides' turns.
+    size = RECONNECTING_TURN_REQUESTS if options.reconnect else size
     return [min(size, options.requests - start) for start in range(0, options.requests, size)]
 
 
