@@ -1,21 +1,26 @@
 //! Merges the concurrent syncs of a group into one request to the change reader.
 //!
 //! A sync may only use a request that starts after it has arrived. So one request is in flight, and the syncs that
-//! arrive meanwhile share the next.
+//! arrive meanwhile share the next. Proxies that wait at the same cursor of the feed share any request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, WeakShared};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::nodes::Routing;
 use gcache_core::changes::Lsn;
 use gcache_core::changes::tags::{Cursor, SyncPoint};
 use gcache_rpc::changes::sync::{SyncClient, SyncQuery};
+use gcache_rpc::changes::wire::FeedRequest;
 use gcache_rpc::pipeline::Target;
+use gcache_rpc::pipeline::local::LocalService;
 use gcache_runtime::net::Caller;
 use gcache_runtime::task::spawn;
 use gcache_types::ids::GroupId;
@@ -28,6 +33,21 @@ const MAX_IDLE_CLIENTS: usize = 16;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long the reader holds a request for the feed without news, and the limit of the whole request.
+const FEED_WAIT_MS: u32 = 500;
+const FEED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most requests for the feed in flight. Each has a connection to the reader.
+const MAX_FEEDS: usize = 64;
+
+type Feed = WeakShared<BoxFuture<'static, Option<Bytes>>>;
+
+/// Where the reader runs.
+enum Reader<'a> {
+    Local(&'a dyn LocalService),
+    Remote(Target),
+}
+
 struct Waiter {
     cursor: Option<Cursor>,
     deadline: Instant,
@@ -39,6 +59,8 @@ pub(super) struct Syncs {
     caller: Caller,
     /// A group has an entry while a task sends its requests.
     waiting: Mutex<HashMap<GroupId, Vec<Waiter>>>,
+    /// By group and cursor.
+    feeds: Mutex<HashMap<(GroupId, String), Feed>>,
     idle: Mutex<Vec<SyncClient>>,
 }
 
@@ -47,6 +69,7 @@ impl Syncs {
         Self {
             caller,
             waiting: Mutex::default(),
+            feeds: Mutex::default(),
             idle: Mutex::default(),
         }
     }
@@ -103,23 +126,80 @@ impl Syncs {
     }
 
     async fn request(&self, routing: &Routing, query: SyncQuery) -> Option<SyncPoint> {
-        let view = &routing.view;
-        let reader = view.changes().reader?.node;
+        let cluster = routing.view.cluster();
+        let target = match self.reader(routing)? {
+            Reader::Local(node) => return node.sync(cluster, query).await,
+            Reader::Remote(target) => target,
+        };
+        let mut client = self.idle.lock().pop().unwrap_or_default();
+        let result = client.sync(&target, cluster, query, CONNECT_TIMEOUT).await;
+        self.finish(client, result)
+    }
+
+    /// Returns the reader's next update after `cursor`, or `None` if there is no reader. Cancel-safe.
+    pub(super) async fn feed(
+        self: &Arc<Self>,
+        routing: &watch::Receiver<Arc<Routing>>,
+        group: GroupId,
+        cursor: &[u8],
+    ) -> Option<Bytes> {
+        let key = (group, String::from_utf8_lossy(cursor).into_owned());
+        let request = {
+            let mut feeds = self.feeds.lock();
+            feeds.retain(|_, it| it.upgrade().is_some_and(|it| it.peek().is_none()));
+            match feeds.get(&key).and_then(WeakShared::upgrade) {
+                Some(request) => request,
+                None if feeds.len() == MAX_FEEDS => return None,
+                None => {
+                    let (syncs, routing) = (Arc::clone(self), Arc::clone(&routing.borrow()));
+                    let request = syncs.request_feed(routing, key.clone()).boxed().shared();
+                    feeds.insert(key, request.downgrade()?);
+                    request
+                }
+            }
+        };
+        request.await
+    }
+
+    async fn request_feed(
+        self: Arc<Self>,
+        routing: Arc<Routing>,
+        (group, cursor): (GroupId, String),
+    ) -> Option<Bytes> {
+        let request = FeedRequest {
+            cluster: routing.view.cluster().to_owned(),
+            group: group.0,
+            cursor,
+            wait_ms: FEED_WAIT_MS,
+        };
+        let target = match self.reader(&routing)? {
+            Reader::Local(node) => return node.feed(&request).await,
+            Reader::Remote(target) => target,
+        };
+        let mut client = self.idle.lock().pop().unwrap_or_default();
+        let call = client.feed(&target, request, CONNECT_TIMEOUT);
+        let result = timeout(FEED_TIMEOUT, call).await.ok()?;
+        self.finish(client, result)
+    }
+
+    fn reader<'a>(&self, routing: &'a Routing) -> Option<Reader<'a>> {
+        let reader = routing.view.changes().reader?.node;
         if let Some((member, node)) = routing.local()
-            && view.at(member).id == reader
+            && routing.view.at(member).id == reader
         {
-            return node.sync(view.cluster(), query).await;
+            return Some(Reader::Local(node));
         }
         let member = routing.reachable_members().find(|it| it.id == reader)?;
-        let target = Target::of(member, &self.caller);
-        let mut client = self.idle.lock().pop().unwrap_or_default();
-        let result = (client.sync(&target, view.cluster(), query, CONNECT_TIMEOUT)).await;
+        Some(Reader::Remote(Target::of(member, &self.caller)))
+    }
+
+    fn finish<T>(&self, client: SyncClient, result: Result<Option<T>, String>) -> Option<T> {
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE_CLIENTS {
             idle.push(client);
         }
         result.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to sync with the change reader");
+            tracing::debug!(%error, "failed to reach the change reader");
             None
         })
     }

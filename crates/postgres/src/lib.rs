@@ -48,6 +48,7 @@ pub use self::keys::redacted;
 pub use self::pg_error::PgError;
 pub use self::pool::dial::upstream::{Duplex, Link, Upstream};
 pub use self::pool::session::OUTPUT_SETTINGS;
+pub use self::publication::server::GUARD_VERSION;
 pub use self::request::{FallbackRequest, ValueLimit};
 pub use self::request::{MarkedRowCallback, Row, RowCallback};
 pub use self::setup::role::Reader;
@@ -55,6 +56,7 @@ pub use self::setup::role::{
     Administrator, Progress, ReaderAccess, password, provision_reader, search_path_in,
     verify_reader, with_password, with_search_path,
 };
+pub use self::statements::catalog::STABLE_BUILT_INS;
 pub use self::timelines::Timelines;
 
 use std::future::Future;

@@ -8,6 +8,7 @@ mod coverage;
 pub mod distrust;
 pub mod entry_plan;
 mod event;
+pub mod feed;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 pub mod pgoutput;

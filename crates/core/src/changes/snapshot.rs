@@ -17,6 +17,27 @@ pub struct Snapshot {
 pub struct SnapshotError;
 
 impl Snapshot {
+    /// Takes the fields of the binary format.
+    #[must_use]
+    pub fn new(xmax: u64, mut running: Vec<u64>) -> Self {
+        running.sort_unstable();
+        Self { xmax, running }
+    }
+
+    /// Whether a transaction has finished since `other`, which is of the same server.
+    #[must_use]
+    pub fn is_after(&self, other: &Self) -> bool {
+        (self.xmax, other.running.len()) > (other.xmax, self.running.len())
+    }
+
+    /// The IDs that have finished since `earlier`. They include aborts, and subtransactions that may be in progress.
+    pub fn finished_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = u32> + 'a {
+        let open = earlier.running.iter().copied();
+        let xids = open.chain(earlier.xmax..self.xmax);
+        xids.filter(|it| *it < self.xmax && self.running.binary_search(it).is_err())
+            .map(|it| it as u32)
+    }
+
     /// Whether the committed top-level transaction `xid` is visible to this snapshot and all later ones.
     #[must_use]
     pub fn is_visible(&self, xid: u32) -> bool {

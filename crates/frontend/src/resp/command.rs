@@ -33,6 +33,8 @@ pub(super) enum Verb {
     QueryWithStatus,
     /// `GCACHE.SYNC`. Its only key is the cursor.
     Sync,
+    /// `GCACHE.FEED`, which has the same arguments.
+    Feed,
 }
 
 impl Verb {
@@ -50,6 +52,7 @@ impl Verb {
             Self::Expire => "GCACHE.EXPIRE",
             Self::Query | Self::QueryWithStatus => "GCACHE.QUERY",
             Self::Sync => "GCACHE.SYNC",
+            Self::Feed => "GCACHE.FEED",
         }
     }
 
@@ -59,6 +62,10 @@ impl Verb {
 
     pub(super) fn is_query(self) -> bool {
         matches!(self, Self::Query | Self::QueryWithStatus)
+    }
+
+    pub(super) fn has_cursor(self) -> bool {
+        matches!(self, Self::Sync | Self::Feed)
     }
 
     pub(super) fn is_ttl(self) -> bool {
@@ -170,6 +177,7 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         b"gcache.query" if Query::parse(args)?.has_status => (keys(Verb::QueryWithStatus), true),
         b"gcache.query" => (keys(Verb::Query), true),
         b"gcache.sync" => (keys(Verb::Sync), args.len() == 2),
+        b"gcache.feed" => (keys(Verb::Feed), args.len() == 2),
         b"gcache.recipe" => (Command::Recipe(args), args.len() >= 2),
         b"gcache.session" => (Command::Session(args.at(0)), args.len() == 1),
         b"gcache.report" => (Command::Report(args), args.len() == 2),

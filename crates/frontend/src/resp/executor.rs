@@ -106,11 +106,12 @@ impl<'a> Executor<'a> {
         let core = self.core;
         let (slot, progress, context) = self.schedule.find(tag);
         let (verb, mode, key) = (progress.verb, progress.mode, slot.key.clone());
-        if verb == Verb::Sync {
+        if verb.has_cursor() {
             let (group, deadline) = (slot.group.id, now + self.read_timeout);
-            return self
-                .futures
-                .push(Box::pin(sync(core, tag, group, key, deadline)));
+            return self.futures.push(Box::pin(async move {
+                let reply = follow(core, verb, group, &key, deadline).await;
+                (tag, Completion::Sync(reply))
+            }));
         }
         if !verb.is_invalidation() && !verb.is_query() && context.span.is_none() {
             return self.lookups.push(tag, &slot.group, key, mode);
@@ -169,22 +170,21 @@ impl<'a> Executor<'a> {
     }
 }
 
-async fn sync(
+/// The reply to `GCACHE.SYNC` or `GCACHE.FEED`.
+async fn follow(
     core: &Core,
-    tag: u64,
+    verb: Verb,
     group: GroupId,
-    cursor: Bytes,
+    cursor: &[u8],
     deadline: Instant,
-) -> (u64, Completion) {
-    let cursor = Cursor::parse(&cursor);
-    let point = (core
-        .syncs
-        .sync(&core.router.routing, group, cursor, deadline))
-    .await;
-    (
-        tag,
-        Completion::Sync(point.map(|it| describe_sync(&it, cursor))),
-    )
+) -> Option<Bytes> {
+    let routing = &core.router.routing;
+    if verb == Verb::Feed {
+        return core.syncs.feed(routing, group, cursor).await;
+    }
+    let cursor = Cursor::parse(cursor);
+    let point = core.syncs.sync(routing, group, cursor, deadline).await?;
+    Some(describe_sync(&point, cursor))
 }
 
 /// The invalidation of one key.

@@ -84,7 +84,7 @@ fn visit<'a>(
     buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<CacheGroup>, Bytes),
 ) -> Result<ResolvedCommand<'a>, ErrorReply> {
-    if command.verb.is_query() || command.verb == Verb::Sync {
+    if command.verb.is_query() || command.verb.has_cursor() {
         return visit_query(core, credential, command, counts_token, on_key);
     }
     let scope = if command.verb.is_invalidation() {
@@ -191,8 +191,8 @@ fn visit_query<'a>(
         token: core.guard.name(grant),
         skipped: None,
     };
-    if command.verb == Verb::Sync {
-        check_cursor(command.keys.at(1))?;
+    if command.verb.has_cursor() {
+        check_cursor(command.verb, command.keys.at(1))?;
         on_key(&group, Bytes::copy_from_slice(command.keys.at(1)));
         return Ok(resolved);
     }

@@ -149,7 +149,7 @@ impl Progress {
             return output.tail().extend_from_slice(failure.as_bytes());
         }
         match self.verb {
-            Verb::Get | Verb::Query | Verb::Sync => {
+            Verb::Get | Verb::Query | Verb::Sync | Verb::Feed => {
                 slots.for_each(|slot| slot.take_value(self.version, output))
             }
             Verb::MultiGet => {
@@ -195,7 +195,7 @@ pub(super) fn op(verb: Verb, keys: usize) -> Op {
         | Verb::Query
         | Verb::QueryWithStatus => Op::Get,
         Verb::MultiGet | Verb::Exists => Op::GetMany,
-        Verb::Sync => Op::Other,
+        Verb::Sync | Verb::Feed => Op::Other,
         _ if keys > 1 => Op::DeleteMany,
         Verb::Delete | Verb::Unlink => Op::Delete,
         Verb::Expire => Op::Expire,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use super::command::Verb;
 use super::errors::ErrorReply;
 use super::query::Query;
 use crate::request::Core;
@@ -15,13 +16,23 @@ use gcache_sql::matching::request::Request;
 /// The cursor of a client without results.
 const FIRST_CURSOR: &[u8] = b"0";
 
-pub(super) fn check_cursor(text: &[u8]) -> Result<(), ErrorReply> {
-    if text == FIRST_CURSOR || Cursor::parse(text).is_some() {
-        return Ok(());
-    }
-    Err(ErrorReply::generic(
-        "the cursor must be 0, or that of an earlier GCACHE.SYNC",
-    ))
+/// The feed takes any shorter cursor that it does not know for a gap.
+const MAX_FEED_CURSOR_BYTES: usize = 64;
+
+pub(super) fn check_cursor(verb: Verb, text: &[u8]) -> Result<(), ErrorReply> {
+    let is_valid = match verb {
+        Verb::Feed => text.len() <= MAX_FEED_CURSOR_BYTES,
+        _ => text == FIRST_CURSOR || Cursor::parse(text).is_some(),
+    };
+    let error = || {
+        format!(
+            "the cursor must be 0, or that of an earlier {}",
+            verb.name()
+        )
+    };
+    is_valid
+        .then_some(())
+        .ok_or_else(|| ErrorReply::generic(&error()))
 }
 
 /// The reply for the client that has sent `cursor`.

@@ -188,6 +188,15 @@ impl Changes for Service {
         Ok(Response::new(point.map(sync::to_wire).unwrap_or_default()))
     }
 
+    async fn feed(
+        &self,
+        request: Request<wire::FeedRequest>,
+    ) -> Result<Response<wire::FeedResponse>, Status> {
+        self.gate.admit(&request, AllowedRoles::Servers)?;
+        let update = self.path.feed(request.get_ref()).await;
+        Ok(Response::new(wire::FeedResponse { update }))
+    }
+
     async fn add_usage(
         &self,
         request: Request<wire::GroupUsage>,

@@ -5,6 +5,7 @@
 pub(super) mod context;
 
 mod decision;
+mod feed;
 mod fill;
 mod followed;
 mod hits;

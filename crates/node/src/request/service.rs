@@ -27,6 +27,7 @@ use gcache_core::membership::origin_gate::Verdict;
 use gcache_core::topology::model::group::CacheGroup;
 use gcache_core::topology::view::View;
 use gcache_rpc::changes::sync::SyncQuery;
+use gcache_rpc::changes::wire::FeedRequest;
 use gcache_rpc::headers::{meant, other, say_crowded};
 use gcache_rpc::pipeline::local::{LocalReads, LocalService, StatementEntry};
 use gcache_rpc::pipeline::outbox::{BatchLimits, Outbox, OutboxStream, QueuePolicy, outbox};
@@ -385,6 +386,10 @@ impl LocalService for Service {
 
     fn sync<'a>(&'a self, cluster: &'a str, query: SyncQuery) -> BoxFuture<'a, Option<SyncPoint>> {
         Box::pin(self.path.sync(cluster, query))
+    }
+
+    fn feed<'a>(&'a self, request: &'a FeedRequest) -> BoxFuture<'a, Option<Bytes>> {
+        Box::pin(self.path.feed(request))
     }
 
     fn serve_hits(&self, reads: LocalReads<'_>, on_hit: &mut dyn FnMut(usize, ResponseItem)) {

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 use gcache_core::changes::distrust::{Distrust, Mismatches};
+use gcache_core::changes::feed;
 use gcache_core::changes::tags::TagLog;
 use gcache_core::changes::{Coverage, GroupStart, KeyScope, Lsn};
 use gcache_rpc::changes::wire::{ChangedRowsRequest, ChangedRowsResponse};
@@ -25,6 +26,9 @@ const SAMPLES_PER_BATCH: usize = 8;
 
 /// Maximum requests for changed rows that wait for the reader.
 const MAX_ROW_REQUESTS: usize = 256;
+
+/// The feed counts as watched for this long after a request, which a proxy repeats sooner.
+const WATCH_MS: u64 = 1_000;
 
 /// A request for changed rows, on its way to this node's reader.
 pub(crate) type RowRequest = (ChangedRowsRequest, oneshot::Sender<ChangedRowsResponse>);
@@ -60,6 +64,8 @@ struct TrackerState {
     records: Mutex<Records>,
     /// That of the last term in which this node was the reader.
     tags: Mutex<TagLog>,
+    feed: watch::Sender<feed::Log>,
+    watched_until_ms: AtomicU64,
     /// Closed unless this node is the reader.
     row_requests: Mutex<mpsc::Sender<RowRequest>>,
 }
@@ -93,6 +99,8 @@ impl ChangeTracker {
             mismatches: Mutex::default(),
             records: Mutex::default(),
             tags: Mutex::default(),
+            feed: watch::Sender::default(),
+            watched_until_ms: AtomicU64::new(0),
             row_requests: Mutex::new(mpsc::channel(1).0),
         }))
     }
@@ -110,6 +118,23 @@ impl ChangeTracker {
     /// Locks the tags of the commits that this node has decoded as the reader.
     pub(crate) fn tags(&self) -> MutexGuard<'_, TagLog> {
         self.0.tags.lock()
+    }
+
+    /// The commits that this node has decoded as the reader.
+    pub(crate) fn feed(&self) -> &watch::Sender<feed::Log> {
+        &self.0.feed
+    }
+
+    /// For a proxy's request.
+    pub(crate) fn watch_feed(&self) -> watch::Receiver<feed::Log> {
+        let until = self.0.clock.now().plus(WATCH_MS);
+        self.0.watched_until_ms.store(until.0, Ordering::Relaxed);
+        self.0.feed.subscribe()
+    }
+
+    /// Whether a proxy needs each commit at once.
+    pub(crate) fn is_feed_watched(&self) -> bool {
+        self.0.clock.now().0 < self.0.watched_until_ms.load(Ordering::Relaxed)
     }
 
     /// Schedules a barrier request as soon as possible, and returns its number. The request is sent after this call,

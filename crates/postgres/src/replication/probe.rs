@@ -108,6 +108,8 @@ pub struct Health {
     pub wal_end: Lsn,
     /// What decoding has spilled to the server's disk since the slot was created.
     pub spilled_bytes: u64,
+    /// Changes with the database's event triggers, whose own DDL none of them reports.
+    pub triggers: u64,
 }
 
 /// An open write transaction.
@@ -162,7 +164,8 @@ impl ProbeConnection {
             "SELECT {}, {IS_SYNCHRONOUS_STANDBY}, (SELECT coalesce(pg_catalog.max(retained), 0) FROM {SIBLINGS}), \
              pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')), \
              (pg_catalog.pg_current_wal_lsn() - '0/0'::pg_catalog.pg_lsn)::int8, \
-             coalesce((SELECT spill_bytes FROM pg_catalog.pg_stat_get_replication_slot($1)), 0)",
+             coalesce((SELECT spill_bytes FROM pg_catalog.pg_stat_get_replication_slot($1)), 0), \
+             (SELECT coalesce(pg_catalog.sum(xmin::text::int8), 0)::int8 FROM pg_catalog.pg_event_trigger)",
             retained_bytes_sql("$1")
         );
         let client = &connection.client;
@@ -242,6 +245,7 @@ impl ProbeConnection {
             max_wal_bytes: number(3)?,
             wal_end: Lsn(number(4)?),
             spilled_bytes: number(5)?,
+            triggers: number(6)?,
         })
     }
 

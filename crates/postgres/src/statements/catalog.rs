@@ -17,7 +17,7 @@ use gcache_sql::{ParameterType, ValueType};
 
 /// Built-in functions and operators that are stable only because of settings, which clients must share with loads, or
 /// of text search configurations, which are watched.
-const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws date date_part date_trunc extract format \
+pub const STABLE_BUILT_INS: &str = "array_to_json array_to_string concat concat_ws date date_part date_trunc extract format \
     generate_series json_agg json_build_array json_build_object json_object_agg jsonb_agg jsonb_build_array \
     jsonb_build_object jsonb_object_agg length overlaps row_to_json timezone to_char to_json to_jsonb \
     date_add date_subtract make_timestamptz quote_literal quote_nullable to_date to_number to_timestamp \

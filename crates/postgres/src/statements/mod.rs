@@ -1,7 +1,7 @@
 //! Derives the dependencies of a statement group from the catalog, without running its statements.
 
 pub(crate) mod advice;
-mod catalog;
+pub(crate) mod catalog;
 mod describe;
 pub(crate) mod filters;
 pub(crate) mod learned;

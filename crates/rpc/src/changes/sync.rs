@@ -1,9 +1,11 @@
-//! The messages and the client of `Sync`.
+//! The messages and the client of `Sync` and `Feed`.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::wire::changes_client::ChangesClient;
-use super::wire::{SyncRequest, SyncResponse};
+use super::wire::{FeedRequest, SyncRequest, SyncResponse};
 use crate::connect::Target;
 use crate::control::renewal;
 use gcache_core::changes::Lsn;
@@ -58,11 +60,23 @@ fn from_wire(response: SyncResponse) -> Option<SyncPoint> {
     })
 }
 
-/// Calls `Sync`, and keeps its connection for the next call.
+/// Calls `Sync` and `Feed`, and keeps its connection for the next call.
 #[derive(Default)]
-pub struct SyncClient(Option<((String, u16), Connection, Expiry)>);
+pub struct SyncClient(Option<Open>);
+
+type Open = ((String, u16), Connection, Expiry);
 
 impl SyncClient {
+    /// The caller keeps the connection only after a successful call.
+    async fn take(&mut self, target: &Target, connect_timeout: Duration) -> Result<Open, String> {
+        let address = (target.host.clone(), target.port);
+        match self.0.take() {
+            Some(open) if open.0 == address && !open.2.is_due() => Ok(open),
+            _ => (renewal::open(target, connect_timeout).await)
+                .map(|(connection, expiry)| (address, connection, expiry)),
+        }
+    }
+
     /// `None` if the node cannot sync the group. Cancel-safe.
     ///
     /// # Errors
@@ -74,22 +88,33 @@ impl SyncClient {
         query: SyncQuery,
         connect_timeout: Duration,
     ) -> Result<Option<SyncPoint>, String> {
-        let address = (target.host.clone(), target.port);
-        let (connection, expiry) = match self.0.take() {
-            Some((known, connection, expiry)) if known == address && !expiry.is_due() => {
-                (connection, expiry)
-            }
-            _ => renewal::open(target, connect_timeout).await?,
-        };
+        let open = self.take(target, connect_timeout).await?;
         let request = SyncRequest {
             cluster: cluster.to_owned(),
             group: query.group.0,
             since: query.since.0,
             admitted: query.admitted,
         };
-        let response = ChangesClient::new(connection.clone()).sync(request).await;
+        let response = ChangesClient::new(open.1.clone()).sync(request).await;
         let response = response.map_err(|status| status.message().to_owned())?;
-        self.0 = Some((address, connection, expiry));
+        self.0 = Some(open);
         Ok(from_wire(response.into_inner()))
+    }
+
+    /// `None` if the node is not the reader of the group. Cancel-safe.
+    ///
+    /// # Errors
+    /// The node is unreachable, or too old.
+    pub async fn feed(
+        &mut self,
+        target: &Target,
+        request: FeedRequest,
+        connect_timeout: Duration,
+    ) -> Result<Option<Bytes>, String> {
+        let open = self.take(target, connect_timeout).await?;
+        let response = ChangesClient::new(open.1.clone()).feed(request).await;
+        let response = response.map_err(|status| status.message().to_owned())?;
+        self.0 = Some(open);
+        Ok(response.into_inner().update)
     }
 }

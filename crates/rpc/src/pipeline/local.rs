@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::outbox::OutboxStream;
 use crate::changes::sync::SyncQuery;
+use crate::changes::wire::FeedRequest;
 use crate::proto::{Call, PipelineReply, PipelineRequest};
 use crate::wire::{Reply, ResponseItem};
 use gcache_core::cache::Entry;
@@ -43,6 +44,9 @@ pub trait LocalService: Send + Sync {
 
     /// Implements `Changes.Sync`. Cancel-safe.
     fn sync<'a>(&'a self, cluster: &'a str, query: SyncQuery) -> BoxFuture<'a, Option<SyncPoint>>;
+
+    /// Implements `Changes.Feed`. Cancel-safe.
+    fn feed<'a>(&'a self, request: &'a FeedRequest) -> BoxFuture<'a, Option<Bytes>>;
 }
 
 /// The read of a statement group's version or result.

@@ -18,7 +18,7 @@ mod tests;
 mod writer;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,10 +26,11 @@ use bytes::Bytes;
 use self::decoder::Decoder;
 pub use self::encoding::Encoding;
 use self::logged::Change;
-use self::message::Message;
 pub(crate) use self::message::Migration;
 pub use self::message::{ALL_OBJECTS, DecodeError, MAX_ANNOUNCED_OBJECTS, MIGRATION_PREFIX};
+use self::message::{Message, Relation};
 use self::relations::{Plan, Relations, ResetScope, Target};
+use super::feed::{ALL_TABLES, Commit, MAX_TABLES};
 use super::row_log::{KeyLogs, RowLogs};
 use super::rules::TableRule;
 use super::{Event, Lsn, Work};
@@ -63,6 +64,11 @@ pub struct Extractor {
     position: Lsn,
     ignored_updates: u64,
     migrations: Vec<(u32, Migration)>,
+    /// The tables that each open transaction has changed, in ascending order.
+    tables: BTreeMap<u32, Vec<u32>>,
+    /// The table of the last row of the current transaction, or streamed block of one.
+    last_table: Option<u32>,
+    commits: Vec<Commit>,
     is_started: bool,
     is_reply_requested: bool,
 }
@@ -131,6 +137,11 @@ impl Extractor {
         std::mem::take(&mut self.migrations)
     }
 
+    /// The commits among the events since the last call, including those of transactions without changes.
+    pub fn take_commits(&mut self) -> Vec<Commit> {
+        std::mem::take(&mut self.commits)
+    }
+
     /// Consumes the next bytes of the stream, which may be split anywhere, and appends their events.
     ///
     /// # Errors
@@ -162,7 +173,7 @@ impl Extractor {
             }
             Message::Begin { xid } | Message::StreamStart { xid } => {
                 self.expect_no_transaction()?;
-                (self.xid, self.is_empty) = (Some(xid), true);
+                (self.xid, self.is_empty, self.last_table) = (Some(xid), true, None);
                 self.row_logs.begin(xid);
                 self.key_logs.begin(xid);
                 self.reset.clear();
@@ -181,19 +192,14 @@ impl Extractor {
             Message::StreamAbort { xid, subxid } if xid != subxid => {}
             Message::StreamAbort { xid, .. } => {
                 self.expect_no_transaction()?;
+                self.tables.remove(&xid);
                 self.row_logs.abort(xid);
                 self.key_logs.abort(xid);
                 events.push(Event::Abort { xid });
             }
-            Message::Relation(mut relation) => {
-                for column in &mut relation.columns {
-                    if let Some(Cow::Owned(name)) = self.encoding.decode(&column.name) {
-                        column.name = name.into_bytes().into();
-                    }
-                }
-                self.relations.describe(relation)?;
-            }
+            Message::Relation(relation) => self.describe(relation)?,
             Message::RowStart { relation } => {
+                self.note_table(relation);
                 self.plan = self.relations.plan(relation)?;
                 if let Some(plan) = &self.plan {
                     self.decoder.capture(&plan.captured);
@@ -207,6 +213,7 @@ impl Extractor {
             }
             Message::Truncate { relation } => {
                 let xid = self.xid.ok_or(NO_TRANSACTION)?;
+                self.note_table(relation);
                 for scope in self.relations.scopes(relation) {
                     events.extend(self.reset_once(xid, scope, ResetReason::Truncate));
                 }
@@ -214,6 +221,27 @@ impl Extractor {
             Message::Migration(it) => self.migrations.push((self.xid.ok_or(NO_TRANSACTION)?, it)),
         }
         Ok(())
+    }
+
+    fn describe(&mut self, mut relation: Relation) -> Result<(), DecodeError> {
+        for column in &mut relation.columns {
+            if let Some(Cow::Owned(name)) = self.encoding.decode(&column.name) {
+                column.name = name.into_bytes().into();
+            }
+        }
+        self.relations.describe(relation)
+    }
+
+    fn note_table(&mut self, table: u32) {
+        if self.last_table.replace(table) != Some(table)
+            && let Some(tables) = self.xid.map(|it| self.tables.entry(it).or_default())
+            && let Err(place) = tables.binary_search(&table)
+        {
+            tables.insert(place, table);
+            if tables.len() > MAX_TABLES {
+                *tables = vec![ALL_TABLES];
+            }
+        }
     }
 
     fn expect_no_transaction(&self) -> Result<(), DecodeError> {
@@ -225,6 +253,8 @@ impl Extractor {
 
     fn commit(&mut self, xid: u32, end: Lsn) -> Event {
         self.advance(end);
+        let tables = self.tables.remove(&xid).unwrap_or_default();
+        self.commits.push(Commit { xid, tables });
         self.row_logs.commit(xid, end);
         self.key_logs.commit(xid, end);
         Event::Commit { xid, end }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Reader;
 use super::undone::LastMigration;
 use crate::changes::Lsn;
+use crate::changes::feed::Progress;
 use crate::changes::pgoutput::{ALL_OBJECTS, Migration};
 use gcache_types::ids::GroupId;
 
@@ -42,6 +43,16 @@ impl Reader {
     /// The objects whose users must be reset before each fingerprint check, which could miss their change.
     pub fn take_doubted(&mut self) -> BTreeSet<u32> {
         std::mem::take(&mut self.migrations.doubted)
+    }
+
+    /// The progress for the feed. `triggers` is a version of the database's event triggers.
+    #[must_use]
+    pub fn progress(&self, triggers: u64) -> Progress {
+        Progress {
+            position: self.received().0,
+            catalog: self.migrations.committed ^ triggers.rotate_left(32),
+            is_migrating: !self.migrations.invisible.is_empty(),
+        }
     }
 
     /// Declares that a group has new rules. They need a check too, because their analysis may precede a migration.

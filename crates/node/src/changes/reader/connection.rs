@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::error::ReaderError;
 use super::retention::{Retention, SlotHealth};
+use gcache_core::changes::feed::Origin;
 use gcache_core::changes::reader::MappingFailure;
 use gcache_core::changes::takeover::Observed;
 use gcache_core::topology::model::databases::History;
@@ -99,6 +100,17 @@ impl Database {
     /// Whether this node's loads have moved to another server, database or search path.
     pub(super) fn is_superseded(&self) -> bool {
         (self.identity.as_ref()).is_some_and(|identity| !self.source.is_used_by_loads(identity))
+    }
+
+    /// Identifies the stream's server and database for the feed.
+    pub(super) fn origin(&self, publication: &str) -> Option<Origin> {
+        let identity = self.identity.as_ref()?;
+        Some(Origin {
+            server_started_us: identity.server?.started_at_unix_us,
+            database: identity.oid,
+            publication: publication.to_owned(),
+            ..Origin::default()
+        })
     }
 
     /// Copies the slot on a connection that replaces the one for slow queries, which must be idle.

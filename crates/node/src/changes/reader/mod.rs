@@ -131,7 +131,7 @@ impl Term<'_> {
         let mut driver = Driver::new(opened, Arc::clone(&self.committer), self.spare.clone());
         let error = boxed(driver.run()).await;
         if error == ReaderError::Distrusted && !has_spare(&self.context.view()) {
-            match driver.copy_slot(&self.assignment.new_slot_name()).await {
+            match boxed(driver.copy_slot(&self.assignment.new_slot_name())).await {
                 Ok(slot_copy) => *copy = Some(slot_copy),
                 Err(error) => {
                     tracing::warn!(%error, "failed to copy the replication slot, so the stream will have a gap")

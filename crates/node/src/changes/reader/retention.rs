@@ -50,7 +50,7 @@ impl Spill {
 /// The result of a check.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotHealth {
-    health: Health,
+    pub(super) health: Health,
     pub(super) limit: u64,
     /// The WAL that the server is expected to write within [`REACTION_TIME`].
     pub(super) margin: u64,

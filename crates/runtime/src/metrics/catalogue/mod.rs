@@ -161,6 +161,7 @@ pub const GRPC_METHODS: &[&str] = &[
     "Derive",
     "Enter",
     "Explain",
+    "Feed",
     "Followers",
     "Get",
     "GetChangedRows",

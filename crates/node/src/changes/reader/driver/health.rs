@@ -95,7 +95,7 @@ impl Driver {
     }
 
     pub(super) async fn health_checked(&mut self, health: SlotHealth) -> Result<(), ReaderError> {
-        self.is_checking_health = false;
+        (self.is_checking_health, self.triggers) = (false, health.health.triggers);
         self.context.publish_max_retained(health.limit);
         let retained = health.retained()?;
         // A stalled stream does not show that the WAL grows.

@@ -38,7 +38,7 @@ use crate::state::change_tracker::RowRequest;
 use gcache_core::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
 use gcache_core::changes::tags::TagLog;
 use gcache_core::changes::takeover::{SlotCopy, is_stuck};
-use gcache_core::changes::{Event, Lsn};
+use gcache_core::changes::{Event, Lsn, feed};
 use gcache_core::topology::model::databases::Databases;
 use gcache_postgres::changes::{ChangeErrorKind, ReplicationStream};
 use gcache_rpc::changes::{ChangedKey, NodeMessage, ReaderMessage};
@@ -84,6 +84,8 @@ pub(super) struct Driver {
     schedule: Schedule,
     pacing: Pacing,
     is_checking_health: bool,
+    /// The version of the event triggers at the last health check.
+    triggers: u64,
     advances: Advances,
     /// `None` while a query for open transactions is in flight.
     next_blocking_query: Option<Instant>,
@@ -108,6 +110,8 @@ impl Driver {
             max_pending: context.max_pending_bytes,
         };
         *context.tracker.tags() = TagLog::new(settings.term, settings.timeline, fastrand::u64(..));
+        let log = feed::Log::new(session.term, opened.database.origin(&context.publication));
+        context.tracker.feed().send_replace(log);
         let machine = Reader::new(settings, &ReaderView::of(&context.view(), session.stream));
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let shared = StreamContext {
@@ -147,6 +151,7 @@ impl Driver {
             schedule: Schedule::new(Instant::now()),
             pacing: Pacing::default(),
             is_checking_health: false,
+            triggers: 0,
             advances: Advances::default(),
             next_blocking_query: Some(Instant::now()),
             status_sent_at: Instant::now(),
@@ -198,6 +203,7 @@ impl Driver {
         let mut tick = pin!(sleep_until(self.schedule.next_tick()));
         let mut events = Vec::new();
         loop {
+            self.publish_commits();
             let now = self.context.clock.now();
             for action in self.machine.poll(now) {
                 self.execute(action);
@@ -208,7 +214,9 @@ impl Driver {
             }
             let wake_at = self.wake_at(now);
             let is_paused = self.machine.is_congested(now)
-                || self.pacing.may_pause() && self.machine.is_waiting_to_probe();
+                || self.pacing.may_pause()
+                    && self.machine.is_waiting_to_probe()
+                    && !self.context.tracker.is_feed_watched();
             tokio::select! {
                 read = self.stream.next(&mut events), if !is_paused => {
                     read?;
@@ -238,6 +246,13 @@ impl Driver {
                 self.send_status(false).await?;
             }
         }
+    }
+
+    /// The state machine must have all events that the extractor has returned.
+    fn publish_commits(&mut self) {
+        let commits = self.stream.extractor().take_commits();
+        let progress = self.machine.progress(self.triggers);
+        (self.context.tracker.feed()).send_if_modified(|it| it.append(commits, progress));
     }
 
     fn wake_at(&self, now: Millis) -> Option<Instant> {
