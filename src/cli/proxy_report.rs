@@ -1,4 +1,4 @@
-//! `gcache proxy report`: which reads a running proxy prepares, and why it relays the others.
+//! `gcache proxy report`: which reads a running proxy prepares or stores, and why it relays the others.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::failure::Failure;
 use super::print::{plain, print_json, write};
 use super::serve::proxy::{DEFAULT_PORT, host};
-use gcache_proxy::{Report, ReportedStatement, fetch_report};
+use gcache_proxy::{FullReport, Report, ReportedStatement, StoreReport, fetch_report};
 
 /// The limits of the text output.
 const MAX_SHOWN_STATEMENTS: usize = 20;
@@ -44,7 +44,33 @@ pub(super) async fn report(args: ProxyReport) -> Result<(), Failure> {
     }
 }
 
-fn text(report: &Report) -> String {
+fn text(report: &FullReport) -> String {
+    let store = report.store.as_ref().map(|it| store_text(it) + "\n\n");
+    store.unwrap_or_default() + &preparation_text(&report.preparation)
+}
+
+fn store_text(report: &StoreReport) -> String {
+    let mut summary = format!(
+        "{} of {} repeated reads that take longer than a hit were answered from the store.",
+        report.hits,
+        report.hits + report.misses
+    );
+    if !report.is_following {
+        summary += " It has no hits now, because gcache reports no commits; run `gcache doctor`.";
+    }
+    let statements = report.statements.iter().take(MAX_SHOWN_STATEMENTS);
+    statements.fold(summary, |text, it| {
+        let reason = (it.reason.as_ref()).map(|it| format!("; last miss: {}", plain(&json!(it))));
+        let (sql, reads, reason) = (
+            shortened(&it.sql),
+            it.hits + it.misses,
+            reason.unwrap_or_default(),
+        );
+        format!("{text}\n\n{sql}\n  {} of {reads} hits{reason}", it.hits)
+    })
+}
+
+fn preparation_text(report: &Report) -> String {
     if !report.is_preparing {
         return "The proxy runs with --no-prepare.".to_owned();
     } else if report.statements.is_empty() {
@@ -59,15 +85,19 @@ fn text(report: &Report) -> String {
     statements.fold(summary, |text, it| text + "\n\n" + &entry(it))
 }
 
-fn entry(statement: &ReportedStatement) -> String {
-    let chars = Vec::from_iter(statement.sql.chars());
+fn shortened(sql: &str) -> String {
+    let chars = Vec::from_iter(sql.chars());
     let sql = match chars.len().checked_sub(MAX_SHOWN_CHARS) {
         Some(excess @ 1..) => {
             let (start, rest) = chars.split_at(SHOWN_START_CHARS);
             String::from_iter(start.iter().chain(&['…']).chain(&rest[excess..]))
         }
-        _ => statement.sql.clone(),
+        _ => sql.to_owned(),
     };
+    plain(&json!(sql))
+}
+
+fn entry(statement: &ReportedStatement) -> String {
     let path = (statement.reason.as_ref()).map_or("prepared".to_owned(), |it| {
         format!("relayed: {}", plain(&json!(it)))
     });
@@ -79,7 +109,7 @@ fn entry(statement: &ReportedStatement) -> String {
         times.map(|(micros, path)| micros.map(|it| format!(", {:.3} ms {path}", it as f64 / 1e3)));
     format!(
         "{}\n  {path}\n  {} of {} executions prepared{}",
-        plain(&json!(sql)),
+        shortened(&statement.sql),
         statement.prepared_executions,
         statement.executions,
         String::from_iter(times.into_iter().flatten())

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use clap::{Args as ClapArgs, Subcommand};
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
@@ -41,7 +42,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum ProxyCommand {
-    /// Show which reads a running proxy prepares, and why it relays the others
+    /// Show which reads a running proxy prepares or stores, and why it relays the others
     ///
     /// It lists the most frequent reads since the proxy started, with the median times of their latest prepared and
     /// original executions, and shows no literal. Run it on the proxy's machine, as root or as the proxy's user.
@@ -113,7 +114,10 @@ pub(in crate::cli) struct Proxy {
     /// Port for metrics and health checks [default: 2114, if it is free]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     admin_port: Option<u16>,
-    /// Shortest database time of a read that is looked up [default: the measured time of a hit]
+    /// Memory for the replies that the proxy keeps itself; with 0, only gcache caches
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = store_size, requires = "group", help_heading = CONFIGURATION)]
+    store_size: usize,
+    /// Shortest database time of a read that is cached [default: the measured time of a hit]
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "group", help_heading = CONFIGURATION)]
     threshold: Option<Duration>,
     /// Longest wait for gcache, unless it is loading the result
@@ -138,6 +142,14 @@ fn positive(text: &str) -> Result<Duration, String> {
     let time = Some(duration(text)?)
         .filter(|it| (Duration::from_millis(1)..=Duration::from_mins(1)).contains(it));
     time.ok_or_else(|| "expected 1ms to 1m".to_owned())
+}
+
+fn store_size(text: &str) -> Result<usize, &'static str> {
+    let bytes = text
+        .parse::<ByteSize>()
+        .ok()
+        .and_then(|it| usize::try_from(it.0).ok());
+    (bytes.filter(|it| *it == 0 || *it >= 1 << 20)).ok_or("expected 0, or a size of at least 1MiB")
 }
 
 impl Proxy {
@@ -256,10 +268,8 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     let registry = Registry::new().labelled("node", "proxy");
     lost_lines.register(&registry);
     machine::watch(&registry, &[]);
-    let workers = std::thread::available_parallelism()
-        .map_or(1, usize::from)
-        .min(MAX_WORKERS);
-    let cores = Cores::start(workers)
+    let workers = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = Cores::start(workers.min(MAX_WORKERS))
         .map_err(|it| Failure::Failed(format!("failed to start threads: {it}")))?;
     tracing::info!(%address, upstream = upstream.describe(), pool = args.pool, verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
     let running = gcache_proxy::spawn(ProxyContext {
@@ -270,6 +280,7 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
         upstream,
         is_preparing: !args.no_prepare,
         cache,
+        store_bytes: args.store_size,
         threshold: args.threshold,
         is_verifying: args.verify,
         cores: cores.clone(),

@@ -27,6 +27,8 @@ from . import (  # noqa: F401
     short_checks,
     sidecars,
     silence,
+    store_faults,
+    store_rules,
     transfers,
     traps,
     values,

@@ -8,7 +8,7 @@ from testkit import HOST, until
 
 from .encryption import certificate
 from .pairs import lone_proxy
-from .site import SERVED, scenario
+from .site import SERVED, also_stored, scenario
 
 HERE = Path(__file__).with_name("programs")
 STACKS = Path.home() / ".cache/gcache/tools/hooks"
@@ -37,7 +37,7 @@ def programs(site):
         yield "pgx", ["./pgx"]
 
 
-@scenario
+@also_stored
 def each_driver_gets_hits(site):
     for name, command in programs(site):
         expected = site.run(*command, str(site.postgres.port)).stdout
@@ -48,7 +48,7 @@ def each_driver_gets_hits(site):
             output = site.run(*command, str(site.proxy.port)).stdout
             assert output == expected, (name, output, expected)
             outcomes = site.proxy.outcomes() - before
-            return outcomes["hit"] and sum(outcomes[it] for it in SERVED) == READS
+            return outcomes["hit"] and sum(outcomes[it] for it in SERVED) >= READS
 
         until(f"every read of {name} is served", is_served)
         print(f"served {READS} of {READS} reads: {name}")

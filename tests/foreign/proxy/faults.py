@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from impostor import REPLIES, Impostor, has_only_challenges
 from testkit import HOST, Proxy, Relay, fetch, until
 
-from .site import COUNTER, EAGER, NAME, SLOW, is_hit, scenario
+from .site import COUNTER, EAGER, LOOKUPS, NAME, SLOW, is_hit, scenario
 from .wire import Wire, error_code, query
 
 
@@ -20,7 +20,7 @@ def write_and_read(wire, count):
 @scenario
 def a_frozen_or_dead_gcache_is_bypassed(site):
     process = site.gcache.process
-    with site.own_proxy("--threshold=0s") as proxy, Wire(proxy.port) as wire:
+    with site.own_proxy(*LOOKUPS) as proxy, Wire(proxy.port) as wire:
         until("a read is a hit", lambda: is_hit(proxy, wire, COUNTER))
         process.send_signal(signal.SIGSTOP)
         try:
@@ -41,7 +41,7 @@ def a_frozen_or_dead_gcache_is_bypassed(site):
 @scenario
 def a_write_does_not_wait_behind_a_lookup(site):
     site.warm(NAME)
-    with site.own_proxy("--threshold=0s", "--timeout=1m") as proxy, Wire(proxy.port) as wire:
+    with site.own_proxy(*LOOKUPS, "--timeout=1m") as proxy, Wire(proxy.port) as wire:
         until("a read is a hit", lambda: is_hit(proxy, wire, NAME))
         site.gcache.process.send_signal(signal.SIGSTOP)
         try:
@@ -56,7 +56,7 @@ def a_write_does_not_wait_behind_a_lookup(site):
 
 @scenario
 def a_load_may_outlast_the_timeout(site):
-    with site.own_proxy("--threshold=0s") as proxy, Wire(proxy.port) as wire:
+    with site.own_proxy(*LOOKUPS) as proxy, Wire(proxy.port) as wire:
         until("a read is a hit", lambda: is_hit(proxy, wire, SLOW.format(1)))
         counts = iter(range(500, 600))
 

@@ -5,7 +5,7 @@ import shlex
 
 from testkit import until
 
-from .site import COUNTER, EAGER, NAME, SLOW, is_hit, scenario
+from .site import COUNTER, EAGER, NAME, SLOW, also_stored, is_hit, scenario
 from .wire import FLUSH, SYNC, Wire, bind, close, describe, error_code, execute, extended, parse, query
 
 BY_ID = "SELECT id, name, note FROM items WHERE id = $1"
@@ -13,7 +13,7 @@ SHELF = "SELECT id FROM items WHERE shelf = 1 ORDER BY id"
 LOCAL = "SELECT at, took, took::text, date_trunc('day', at) FROM items WHERE id = 2"
 
 
-@scenario
+@also_stored
 def each_drivers_batch_is_served(site):
     site.warm(NAME, extended(BY_ID, 1), SHELF)
     begin = [parse("BEGIN"), bind(), execute()]
@@ -27,11 +27,12 @@ def each_drivers_batch_is_served(site):
         [[query("BEGIN"), *extended(BY_ID, 1)], "COMMIT"],
         [[parse(SHELF), bind(), execute(limit=3), SYNC]],
     ]:
-        site.compare(steps, served=1)
+        # The store cannot inspect a connection within a batch.
+        site.compare([NAME] * site.is_storing + steps, served=1 + site.is_storing)
     site.compare(["BEGIN", [parse(SHELF), bind(), execute(limit=2), SYNC], [execute(), SYNC], "COMMIT"])
 
 
-@scenario
+@also_stored
 def a_read_sees_every_earlier_commit(site):
     site.warm(COUNTER)
     with site.connect() as reader, site.direct() as writer:
@@ -44,7 +45,7 @@ def a_read_sees_every_earlier_commit(site):
         assert (site.proxy.outcomes() - before)["hit"]
 
 
-@scenario
+@also_stored
 def a_transaction_is_served_until_it_writes(site):
     site.warm(COUNTER)
     for write in "UPDATE counters SET n = 5 WHERE id = 1", "SELECT count_up()":
@@ -59,7 +60,7 @@ def a_transaction_is_served_until_it_writes(site):
     site.sql("UPDATE counters SET n = 0")
 
 
-@scenario
+@also_stored
 def a_session_that_differs_gets_its_own_rows(site):
     third = "SELECT id::float8 / 3 FROM items WHERE id = 1"
     site.warm(NAME, third, LOCAL)
@@ -75,7 +76,7 @@ def a_session_that_differs_gets_its_own_rows(site):
         site.compare([NAME, *steps], served=1)
 
 
-@scenario
+@also_stored
 def the_settings_of_rails_and_jdbc_are_served(site):
     site.warm(LOCAL)
     for settings in [
@@ -90,10 +91,11 @@ def the_settings_of_rails_and_jdbc_are_served(site):
     site.compare([[parse(since, "a"), SYNC], "SET TimeZone = 'Asia/Tokyo'", [bind(name="a"), execute(), SYNC]])
 
 
-@scenario
+@also_stored
 def errors_and_notices_come_from_the_database(site):
     divide, long = "SELECT 6 / (id - $1) FROM items WHERE id = 1", f"SELECT name AS {'n' * 70} FROM items"
-    site.warm(extended(divide, 0), extended(BY_ID, 1), extended(long))
+    # The store keeps no reply with a notice.
+    site.warm(extended(divide, 0), extended(BY_ID, 1), *[extended(long)] * (not site.is_storing))
     for step in extended(divide, 1), extended(BY_ID, "x"), extended(BY_ID), extended(BY_ID, 1, results=[2]), long:
         site.compare([step, "BEGIN", step, NAME, "ROLLBACK"])
     site.compare(
@@ -167,10 +169,11 @@ def the_printed_command_and_url_work(site):
     assert site.run("psql", "-XAtc", NAME, url).stdout == "item 1\n"
 
 
-@scenario
+@also_stored
 def a_migration_is_never_hidden(site):
     everything = "SELECT * FROM migrated WHERE id = 1"
     prepared = [bind(name="a"), execute(), SYNC]
+    site.sql("ALTER TABLE migrated DROP IF EXISTS price, ALTER name TYPE text")
     site.warm(everything)
     with site.connect() as wire, site.direct() as direct:
         wire.run([parse(everything, "a"), SYNC])

@@ -2,7 +2,7 @@
 
 from testkit import until
 
-from .site import is_hit, scenario
+from .site import also_stored, is_hit
 from .wire import error_code, extended
 
 EVENTS = "SELECT sum(n) FROM events WHERE id > {}"
@@ -32,23 +32,23 @@ def check(site, migrate):
     site.sql("UPDATE prices SET price = id")
 
 
-@scenario
+@also_stored
 def a_read_reflects_ddl_in_its_connections_function(site):
     check(site, lambda wire, ddl: wire.run(extended("SELECT run($1)", ddl)))
 
 
-@scenario
+@also_stored
 def a_read_reflects_ddl_in_its_connections_procedure(site):
     check(site, lambda wire, ddl: wire.run(f"BEGIN; CALL perform('{ddl}'); COMMIT"))
 
 
-@scenario
+@also_stored
 def a_read_reflects_ddl_on_a_direct_connection(site):
     with site.direct() as other:
         check(site, lambda _, ddl: other.run(ddl))
 
 
-@scenario
+@also_stored
 def undone_ddl_leaves_no_rows(site):
     with site.connect() as wire, site.direct() as direct:
         for read in map(EVENTS.format, range(1, 4)):
@@ -60,7 +60,7 @@ def undone_ddl_leaves_no_rows(site):
             assert wire.run(read) == direct.run(read)
 
 
-@scenario
+@also_stored
 def a_replaced_view_needs_the_privileges_of_its_new_tables(site):
     read = "SELECT n FROM exposed WHERE id = 1"
     define = "CREATE OR REPLACE VIEW exposed WITH (security_invoker) AS SELECT id, {}"

@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 from testkit import HOST, Postgres, fetch, free_ports, until
 
-from .site import COUNTER, EAGER, NAME, scenario
+from .site import COUNTER, EAGER, NAME, also_stored, scenario
 from .wire import FLUSH, SYNC, Wire, bind, encode, error_code, execute, extended, parse, query
 
 COPY = "COPY counters FROM STDIN"
@@ -30,7 +30,7 @@ def login_error(url):
     return ""
 
 
-@scenario
+@also_stored
 def copy_and_pipelines_leave_the_connection_cacheable(site):
     site.warm(NAME)
     row, bad = ("d", b"20\t1\n"), ("d", b"x\n")
@@ -50,7 +50,7 @@ def copy_and_pipelines_leave_the_connection_cacheable(site):
         assert wire.value(NAME) == "item 1"
 
 
-@scenario
+@also_stored
 def a_batch_may_arrive_in_single_bytes(site):
     site.warm(NAME)
     [expected] = site.compare([extended(NAME)], served=1)

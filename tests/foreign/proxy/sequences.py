@@ -6,7 +6,7 @@ from struct import pack
 
 from testkit import HOST, Relay
 
-from .site import EAGER, SERVED, scenario
+from .site import EAGER, SERVED, also_stored, scenario
 from .wire import FLUSH, SYNC, Wire, bind, close, describe, encode, error_code, execute, extended, parse, query
 
 SEQUENCES_PER_CONNECTION = 10
@@ -158,7 +158,7 @@ def compare(site, proxy, count):
     assert sum(outcomes[it] for it in SERVED) > count / 5
 
 
-@scenario
+@also_stored
 def random_sequences_get_the_same_replies(site):
     compare(site, site.proxy, site.options.sequences)
 

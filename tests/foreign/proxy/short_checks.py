@@ -5,7 +5,7 @@ import threading
 
 from testkit import until
 
-from .site import COUNTER, EAGER, NAME, is_hit, scenario
+from .site import COUNTER, EAGER, NAME, also_stored, is_hit, scenario
 from .wire import SYNC, Wire, bind, close, describe, error_code, execute, extended, parse, rows
 
 THIRD = "SELECT id::float8 / 3 FROM items WHERE id = 1"
@@ -13,13 +13,13 @@ EVERYTHING = "SELECT * FROM reshaped WHERE id = 1"
 
 
 def settle(site, wire, step):
-    """Waits until the step is a hit with a short check."""
+    """Waits until the step is a hit with a short check, or with the store's probe."""
     backend = f"SELECT 1 FROM pg_stat_activity WHERE pid = {wire.pid}"
-    is_short = f"{backend} AND query ~ 'AND pg_catalog.has_table_privilege'"
+    is_short = f"{backend} AND (query ~ 'AND pg_catalog.has_table_privilege' OR {site.is_storing})"
     until(f"a hit of {step} has a short check", lambda: is_hit(site.proxy, wire, step) and site.sql(is_short))
 
 
-@scenario
+@also_stored
 def a_change_of_privileges_applies_at_once(site):
     trimmed, function = "SELECT rtrim(name) FROM hidden.staff WHERE id = 1", "EXECUTE ON FUNCTION rtrim(text)"
     usage = "USAGE ON SCHEMA hidden"
@@ -38,7 +38,7 @@ def a_change_of_privileges_applies_at_once(site):
             assert not rows(replies), (change, replies)
 
 
-@scenario
+@also_stored
 def a_lost_membership_applies_within_a_transaction(site):
     with site.connect("visitor") as wire:
         wire.run([parse(NAME, "a"), SYNC])
@@ -53,7 +53,7 @@ def a_lost_membership_applies_within_a_transaction(site):
             assert error_code(replies) == "42501", (read, replies)
 
 
-@scenario
+@also_stored
 def the_connections_own_changes_are_noticed(site):
     site.warm(NAME, THIRD, COUNTER)
     named = [bind(name="a"), execute(), SYNC]
@@ -77,7 +77,7 @@ def the_connections_own_changes_are_noticed(site):
         assert replies[0] == replies[1], change
 
 
-@scenario
+@also_stored
 def a_write_by_a_replaced_view_is_noticed(site):
     read, define = "SELECT n FROM redefined WHERE id = 1", "CREATE OR REPLACE VIEW redefined AS SELECT id, {} FROM pay"
     site.warm(extended(read))
@@ -95,7 +95,7 @@ def a_write_by_a_replaced_view_is_noticed(site):
             site.sql(define.format("amount AS n"))
 
 
-@scenario
+@also_stored
 def a_setting_by_a_replaced_view_is_noticed(site):
     read, define = "SELECT n FROM redefined WHERE id = 1", "CREATE OR REPLACE VIEW redefined AS SELECT id, {} FROM pay"
     site.warm(extended(read))
@@ -110,7 +110,7 @@ def a_setting_by_a_replaced_view_is_noticed(site):
             site.sql(define.format("amount AS n"))
 
 
-@scenario
+@also_stored
 def a_new_schema_of_the_search_path_is_noticed(site):
     read = "SELECT upper(note) FROM items WHERE id = 1"
     with site.connect() as wire:
@@ -144,7 +144,7 @@ def a_replaced_check_keeps_no_privilege(site):
                 site.sql("GRANT SELECT ON items TO guest")
 
 
-@scenario
+@also_stored
 def a_snapshot_is_kept_after_short_checks(site):
     with site.connect() as wire:
         settle(site, wire, COUNTER)
@@ -158,7 +158,7 @@ def a_snapshot_is_kept_after_short_checks(site):
         assert wire.value(COUNTER) == "0"
 
 
-@scenario
+@also_stored
 def a_reloaded_setting_is_noticed(site):
     with site.connect() as wire, site.direct() as direct:
         settle(site, wire, THIRD)
@@ -174,8 +174,9 @@ def a_reloaded_setting_is_noticed(site):
             until("the setting is reset", lambda: direct.value(THIRD) != rounded)
 
 
-@scenario
+@also_stored
 def a_twin_hides_no_migration(site):
+    site.sql("ALTER TABLE reshaped DROP IF EXISTS price, ALTER name TYPE text; UPDATE reshaped SET name = 'one'")
     with site.connect() as wire, site.direct() as direct:
         for migration, begin in ("ADD price int", []), ("ALTER name TYPE varchar(20)", ["BEGIN", NAME]):
             settle(site, wire, EVERYTHING)
@@ -207,7 +208,7 @@ def a_connection_keeps_few_statements(site):
         assert 100 < int(wire.value("SELECT count(*) FROM pg_prepared_statements")) <= 1 + 2 * 64
 
 
-@scenario
+@also_stored
 def a_twin_accepts_no_invalid_literal(site):
     for template, valid, *others in [
         ("SELECT id FROM items WHERE name = {}", "'1'", "1", "1.5", "$1", "'a'::int"),
@@ -221,14 +222,16 @@ def a_twin_accepts_no_invalid_literal(site):
                 assert wire.run(template.format(other)) == direct.run(template.format(other)), (template, other)
 
 
-@scenario
+@also_stored
 def a_twin_hides_no_notice_or_missing_privilege(site):
     long = f"SELECT note AS {'n' * 70} FROM items WHERE id = 1"
     typed = "SELECT id FROM items WHERE id = 1 AND name COLLATE hidden.bytes > 'a'"
     site.sql("REVOKE USAGE ON SCHEMA hidden FROM guest")
-    site.warm(extended(long), typed)
+    site.warm(typed, *[extended(long)] * (not site.is_storing))
     with site.connect() as wire, site.direct() as direct:
         settle(site, wire, NAME)
+        # pg_stat_statements repeats the notice for a new statement.
+        direct.run(long)
         for _ in range(40):
             assert wire.run(long) == direct.run(long)
             site.sleep(0.02)
@@ -237,7 +240,7 @@ def a_twin_hides_no_notice_or_missing_privilege(site):
             assert wire.run(step) == direct.run(step), step
 
 
-@scenario
+@also_stored
 def a_long_pipeline_can_replace_a_statement(site):
     run = {name: [bind(name=name), describe(), execute()] for name in "ab"}
     site.warm(COUNTER, NAME)

@@ -4,8 +4,10 @@ A busy machine can send any read to the database, so a test waits for a hit. Row
 """
 
 import contextlib
+import functools
 import itertools
 import time
+from collections import Counter
 from pathlib import Path
 
 from testkit import HOST, Gcache, Postgres, Proxy, Supervisor, until
@@ -16,9 +18,13 @@ NAME = "SELECT name FROM items WHERE id = 1"
 COUNTER = "SELECT n FROM counters WHERE id = 1"
 # About a second of the database's time. The argument makes it a miss.
 SLOW = "SELECT count(*) FROM large a, large b WHERE a.id <= {} AND md5((a.id + b.id)::text) LIKE '%a%'"
-# Every read is looked up, and a busy machine causes no timeout.
-EAGER = ["--threshold=0s", "--timeout=20s"]
+# Every read is looked up in gcache. With EAGER, a busy machine causes no timeout.
+LOOKUPS = ["--threshold=0s", "--store-size=0"]
+EAGER = [*LOOKUPS, "--timeout=20s"]
+# Every repeated read is stored.
+STORING = ["--threshold=0s", "--timeout=20s"]
 SERVE = ["--config=gcache.toml", "--groups=groups.toml", "--set=changes.wait=20s", "--set=changes.checks_per_second=0"]
+SETTINGS = ["jit=off", "max_parallel_workers_per_gather=0", "max_prepared_transactions=4"]
 SERVED = ("hit", "miss", "invalidated")
 # After DDL, the proxy relays for this long.
 MAX_STALENESS_SECONDS = 3
@@ -31,15 +37,29 @@ def scenario(check):
     return check
 
 
+def also_stored(check):
+    """Registers a scenario twice: for gcache's hits, and for the store's."""
+
+    @functools.wraps(check)
+    def stored(site):
+        with site.storing():
+            check(site)
+
+    stored.__name__ += "_with_the_store"
+    SCENARIOS.extend([check, stored])
+    return check
+
+
 class Site(Supervisor):
     def __init__(self, executable):
         super().__init__()
         self.executable, self.numbers = executable.resolve(), itertools.count()
+        self.is_storing = False
 
-    def prepare(self):
-        self.postgres = Postgres(self, "--", "-c", "jit=off", "-c", "max_parallel_workers_per_gather=0").start()
+    def prepare(self, *options):
+        self.postgres = Postgres(self, "--", *(f"-c{it}" for it in SETTINGS)).start()
         self.sql(Path(__file__).with_name("schema.sql").read_text())
-        flags = [f"--origin={self.postgres.url}", "--app-role=app", "--yes"]
+        flags = [f"--origin={self.postgres.url}", "--app-role=app", "--yes", *options]
         self.instructions = self.run(self.executable, "setup", *flags).stdout
         self.run(self.executable, "setup", "hidden.staff", *flags)
         self.upstream = f"postgres://{HOST}:{self.postgres.port}"
@@ -65,6 +85,24 @@ class Site(Supervisor):
         finally:
             if proxy.name in self.servers:
                 self.kill(proxy.name)
+
+    @contextlib.contextmanager
+    def storing(self, *flags):
+        """Replaces the shared proxy with a new one, whose only hits are those of its store."""
+        shared = self.proxy, self.is_storing
+        with self.own_proxy(*STORING, *flags) as self.proxy:
+            outcomes, stored = self.proxy.outcomes, self.proxy.metric
+            self.proxy.outcomes = lambda: Counter(
+                {**outcomes(), **dict.fromkeys(SERVED, 0), "hit": int(stored("store_hits_total"))}
+            )
+            try:
+                self.is_storing = True
+                yield self.proxy
+            except Exception as error:
+                error.add_note(str(self.proxy.report()["store"])[:3000])
+                raise
+            finally:
+                self.proxy, self.is_storing = shared
 
     def sql(self, script):
         return self.postgres.sql(script)

@@ -10,18 +10,30 @@ from random import Random
 
 from testkit import HOST, Gcache, free_ports, until
 
-from .site import SERVED, Site, scenario
+from .site import LOOKUPS, SERVED, Site, scenario
 from .wire import Wire, error_code, extended, rows
 
 ACCOUNTS = 20
 ACCOUNT = "SELECT balance, version FROM accounts WHERE id = $1"
 TOTAL = "SELECT sum(balance), sum(version) FROM accounts"
-WRITE_PAUSE_SECONDS = 0.02
+MIGRATION = "ALTER TABLE accounts ADD note text; ALTER TABLE accounts DROP note; CREATE TABLE a (); DROP TABLE a"
+# How a transfer begins its writes, and how it ends.
+ENDINGS = [
+    ("SELECT", ["COMMIT"]),
+    ("SET LOCAL synchronous_commit = off", ["COMMIT"]),
+    ("SAVEPOINT a; UPDATE accounts SET version = -1 WHERE id = {}; ROLLBACK TO a", ["COMMIT"]),
+    ("SELECT", ["PREPARE TRANSACTION '{}'", "COMMIT PREPARED '{}'"]),
+]
+ELSEWHERE_PAUSE_SECONDS = 0.2
 # Reads of gcache between two faults, at most and in a short run.
 MAX_FAULT_INTERVAL = 25_000
 
 
 class Cluster(Site):
+    def __init__(self, executable, flags):
+        super().__init__(executable)
+        self.flags = flags
+
     def serve(self):
         ports = free_ports(3)
         seeds, flags = ",".join(f"{HOST}:{port}" for port in ports), ["--config=gcache.toml", "--bootstrap-expect=3"]
@@ -34,7 +46,7 @@ class Cluster(Site):
             node.wait_ready()
         self.nodes[0].control("group", "apply", "groups.toml")
         self.gcache = Gcache(self, self.executable, "frontend", seeds=seeds).wait_ready()
-        self.proxies = [self.new_proxy("--threshold=0s").wait_ready() for _ in range(2)]
+        self.proxies = [self.new_proxy(*self.flags).wait_ready() for _ in range(2)]
         return self
 
     def outcomes(self):
@@ -57,11 +69,13 @@ class Cluster(Site):
             lambda: self.restart(random.choice(self.nodes)),
             lambda: self.restart(self.gcache),
             lambda: self.freeze(self.gcache),
+            lambda: self.sql(MIGRATION),
         ]
 
 
 class Bank:
-    def __init__(self, seed):
+    def __init__(self, seed, pause_seconds):
+        self.pause_seconds = pause_seconds
         self.seed, self.stop, self.lock = seed, threading.Event(), threading.Lock()
         # The last committed version of each account.
         self.versions, self.transfers = [0] * ACCOUNTS, 0
@@ -70,18 +84,27 @@ class Bank:
         """Writes values that it has read. Advisory locks give the transaction no ID, so its reads can be hits."""
         random = Random(f"{self.seed} {port}")
         with Wire(port) as wire:
-            while not self.stop.wait(WRITE_PAUSE_SECONDS):
+            while not self.stop.wait(random.uniform(0, 2 * self.pause_seconds)):
                 pair = sorted(random.sample(range(ACCOUNTS // 2), 2))
                 wire.value(f"BEGIN; SELECT {', '.join(f'pg_advisory_xact_lock({it})' for it in pair)}")
                 read = [[int(cell) for cell in rows(wire.run(extended(ACCOUNT, it)))[0]] for it in pair]
+                beginning, endings = random.choice(ENDINGS)
+                assert not error_code(wire.run(beginning.format(pair[0])))
                 for account, (balance, version), change in zip(pair, read, [-7, 7], strict=True):
                     values = f"balance = {balance + change}, version = {version + 1}"
                     wire.run(f"UPDATE accounts SET {values} WHERE id = {account}")
-                assert ("C", b"COMMIT\0") in wire.run("COMMIT")
+                replies = [wire.run(it.format(port)) for it in endings][-1]
+                assert any(kind == "C" and body.startswith(b"COMMIT") for kind, body in replies), replies
                 with self.lock:
                     self.transfers += 1
                     for account, (_, version) in zip(pair, read, strict=True):
                         self.versions[account] = max(self.versions[account], version + 1)
+
+    def write_elsewhere(self, port):
+        """The change stream omits these commits."""
+        with Wire(port, "postgres", database="template1") as wire:
+            while not self.stop.wait(ELSEWHERE_PAUSE_SECONDS):
+                wire.value("SELECT pg_current_xact_id()")
 
     def read(self, proxy):
         random = Random(f"{self.seed} reader {proxy.port}")
@@ -99,15 +122,16 @@ class Bank:
                     time.sleep(0.005)
 
 
-@scenario
-def no_update_is_lost_and_no_read_is_stale(site):
-    options, bank = site.options, Bank(site.options.seed)
-    with Cluster(site.executable) as cluster, ThreadPoolExecutor(5) as pool:
+def check(site, flags, pause_seconds):
+    """Returns the hits of the stores."""
+    options, bank = site.options, Bank(site.options.seed, pause_seconds)
+    with Cluster(site.executable, flags) as cluster, ThreadPoolExecutor(6) as pool:
         cluster.prepare().serve()
         for proxy in cluster.proxies:
             cluster.warm(TOTAL, extended(ACCOUNT, 1), proxy=proxy)
         writers = [pool.submit(bank.transfer, it.port) for it in [*cluster.proxies, cluster.postgres]]
         tasks = writers + [pool.submit(bank.read, it) for it in cluster.proxies]
+        tasks.append(pool.submit(bank.write_elsewhere, cluster.postgres.port))
         faults = cluster.faults(Random(options.seed))
         interval = min(options.reads // (len(faults) + 1), MAX_FAULT_INTERVAL)
 
@@ -125,3 +149,15 @@ def no_update_is_lost_and_no_read_is_stale(site):
         assert not any(it.result() for it in tasks)
         assert cluster.sql(TOTAL) == f"{1000 * ACCOUNTS}|{2 * bank.transfers}"
         print(f"{bank.transfers} transfers: {dict(cluster.outcomes().most_common())}")
+        return sum(it.metric("store_hits_total") for it in cluster.proxies)
+
+
+@scenario
+def no_update_is_lost_and_no_read_is_stale(site):
+    assert not check(site, LOOKUPS, 0.02)
+
+
+@scenario
+def no_update_is_lost_and_no_read_is_stale_with_the_store(site):
+    """Each transfer ends the hits of all accounts, so there are fewer."""
+    assert check(site, ["--threshold=0s"], 0.25) > site.options.reads / 2

@@ -5,7 +5,7 @@ import threading
 from testkit import HOST, free_ports, until
 
 from .short_checks import settle
-from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, SLOW, is_hit, scenario
+from .site import COUNTER, EAGER, MAX_STALENESS_SECONDS, NAME, SLOW, also_stored, is_hit, scenario
 from .wire import SYNC, Wire, bind, describe, error_code, execute, extended, parse, query, rows
 
 PAY = "SELECT amount FROM pay WHERE id = 1"
@@ -45,7 +45,7 @@ def end_loads(site):
     site.sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE usename = 'gcache' AND query ~ 'md5'")
 
 
-@scenario
+@also_stored
 def a_hit_replaces_the_unnamed_statement_and_portal(site):
     site.warm(NAME)
     write = extended("UPDATE counters SET n = n + 1 WHERE id = 1")
@@ -75,7 +75,7 @@ def a_role_gets_only_what_it_may_read(site):
     until("the report names the cause", lambda: "privileges" in str(site.gcache.control("group", "report", "app")))
 
 
-@scenario
+@also_stored
 def a_revoked_privilege_applies_at_once(site):
     with site.connect("guest") as wire:
         for change, undo in [
@@ -140,7 +140,7 @@ def the_proxys_queries_use_no_object_of_the_search_path(site):
         site.sql("DROP SCHEMA shadows CASCADE")
 
 
-@scenario
+@also_stored
 def a_swapped_statement_gains_nothing(site):
     hidden, run = "SELECT name FROM hidden.staff WHERE id = 1", [bind(name="a"), execute(), SYNC]
     site.warm(hidden, NAME)
@@ -172,7 +172,7 @@ def the_first_revoke_on_a_built_in_function_applies_at_once(site):
     assert error_code(site.compare([capitalized] * 3)[2]) == DENIED
 
 
-@scenario
+@also_stored
 def the_functions_of_operators_and_casts_need_their_privilege(site):
     for expression, function in ("id % 2", "int4mod"), ("id::real", "float4(int)"):
         read = f"SELECT {expression} FROM items WHERE id = 1"
@@ -204,7 +204,7 @@ def hits_and_loads_do_not_look_like_idleness(site):
     end_loads(site)
 
 
-@scenario
+@also_stored
 def sql_can_reuse_the_name_of_a_prepared_statement(site):
     site.warm(NAME)
     run = [bind(name="a"), describe(), execute(), SYNC]
@@ -298,7 +298,7 @@ auth_file = {directory}/users
     site.stop("pgbouncer")
 
 
-@scenario
+@also_stored
 def a_hit_takes_its_locks_and_waits_for_a_migration(site):
     site.warm(COUNTER)
     with site.connect() as wire, site.direct() as migration:

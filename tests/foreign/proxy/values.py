@@ -1,6 +1,6 @@
 """Binary arguments and results have the bytes and the meaning that PostgreSQL gives them."""
 
-from .site import SERVED, scenario
+from .site import SERVED, also_stored
 from .wire import extended, rows
 
 # For each column, values that the proxy converts, and after None some that it may relay.
@@ -42,9 +42,10 @@ VALUES = {
 }
 
 
-@scenario
+@also_stored
 def binary_values_equal_the_servers(site):
     cases = []
+    site.sql("TRUNCATE typed")
     with site.direct() as direct:
         for column, values in VALUES.items():
             for index, text in enumerate(values):
@@ -62,6 +63,9 @@ def binary_values_equal_the_servers(site):
     for zone in "UTC", "Europe/Amsterdam", "America/St_Johns":
         site.compare([f"SET TimeZone = '{zone}'", *converted], served=len(converted))
     others = [step for steps, is_converted in cases if not is_converted for step in steps]
+    if site.is_storing:
+        site.compare(others, served=len(others))
+        return
     before = site.proxy.outcomes()
     site.compare(others)
     outcomes = site.proxy.outcomes() - before

@@ -6,7 +6,7 @@
 use crate::prepared::reserved::NAME;
 use crate::protocol::request::Request;
 use crate::protocol::statement::{Read, Statement};
-use crate::protocol::wire::{self, BINARY, Description};
+use crate::protocol::wire::{self, BINARY, Description, FAILED, IDLE};
 
 /// A portal that does not exist. The server logs its name.
 const CANCELLED_PORTAL: &[u8] = b"gcache proxy: the read was cancelled";
@@ -35,6 +35,7 @@ pub(crate) enum Purpose {
     Privileges,
     Check,
     ShortCheck,
+    Probe,
     Admission,
     Guard,
     /// Parses or binds the client's read as a prepared statement.
@@ -168,9 +169,10 @@ impl Requests {
         self.describe(Purpose::DescribeTwin, twin.as_bytes());
     }
 
-    pub(super) fn describe_again(&mut self, read: &Read) {
-        self.parse(Purpose::DescribeAgain, NAME, &read.sql, &read.types);
-        self.describe(Purpose::DescribeAgain, NAME);
+    /// Leaves the unnamed statement as it is.
+    pub(crate) fn describe_text(&mut self, purpose: Purpose, sql: &str, types: &[u32]) {
+        self.parse(purpose, NAME, sql, types);
+        self.describe(purpose, NAME);
         self.close(STATEMENT, NAME);
     }
 
@@ -202,7 +204,7 @@ impl Requests {
 
     /// Runs a check in the unnamed portal, which the client's read replaces in any case. After a hit, it is an
     /// exhausted portal like the read's own.
-    pub(super) fn check(
+    pub(crate) fn check(
         &mut self,
         purpose: Purpose,
         name: &str,
@@ -216,18 +218,27 @@ impl Requests {
     }
 
     /// Sends the requests of `body`, whose errors a transaction can recover from.
-    pub(super) fn protected(&mut self, is_in_transaction: bool, body: impl FnOnce(&mut Self)) {
+    pub(crate) fn guarded(&mut self, is_in_transaction: bool, body: impl FnOnce(&mut Self)) {
         // An error may have left it.
         self.close(STATEMENT, NAME);
         if is_in_transaction {
             self.run(Purpose::Savepoint, "SAVEPOINT _gcache_proxy", &[]);
-            self.parse(Purpose::Control, NAME, CATCH_UP, &[]);
-            self.close(STATEMENT, NAME);
         }
         body(self);
         if is_in_transaction {
             self.run(Purpose::Control, "RELEASE _gcache_proxy", &[]);
         }
+    }
+
+    /// Like [`Self::guarded`], with the current catalog.
+    pub(super) fn protected(&mut self, is_in_transaction: bool, body: impl FnOnce(&mut Self)) {
+        self.guarded(is_in_transaction, |it| {
+            if is_in_transaction {
+                it.parse(Purpose::Control, NAME, CATCH_UP, &[]);
+                it.close(STATEMENT, NAME);
+            }
+            body(it);
+        });
     }
 
     /// Like [`Self::protected`], but the locks and local settings of `body` end with it. Adds a `Sync`.
@@ -248,6 +259,19 @@ impl Requests {
         self.run(Purpose::Control, "ROLLBACK TO _gcache_proxy", &[]);
         self.run(Purpose::Control, "RELEASE _gcache_proxy", &[]);
         self.sync();
+    }
+
+    /// What follows a round that has ended with this status, if the read is to go on or if it `fails`.
+    pub(crate) fn after_failure(status: u8, has_savepoint: bool, fails: bool) -> Self {
+        let mut requests = Self::default();
+        if status == FAILED && has_savepoint {
+            requests.recover();
+        }
+        // Only an error outside the savepoint releases the transaction's locks, as the read's would have.
+        if fails && status != IDLE && (status != FAILED || has_savepoint) {
+            requests.abort();
+        }
+        requests
     }
 
     /// Causes an error, which aborts the transaction as a cancelled read would.

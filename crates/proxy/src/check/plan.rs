@@ -46,7 +46,7 @@ impl Checker<'_> {
         let (query, arguments) = Objects::query(&read.sql, description, expected);
         requests.protected(self.is_in_transaction, |requests| {
             // This fails unless every name of the text exists, which the query alone would not notice.
-            requests.describe_again(read);
+            requests.describe_text(Purpose::DescribeAgain, &read.sql, &read.types);
             requests.run(
                 Purpose::Resolve,
                 &query,
@@ -84,7 +84,7 @@ impl Checker<'_> {
                 requests.describe_twin(&twin.name);
             }
             if is_old {
-                requests.describe_again(read);
+                requests.describe_text(Purpose::DescribeAgain, &read.sql, &read.types);
             }
             if plan.needs_restricted {
                 requests.run(Purpose::Restricted, RESTRICTED, &[]);

@@ -27,7 +27,7 @@ const RESOLVED_FOR: Duration = Duration::from_mins(5);
 const MAX_CONDITION_TERMS: usize = 128;
 
 /// What stays the same for a connection.
-pub(super) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
+pub(crate) const IDENTITY: &str = "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_postmaster_start_time(), \
     (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())";
 
 /// The functions of operators and casts that not every role may call. A statement can use them without naming them.
@@ -37,7 +37,7 @@ pub(super) const RESTRICTED: &str = "SELECT ARRAY(SELECT oid FROM pg_catalog.pg_
     UNION ALL SELECT castfunc FROM pg_catalog.pg_cast) ORDER BY 1)";
 
 /// The names of the statements that SQL's `PREPARE` has created.
-pub(super) const PREPARED: &str =
+pub(crate) const PREPARED: &str =
     "SELECT ARRAY(SELECT name FROM pg_catalog.pg_prepared_statement() WHERE from_sql)";
 
 /// What another session can change about this one: its settings, by a reload, the schemas of its `search_path`, and
@@ -75,7 +75,7 @@ pub(crate) fn with_qualified_operators(file: &str) -> String {
 /// The values of a `DataRow` in the binary format.
 type Row<'a> = Vec<Option<&'a [u8]>>;
 
-fn row(body: &[u8]) -> Option<Row<'_>> {
+pub(crate) fn row(body: &[u8]) -> Option<Row<'_>> {
     Reader(body).list(Reader::value)
 }
 
@@ -96,24 +96,28 @@ fn oids_text(oids: &[u32]) -> String {
     array_text(oids.iter().map(|it| Some(it.to_string())))
 }
 
-/// Judges the row of [`IDENTITY`]. `key` is the session's `BackendKeyData`.
+/// Takes a row that starts like that of [`IDENTITY`], and the session's `BackendKeyData`. Returns the server's start time
+/// in microseconds since 1970, and the database.
+pub(crate) fn identity(body: &[u8], key: &[u8]) -> Result<(i64, u32), &'static str> {
+    let parse = || {
+        let [pid, started, database] = *row(body)?.first_chunk()?;
+        let started = i64::from_be_bytes(Reader(started?).array()?).checked_add(EPOCH_US)?;
+        Some((key.starts_with(pid?), (started, Reader(database?).u32()?)))
+    };
+    let (is_direct, identity) = parse().ok_or("denied-check")?;
+    is_direct.then_some(identity).ok_or("pooler")
+}
+
+/// Judges the row of [`IDENTITY`].
 pub(super) fn check_identity(
     body: &[u8],
     key: &[u8],
     expected: &Expected,
 ) -> Result<(), &'static str> {
-    let Some(&[Some(pid), Some(started), database]) = row(body).as_deref() else {
-        return Err("denied-check");
-    };
-    let started = started.try_into().map(i64::from_be_bytes).ok();
-    if !key.starts_with(pid) {
-        Err("pooler")
-    } else if started != expected.server_started_us.checked_sub(EPOCH_US) {
-        Err("server")
-    } else if database != Some(&expected.database_oid.to_be_bytes()) {
-        Err("database")
-    } else {
-        Ok(())
+    match identity(body, key)? {
+        (started, _) if started != expected.server_started_us => Err("server"),
+        (_, database) if database != expected.database_oid => Err("database"),
+        _ => Ok(()),
     }
 }
 
@@ -168,7 +172,7 @@ pub(super) fn restricted_functions(body: &[u8]) -> Option<Vec<u32>> {
 }
 
 /// Takes the row of [`PREPARED`].
-pub(super) fn names(body: &[u8]) -> Option<Vec<&[u8]>> {
+pub(crate) fn names(body: &[u8]) -> Option<Vec<&[u8]>> {
     let (_, names) = Reader((*row(body)?.first()?)?).elements()?;
     names.into_iter().collect()
 }

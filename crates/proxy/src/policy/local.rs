@@ -35,7 +35,7 @@ pub(crate) struct Local {
     /// A hit takes at least two such round trips, whose time is known even if no lookup hits.
     pub(crate) short_checks: Samples,
     /// The shortest time that the database has needed for a connection or a statement.
-    pub(super) round_trip: Option<Duration>,
+    pub(crate) round_trip: Option<Duration>,
     /// Since the last report: the statements without a shape, and the causes of [`Outcome::Session`].
     pub(super) others: Outcomes,
     pub(super) causes: BTreeMap<Cause, u64>,
@@ -43,6 +43,8 @@ pub(crate) struct Local {
     pub(crate) totals: [u64; Outcome::ALL.len()],
     /// Since the start, the reads that it has sent as prepared statements.
     pub(crate) prepared: u64,
+    /// Since the start, the hits of the store.
+    pub(crate) stored: u64,
 }
 
 impl Local {

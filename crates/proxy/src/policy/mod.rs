@@ -26,9 +26,11 @@ use super::preparation;
 use super::prepared::texts::Texts;
 use super::protocol::statement::Read;
 use super::snapshot::Snapshot;
+use super::store::Store;
 use gcache_sql::usage::{Outcome, Tally};
 
-/// About what a connection's first lookup costs in addition, as the backend fills its catalog caches.
+/// About what a connection's first lookup costs in addition, as the backend fills its catalog caches. A faster read
+/// is also left to the store, if that can serve it.
 const SETUP_TIME: Duration = Duration::from_millis(2);
 
 /// What the workers of one proxy share.
@@ -38,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) is_alone: bool,
     /// `None` if no read is prepared.
     pub(crate) preparation: Option<preparation::shapes::Shapes>,
+    /// `None` if no reply is kept.
+    pub(crate) store: Option<Store>,
     /// Replaces the measured time of a hit.
     pub(crate) threshold: Option<Duration>,
     /// Whether results are only compared with the database's.
@@ -100,25 +104,26 @@ impl Context<'_> {
         route
     }
 
-    fn price(&self, is_new_connection: bool) -> Price {
+    fn price(&self, is_new_connection: bool, is_storable: bool) -> Price {
         let (shared, local) = (self.shared, &*self.local);
         let measured = || Price::Measured {
             typical: (local.hits.estimate(3).unwrap_or(FIRST_HIT_TIME))
                 .max(2 * local.short_checks.mean),
-            setup: SETUP_TIME * u32::from(is_new_connection),
+            setup: SETUP_TIME * u32::from(is_new_connection || is_storable),
         };
-        shared.threshold.map_or_else(measured, Price::Fixed)
+        let floor = SETUP_TIME * u32::from(is_storable);
+        (shared.threshold).map_or_else(measured, |it| Price::Fixed(it.max(floor)))
     }
 
     /// Whether a read is worth a lookup or an offer.
-    pub(crate) fn pays(&mut self, read: &Read, is_new_connection: bool) -> bool {
-        let price = self.price(is_new_connection);
+    pub(crate) fn pays(&mut self, read: &Read, is_new_connection: bool, is_storable: bool) -> bool {
+        let price = self.price(is_new_connection, is_storable);
         self.seeded_route(read).pays(price)
     }
 
     /// Whether a read is left for a lookup, instead of being prepared.
-    pub(crate) fn prefers_lookup(&mut self, read: &Read) -> bool {
-        let price = self.price(false);
+    pub(crate) fn prefers_lookup(&mut self, read: &Read, is_storable: bool) -> bool {
+        let price = self.price(false, is_storable);
         self.seeded_route(read).usually_pays(price)
             && self.shared.availability.load().expected(self.now).is_some()
     }

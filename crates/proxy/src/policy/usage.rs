@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::local::Local;
+use super::shapes::Shapes;
 use crate::check::expected::Cause;
 use gcache_sql::usage::{OTHER, Outcomes};
 
@@ -21,13 +22,16 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// Removes the usage since the last call. It locks one worker at a time.
-    pub(crate) fn take(workers: &[Arc<Mutex<Local>>]) -> Self {
+    /// Removes the usage since the last call. It locks one worker at a time. Only reads that are worth a lookup have their
+    /// SQL in it.
+    pub(crate) fn take(workers: &[Arc<Mutex<Local>>], shared: &Shapes) -> Self {
         let (mut usage, mut statements) = (Self::default(), Vec::new());
         for worker in workers {
             let mut local = worker.lock();
-            for (_, shape) in (local.shapes.iter_mut()).filter(|(_, it)| !it.outcomes.is_empty()) {
-                statements.push((shape.sql.clone(), std::mem::take(&mut shape.outcomes)));
+            for (key, shape) in (local.shapes.iter_mut()).filter(|(_, it)| !it.outcomes.is_empty())
+            {
+                let sql = shared.status(key).map_or(OTHER, |_| &shape.sql);
+                statements.push((sql.to_owned(), std::mem::take(&mut shape.outcomes)));
             }
             statements.push((OTHER.to_owned(), std::mem::take(&mut local.others)));
             for (cause, count) in std::mem::take(&mut local.causes) {

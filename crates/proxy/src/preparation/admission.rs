@@ -38,7 +38,8 @@ const FAILURE: &str = "gcache proxy must prepare a statement again";
 
 /// Within a transaction, a backend takes in other sessions' changes of the catalog only when it parses a table's name or
 /// takes a new lock. This locks and releases a relation that cannot exist, which costs much less than a `Parse`.
-const CATCH_UP: &str = "pg_catalog.pg_relation_is_updatable('1', false) IS NOT NULL AND ";
+pub(crate) const CATCH_UP: &str =
+    "pg_catalog.pg_relation_is_updatable('1', false) IS NOT NULL AND ";
 
 const EQUALS: &str = "OPERATOR(pg_catalog.=)";
 
@@ -57,7 +58,7 @@ const TSQUERY: u32 = 3615;
 const EXACT_TYPES: [u32; 11] = [16, 20, 21, 23, 25, 701, 1082, 1114, 1184, 1700, 2950];
 
 /// Whether it is built in, and no change of the catalog can change the meaning of its literals.
-pub(super) fn is_plain_type(oid: u32) -> bool {
+pub(crate) fn is_plain_type(oid: u32) -> bool {
     oid < 10_000 && !CATALOG_TYPES.contains(&oid)
 }
 
@@ -208,7 +209,7 @@ fn read_bytes(analysis: &Analysis, tables: &[Table]) -> usize {
 }
 
 /// A string that means the same under every setting.
-fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 

@@ -51,7 +51,7 @@ const TOTAL_OPERATORS: &str = "+ - * || & | -> ->> #> #>> @> <@ && ? ?| ?&";
 const TOTAL_CASTS: &str = "text varchar bpchar";
 
 #[derive(Debug, Default)]
-pub(super) struct Analysis {
+pub(crate) struct Analysis {
     /// The literals that are compared with a column in `WHERE` or `ON`.
     pub(super) liftable: Mask,
     /// How many parameters the client binds.

@@ -107,9 +107,7 @@ impl Chooser {
     /// Also takes `DISCARD ALL`, after which the session is probably another client's.
     pub(super) fn end_session(&mut self, shapes: &Shapes, now: Duration) {
         if std::mem::take(&mut self.has_prepared) && self.reads < YOUNG_READS {
-            shapes
-                .short_sessions
-                .spend(self.scope.hashes(shapes).0, now);
+            shapes.short_sessions.spend(self.scope.hashes().0, now);
         }
         self.sightings.clear();
         self.reads = 0;
@@ -124,7 +122,7 @@ impl Chooser {
     ) -> Option<Candidate<'a>> {
         let text = Text::new(original.sql)?;
         // A text with a refusal may not be valid SQL, so it must not stand for others.
-        let seed = self.scope.hashes(shapes).1 ^ u64::from(text.refusal.is_some());
+        let seed = self.scope.hashes().1 ^ u64::from(text.refusal.is_some());
         let form = shapes.hasher.hash_one(original.types());
         let key = xxh3_128_with_seed(text.skeleton.as_bytes(), seed ^ form);
         self.reads = self.reads.saturating_add(1);
@@ -158,7 +156,7 @@ impl Chooser {
     ) -> Result<Path, Reason> {
         let text = &read.text;
         self.check_session(read, is_in_transaction)?;
-        let (login, _) = self.scope.hashes(shapes);
+        let (login, _) = self.scope.hashes();
         let mut state = read.shape.state.lock();
         state.note_values(text);
         if state.ledger.is_paused(now) || state.ledger.is_overdue(now) {

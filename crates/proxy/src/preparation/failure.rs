@@ -4,11 +4,10 @@ use super::analysis::Analysis;
 use crate::protocol::wire::{self, Reader};
 use gcache_types::sql_lexer::tokenize;
 
-pub(super) const QUERY_CANCELED: &str = "57014";
-pub(super) const CANCELED_BY_USER: &str = "canceling statement due to user request";
+const CANCELED_BY_USER: &str = "canceling statement due to user request";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// A cancellation, a timeout, a deadlock or a lack of resources. The original must not be tried as well.
     Final,
     /// The client's own value is invalid, so the original will fail too.
@@ -21,7 +20,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// `is_read` is false for a query whose time the original would not have spent.
-    pub(super) fn of(error: &[u8], is_read: bool) -> Self {
+    pub(crate) fn of(error: &[u8], is_read: bool) -> Self {
         let field = |it| wire::error_field(error, it).unwrap_or_default();
         match field(b'C') {
             // Only its message tells a timeout from `pg_cancel_backend()`.
@@ -34,10 +33,14 @@ impl Failure {
     }
 }
 
+pub(crate) fn write_cancellation(out: &mut Vec<u8>) {
+    wire::write_error(out, "ERROR", "57014", CANCELED_BY_USER);
+}
+
 /// Appends an error without its position in the proxy's text.
 ///
 /// The parser gives a wait for a lock the position of its table in `sql`, which is known if the read has only one.
-pub(super) fn write_as_read(
+pub(crate) fn write_as_read(
     out: &mut Vec<u8>,
     error: &[u8],
     sql: &str,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::admission::{self, Admission, is_plain_type};
 use super::choice::{Candidate, Chooser, Path, Plan};
 use super::execution::Execution;
-use super::failure::{self, CANCELED_BY_USER, Failure, QUERY_CANCELED};
+use super::failure::{self, Failure};
 use super::reason::Reason;
 use super::rewrite::Original;
 use super::scope::Scope;
@@ -104,6 +104,10 @@ impl Preparer {
         self.chooser.scope.reset();
     }
 
+    pub(crate) fn scope(&mut self) -> &mut Scope {
+        &mut self.chooser.scope
+    }
+
     pub(crate) fn take_plain_reads(&mut self) -> u64 {
         std::mem::take(&mut self.plain_reads)
     }
@@ -153,11 +157,19 @@ impl Preparer {
     }
 
     /// Takes a reply for the client.
-    pub(crate) fn note_reply(&mut self, kind: u8, body: &[u8], shapes: &Shapes, now: Duration) {
+    pub(crate) fn note_reply(
+        &mut self,
+        kind: u8,
+        body: &[u8],
+        shapes: Option<&Shapes>,
+        now: Duration,
+    ) {
         match (kind, body) {
             (b'K', _) => self.key = body.into(),
             (b'S', _) => self.chooser.scope.note_report(body),
-            (b'C', b"DISCARD ALL\0" | b"DEALLOCATE ALL\0") => self.chooser.end_session(shapes, now),
+            (b'C', b"DISCARD ALL\0" | b"DEALLOCATE ALL\0") if let Some(shapes) = shapes => {
+                self.chooser.end_session(shapes, now)
+            }
             (b'E', _) => self
                 .execution
                 .iter_mut()
@@ -299,7 +311,7 @@ impl Preparer {
         let is_outdated =
             !plan.admission.lifts_strings && columns.any(|it| !is_plain_type(it.type_oid));
         if is_outdated {
-            let (login, _) = self.chooser.scope.hashes(event.shapes);
+            let (login, _) = self.chooser.scope.hashes();
             event.shapes.note_change(login, event.now);
         }
         if is_outdated || !notices.is_empty() {
@@ -320,8 +332,7 @@ impl Preparer {
         if let Phase::Abort(message) = held.phase {
             return Some(Step::Answer(message));
         }
-        let (mut requests, mut message) = (Requests::default(), Vec::new());
-        let can_recover = event.status == FAILED && replies.has_savepoint;
+        let mut message = Vec::new();
         let is_lost = event.status == FAILED && !replies.has_savepoint;
         if let Some((_, error)) = &replies.error {
             let failure = Failure::of(
@@ -337,15 +348,10 @@ impl Preparer {
             self.learn(&held, &replies, &event);
         }
         if held.is_cancelled && message.is_empty() {
-            wire::write_error(&mut message, "ERROR", QUERY_CANCELED, CANCELED_BY_USER);
+            failure::write_cancellation(&mut message);
         }
-        if can_recover {
-            requests.recover();
-        }
-        // Only an error outside the savepoint releases the transaction's locks, as the original's would have.
-        if !message.is_empty() && event.status != IDLE && !is_lost {
-            requests.abort();
-        }
+        let requests =
+            Requests::after_failure(event.status, replies.has_savepoint, !message.is_empty());
         Some(if !requests.bytes.is_empty() {
             held.phase = if message.is_empty() {
                 Phase::Recovery
@@ -377,7 +383,7 @@ impl Preparer {
             }
             (Phase::Admission, Some(analysis)) => {
                 let row = replies.row(Purpose::Admission).unwrap_or_default();
-                let (login, _) = self.chooser.scope.hashes(event.shapes);
+                let (login, _) = self.chooser.scope.hashes();
                 let verdict =
                     Admission::new(analysis, row, held.sent_at, event.shapes.last_change(login));
                 held.shape
@@ -391,7 +397,7 @@ impl Preparer {
 
     /// `None` if the original is to be sent.
     fn route_again(&mut self, held: &Held, event: Event<'_>) -> Option<Step> {
-        let (login, _) = self.chooser.scope.hashes(event.shapes);
+        let (login, _) = self.chooser.scope.hashes();
         match held.phase {
             Phase::Identity => {}
             // An admission that is outdated at once must not be repeated without end.
@@ -404,10 +410,7 @@ impl Preparer {
     }
 
     fn note_failure(&mut self, held: &Held, failure: Failure, event: &mut Event<'_>) {
-        let (automatic, (login, _)) = (
-            &mut event.names.automatic,
-            self.chooser.scope.hashes(event.shapes),
-        );
+        let (automatic, (login, _)) = (&mut event.names.automatic, self.chooser.scope.hashes());
         match (&held.phase, failure) {
             (_, Failure::Deallocated) => automatic.forget_guarded_by(None),
             (Phase::Bind(plan), _) => {

@@ -1,12 +1,15 @@
 //! Tells apart the sessions in which a text may mean something else, or should have another plan. Pure.
 //!
-//! It follows only what the connection shows. No result depends on it: a guard fails in a session that differs.
+//! It follows only what the connection shows. The settings that the server reports are exact. No result depends on the
+//! others: a guard fails, and a probe shows it, in a session that differs.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
+use std::sync::LazyLock;
+
+use foldhash::quality::RandomState;
 
 use super::reason::Reason;
-use super::shapes::Shapes;
 use crate::protocol::startup::Login;
 use crate::protocol::wire::Reader;
 use gcache_types::sql_lexer::{Kind, Token, tokenize};
@@ -19,6 +22,8 @@ const MAX_SETTINGS: usize = 64;
 
 const MIN_SERVER_VERSION: u32 = 15;
 
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::default);
+
 /// Where the value of a setting comes from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Source {
@@ -28,7 +33,7 @@ enum Source {
 }
 
 #[derive(Default)]
-pub(super) struct Scope {
+pub(crate) struct Scope {
     /// The database and the user, and the other parameters of the startup message.
     login: (Box<[u8]>, Box<[u8]>, u64),
     settings: BTreeMap<(Source, String), String>,
@@ -47,8 +52,8 @@ impl Scope {
     }
 
     /// The hashes of the database and user, and of the whole scope.
-    pub(super) fn hashes(&mut self, shapes: &Shapes) -> (u64, u64) {
-        let (login, hasher) = (&self.login, &shapes.hasher);
+    pub(crate) fn hashes(&mut self) -> (u64, u64) {
+        let (login, hasher) = (&self.login, &*HASHER);
         *(self.hashes).get_or_insert_with(|| {
             (
                 hasher.hash_one((&login.0, &login.1)),
@@ -82,6 +87,12 @@ impl Scope {
         ["client_encoding", "server_encoding"]
             .iter()
             .all(|it| self.reported(it) == "UTF8")
+    }
+
+    /// Whether the server splits this text as the proxy's parser does.
+    pub(crate) fn reads_as_parser(&self, sql: &str) -> bool {
+        (sql.is_ascii() || self.is_unicode())
+            && (!sql.contains('\\') || self.reported("standard_conforming_strings") == "on")
     }
 
     fn set(&mut self, source: Source, name: &str, value: String) {
@@ -204,17 +215,16 @@ mod tests {
 
     #[test]
     fn only_settings_that_can_change_a_plan_change_the_scope() {
-        let shapes = Shapes::default();
         let after = |texts: &[&str]| {
             let mut scope = Scope::default();
             for text in texts {
-                scope.hashes(&shapes);
+                scope.hashes();
                 match *text {
                     "COMMIT" => scope.end_transaction(),
                     _ => scope.note_text(text.as_bytes()),
                 }
             }
-            scope.hashes(&shapes).1
+            scope.hashes().1
         };
         for texts in [
             &[

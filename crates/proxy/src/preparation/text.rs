@@ -31,10 +31,10 @@ pub(super) enum Class {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Literal<'a> {
+pub(crate) struct Literal<'a> {
     pub(super) class: Class,
     /// As written.
-    pub(super) text: &'a str,
+    pub(crate) text: &'a str,
 }
 
 impl Literal<'_> {
@@ -63,8 +63,7 @@ impl Literal<'_> {
     }
 
     pub(super) fn may_be_clock(&self) -> bool {
-        let mut words = self.text.split(|it: char| !it.is_ascii_alphabetic());
-        words.any(|word| CLOCK_WORDS.iter().any(|it| it.eq_ignore_ascii_case(word)))
+        has_clock_word(self.text)
     }
 
     /// Whether it can be a date, a time, an amount of money, or an array with `NULL`.
@@ -75,12 +74,17 @@ impl Literal<'_> {
 }
 
 #[derive(Debug)]
-pub(super) struct Text<'a> {
+pub(crate) struct Text<'a> {
     /// One space replaces each run of whitespace and comments.
-    pub(super) skeleton: String,
-    pub(super) literals: Vec<Literal<'a>>,
+    pub(crate) skeleton: String,
+    pub(crate) literals: Vec<Literal<'a>>,
     /// Why this text cannot be prepared, whatever its skeleton means.
-    pub(super) refusal: Option<Reason>,
+    pub(crate) refusal: Option<Reason>,
+}
+
+pub(crate) fn has_clock_word(value: &str) -> bool {
+    let mut words = value.split(|it: char| !it.is_ascii_alphabetic());
+    words.any(|word| CLOCK_WORDS.iter().any(|it| it.eq_ignore_ascii_case(word)))
 }
 
 /// A quick test, which passes every text that [`Text::new`] accepts.
@@ -95,8 +99,18 @@ pub(crate) fn may_be_read(sql: &[u8]) -> bool {
 }
 
 impl<'a> Text<'a> {
+    /// Whether a string may continue the one before it.
+    pub(crate) fn has_adjacent_literals(&self) -> bool {
+        let mut between = self
+            .skeleton
+            .split(MARK)
+            .skip(1)
+            .take(self.literals.len().saturating_sub(1));
+        between.any(|it| it[1..].trim_ascii().is_empty())
+    }
+
     /// `None` if it is not a query.
-    pub(super) fn new(sql: &'a str) -> Option<Self> {
+    pub(crate) fn new(sql: &'a str) -> Option<Self> {
         let tokens = may_be_read(sql.as_bytes()).then(|| tokenize(sql))?;
         tokens
             .first()
@@ -189,7 +203,7 @@ impl<'a> Text<'a> {
     }
 
     /// The SQL in which the literals of `lifted` follow the first `parameters`, and each literal's offset in it.
-    pub(super) fn sql(&self, lifted: Mask, mut parameters: usize) -> (String, Vec<usize>) {
+    pub(crate) fn sql(&self, lifted: Mask, mut parameters: usize) -> (String, Vec<usize>) {
         let mut parts = self.skeleton.split(MARK);
         let (mut sql, mut offsets) = (String::from_iter(parts.next()), Vec::new());
         for (index, (literal, part)) in self.literals.iter().zip(parts).enumerate() {
@@ -208,7 +222,7 @@ impl<'a> Text<'a> {
     }
 
     /// The SQL with `?` for every literal and number.
-    pub(super) fn masked(&self) -> String {
+    pub(crate) fn masked(&self) -> String {
         let mut parts = self.skeleton.split(MARK);
         let mut sql = String::from_iter(parts.next());
         sql.extend(parts.flat_map(|it| ["?", &it[1..]]));

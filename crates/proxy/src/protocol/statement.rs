@@ -46,6 +46,8 @@ pub(crate) struct Read {
     pub(crate) source: Arc<Source>,
     /// When the server last analyzed the text, in milliseconds of the proxy's clock.
     parsed_at_ms: AtomicU64,
+    /// When the client has sent it.
+    pub(crate) first_parsed_at: Duration,
 }
 
 /// The part of a [`Read`] that connections can share.
@@ -180,6 +182,7 @@ impl Read {
         Self {
             source,
             parsed_at_ms: as_millis(now).into(),
+            first_parsed_at: now,
         }
     }
 

@@ -12,6 +12,9 @@ pub(crate) const BINARY: u16 = 1;
 pub(crate) const IDLE: u8 = b'I';
 pub(crate) const FAILED: u8 = b'E';
 
+/// The length of `ReadyForQuery`.
+pub(crate) const READY_BYTES: usize = HEADER_BYTES + 1;
+
 pub(crate) const SYNC: &[u8] = b"S\0\0\0\x04";
 pub(crate) const TERMINATE: &[u8] = b"X\0\0\0\x04";
 

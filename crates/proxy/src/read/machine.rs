@@ -16,13 +16,14 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::verify::Comparison;
-use super::{Answer, Forward, Machine, Offer, RelayState, Step, To};
+use super::{Answer, Forward, Machine, Offer, Step, To};
 use crate::check::exchange::{Purpose, Replies, Requests};
 use crate::check::verdict::{Permit, Verdict};
 use crate::check::{Candidate, Checker, Refusal};
 use crate::client::commands::{Lookup, Reply, Skip};
 use crate::policy::{Context, Decision};
 use crate::protocol::batch::{Batch, Encoding};
+use crate::protocol::state::RelayState;
 use crate::protocol::statement::{Read, Statement};
 use crate::protocol::wire::{self, FAILED};
 use gcache_sql::usage::Outcome;
@@ -166,7 +167,7 @@ impl Machine {
         // Where comments differ, equal reads have other keys, so gcache is only asked more often.
         let key = || xxh3_64(bytes) ^ xxh3_64(read.sql.as_bytes());
         let is_new = !self.names.reserved.has_check() && self.statements < LASTING_STATEMENTS;
-        if !cx.pays(read, is_new) {
+        if !cx.pays(read, is_new, self.is_storable) {
             return Route::Relay(Outcome::Direct);
         }
         let Some(read) = cx.local.presumed.confirm(read) else {

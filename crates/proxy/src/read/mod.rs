@@ -64,30 +64,13 @@ pub(crate) struct Answer {
     pub(crate) requests: Requests,
 }
 
-/// What the relay knows about the connection at an event.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct RelayState {
-    /// As of the last `ReadyForQuery`.
-    pub(crate) status: u8,
-    /// Whether a transaction block is open after the pending requests.
-    pub(crate) is_in_transaction: bool,
-    /// Whether nothing but `BEGIN` has been executed since the server was last idle.
-    pub(crate) is_quiet: bool,
-    /// Whether no reply is outstanding.
-    pub(crate) is_answered: bool,
-    /// Whether the last request awaits a `Sync`.
-    pub(crate) is_batch_open: bool,
-    /// Whether the server ignores all requests up to a `Sync`.
-    pub(crate) is_skipping: bool,
-    /// Whether replies can no longer be matched with requests.
-    pub(crate) is_lost: bool,
-    /// Whether the client has too much unread output for another result.
-    pub(crate) is_congested: bool,
-}
-
 /// The state of one connection's reads. [`machine`] has the transitions, and [`observe`] follows the relayed messages.
 pub(crate) struct Machine {
     pub(crate) names: Names,
+    /// Whether the store can serve the next statement, once that repeats.
+    pub(crate) is_storable: bool,
+    /// Whether the next statement would have been a hit of the store, which `--verify` compares.
+    pub(crate) is_verified: bool,
     session: Session,
     held: Option<Box<Held>>,
     timer: Option<Timer>,
@@ -100,6 +83,8 @@ impl Machine {
     pub(crate) fn new(login: Login) -> Self {
         Self {
             names: Names::default(),
+            is_storable: false,
+            is_verified: false,
             session: Session::new(login),
             held: None,
             timer: None,

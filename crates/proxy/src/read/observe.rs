@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Machine;
 use super::verify::Comparison;
-use super::{Machine, RelayState};
 use crate::policy::Context;
 use crate::prepared::TOO_MANY;
+use crate::protocol::state::RelayState;
 use crate::protocol::statement::{Read, Statement};
 use crate::protocol::wire::{IDLE, Reader};
 use gcache_sql::usage::Outcome;
@@ -153,7 +154,11 @@ impl Machine {
         self.statements = self.statements.saturating_add(1);
         self.timer = Some(Timer {
             read,
-            outcome,
+            outcome: if std::mem::take(&mut self.is_verified) {
+                Outcome::VerifiedHit
+            } else {
+                outcome
+            },
             // The last statement of a pipeline gets the time of all.
             started_at: earlier.map_or(cx.now, |it| it.started_at),
             is_sample: relay.is_quiet,

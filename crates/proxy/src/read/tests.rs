@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::machine::Phase;
-use super::{Machine, RelayState, Step, To};
+use super::{Machine, Step, To};
 use crate::check::exchange::{Purpose, Requests};
 use crate::check::expected::Expected;
 use crate::client::commands::Reply;
@@ -11,6 +11,7 @@ use crate::policy::local::Local;
 use crate::policy::{Context, Shared};
 use crate::protocol::request::Request;
 use crate::protocol::startup::Login;
+use crate::protocol::state::RelayState;
 use crate::protocol::wire::{self, FAILED, HEADER_BYTES, IDLE};
 
 const SQL: &[u8] = b"SELECT a FROM t";

@@ -5,25 +5,9 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::client::commands::{Lookup, Reply};
+use crate::protocol::rows::{Verdict, compare_rows, rows_of};
 use crate::protocol::statement::Read;
-use crate::protocol::wire;
 use gcache_sql::usage::Outcome;
-
-/// The result of a comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Equal,
-    /// The same rows in another order, which an incomplete `ORDER BY` allows.
-    Reordered,
-    /// A commit between the two reads explains the difference.
-    Raced,
-    Mismatch,
-}
-
-impl Verdict {
-    /// The values of the metric's label, in the order of the variants.
-    pub(crate) const NAMES: [&str; 4] = ["equal", "reordered", "raced", "mismatch"];
-}
 
 #[derive(Debug)]
 pub(crate) struct Comparison {
@@ -39,10 +23,6 @@ pub(crate) struct Comparison {
 impl Comparison {
     /// `replies` are the messages that were made from gcache's `reply`.
     pub(crate) fn new(read: &Arc<Read>, lookup: Lookup, reply: &Reply, replies: &[u8]) -> Self {
-        let mut cached = Vec::with_capacity(replies.len());
-        for row in wire::messages(replies).filter(|it| it.kind == b'D') {
-            wire::write(&mut cached, row.kind, &[row.body]);
-        }
         Self {
             read: Arc::clone(read),
             lookup: Lookup {
@@ -50,7 +30,7 @@ impl Comparison {
                 ..lookup
             },
             result_hash: reply.result().map(xxh3_64),
-            cached,
+            cached: rows_of(replies),
             actual: Vec::new(),
         }
     }
@@ -64,17 +44,7 @@ impl Comparison {
 
     /// `None` if the rows differ. [`Self::explain`] then needs the reply to another lookup.
     pub(crate) fn verdict(&self) -> Option<Verdict> {
-        fn sorted(rows: &[u8]) -> Vec<&[u8]> {
-            let mut rows: Vec<_> = wire::messages(rows).map(|it| it.body).collect();
-            rows.sort_unstable();
-            rows
-        }
-        if self.cached == self.actual {
-            return Some(Verdict::Equal);
-        }
-        let is_same =
-            self.cached.len() == self.actual.len() && sorted(&self.cached) == sorted(&self.actual);
-        is_same.then_some(Verdict::Reordered)
+        compare_rows(&self.cached, &self.actual)
     }
 
     /// A commit between the two reads changes gcache's result, or at least invalidates it.

@@ -13,8 +13,9 @@ use crate::client::pool::CacheOptions;
 use crate::policy::local::merge_costs;
 use crate::policy::shapes::OFFER_INTERVAL;
 use crate::policy::usage::Usage;
+use crate::protocol::rows::Verdict;
 use crate::read::Offer;
-use crate::read::verify::{Comparison, Verdict};
+use crate::read::verify::Comparison;
 use gcache_sql::usage::bypasses::Bypass;
 use gcache_sql::usage::masking::reported_sql;
 
@@ -101,7 +102,7 @@ pub(super) async fn report(worker: &Worker, logged: &mut BTreeSet<Cause>) -> usi
     let Some(cache) = &worker.cache else {
         return 0;
     };
-    let usage = Usage::take(&worker.state.locals);
+    let usage = Usage::take(&worker.state.locals, &worker.state.shared.shapes);
     // A pipeline is no fault, and many drivers send one now and then.
     for cause in usage.causes.keys().filter(|(name, _)| *name != "pipeline") {
         let bypass = Bypass {
@@ -166,16 +167,22 @@ pub(super) async fn compare(worker: Arc<Worker>, comparison: Box<Comparison>) {
             _ => Verdict::Raced,
         },
     };
-    worker.state.metrics.comparisons[verdict as usize].increment(1);
-    if verdict == Verdict::Mismatch {
-        let (shapes, read) = (&worker.state.shared.shapes, &comparison.read);
-        if !shapes.update(read, |it| {
+    let (shapes, read) = (&worker.state.shared.shapes, &comparison.read);
+    let is_first = verdict == Verdict::Mismatch
+        && !shapes.update(read, |it| {
             std::mem::replace(&mut it.has_logged_mismatch, true)
-        }) {
-            tracing::warn!(
-                sql = reported_sql(read.text()),
-                "gcache's result differs from the database's"
-            );
-        }
+        });
+    count_comparison(
+        &worker.state,
+        verdict,
+        is_first.then(|| reported_sql(read.text())),
+    );
+}
+
+/// `sql` is that of a statement's first mismatch.
+pub(super) fn count_comparison(state: &State, verdict: Verdict, sql: Option<String>) {
+    state.metrics.comparisons[verdict as usize].increment(1);
+    if let Some(sql) = sql {
+        tracing::warn!(sql, "gcache's result differs from the database's");
     }
 }

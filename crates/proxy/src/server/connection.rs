@@ -63,6 +63,7 @@ pub(super) async fn run(
         registration: (worker.state.sessions).register(server.socket.remote.ip(), server_key),
         worker,
         lookup: None,
+        feed_wait: None,
         batch_timer: None,
         login_timer: login_deadline.map(|it| Box::pin(sleep_until(it))),
         close_timer: None,
@@ -156,6 +157,7 @@ struct Connection<'a> {
     registration: Registration<'a>,
     worker: &'a Arc<Worker>,
     lookup: Option<BoxFuture<'a, Option<Reply>>>,
+    feed_wait: Option<BoxFuture<'a, ()>>,
     batch_timer: Option<Pin<Box<Sleep>>>,
     login_timer: Option<Pin<Box<Sleep>>>,
     close_timer: Option<Pin<Box<Sleep>>>,
@@ -341,6 +343,12 @@ impl Connection<'_> {
                 Action::LookUp(lookup) => {
                     self.lookup = Some(boxed(async move { worker.look_up(&lookup).await }))
                 }
+                Action::AwaitFeed(moment, limit) => {
+                    self.feed_wait = Some(boxed(worker.state.feed.wait(moment, limit)))
+                }
+                Action::CountComparison(verdict, sql) => {
+                    background::count_comparison(&worker.state, verdict, sql)
+                }
                 Action::Offer(offer) => worker.spawn(background::offer(Arc::clone(worker), offer)),
                 Action::Compare(comparison) => {
                     worker.spawn(background::compare(Arc::clone(worker), comparison))
@@ -350,9 +358,18 @@ impl Connection<'_> {
         }
     }
 
-    /// Starts the relay's actions, and completes its lookup. Returns whether that has happened.
+    /// Starts the relay's actions, and completes its lookup or its wait. Returns whether that has happened.
     fn act(&mut self, cx: &mut task::Context<'_>) -> bool {
         self.start_actions();
+        self.feed_wait.take_if(|_| !self.relay.awaits_feed());
+        if self
+            .feed_wait
+            .take_if(|it| it.poll_unpin(cx).is_ready())
+            .is_some()
+        {
+            self.worker.with_context(|it| self.relay.complete_wait(it));
+            return true;
+        }
         if !self.relay.is_looking_up() {
             self.lookup = None;
         }

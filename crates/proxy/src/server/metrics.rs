@@ -5,7 +5,7 @@ use std::sync::Arc;
 use metrics::{Counter, Gauge};
 
 use super::State;
-use crate::read::verify::Verdict;
+use crate::protocol::rows::Verdict;
 use gcache_runtime::metrics::{Histogram, Registry};
 use gcache_sql::usage::Outcome;
 
@@ -39,6 +39,10 @@ pub(super) fn export(state: &Arc<State>, registry: &Registry) {
     let counter = |name| registry.counter("gcache_proxy_statements_total", &[("outcome", name)]);
     let statements = Outcome::ALL.map(|(outcome, name)| (outcome, counter(name)));
     let prepared = registry.counter("gcache_proxy_prepared_reads_total", &[]);
+    let store = state.shared.store.as_ref().map(|_| {
+        let hits = registry.counter("gcache_proxy_store_hits_total", &[]);
+        (hits, registry.gauge("gcache_proxy_store_bytes", &[]))
+    });
     let (connections, state) = (
         registry.gauge("gcache_proxy_connections", &[]),
         Arc::downgrade(state),
@@ -49,6 +53,10 @@ pub(super) fn export(state: &Arc<State>, registry: &Registry) {
         };
         connections.set(state.sessions.count() as f64);
         prepared.absolute(state.locals.iter().map(|it| it.lock().prepared).sum());
+        if let Some(((hits, bytes), store)) = store.as_ref().zip(state.shared.store.as_ref()) {
+            hits.absolute(state.locals.iter().map(|it| it.lock().stored).sum());
+            bytes.set(store.bytes() as f64);
+        }
         for (outcome, counter) in &statements {
             let totals = state
                 .locals

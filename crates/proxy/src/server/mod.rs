@@ -7,6 +7,7 @@ mod client;
 mod connection;
 mod dialog;
 mod failure;
+mod feed;
 mod limits;
 mod listener;
 mod login;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
 use self::advice::Advice;
+use self::feed::Feed;
 use self::limits::Limits;
 pub use self::listener::UnixSocket;
 use self::metrics::Metrics;
@@ -38,6 +40,7 @@ use crate::client::commands::{Lookup, Reply};
 use crate::client::pool::{Cache, CacheOptions};
 use crate::policy::local::Local;
 use crate::policy::{Context, Shared};
+use crate::store::Store;
 use gcache_postgres::Upstream;
 use gcache_runtime::admin::{Probe, Readiness};
 use gcache_runtime::metrics::Registry;
@@ -61,6 +64,8 @@ pub struct ProxyContext {
     pub is_preparing: bool,
     /// Where and how to look up results. `None` without a group.
     pub cache: Option<Arc<CacheOptions>>,
+    /// The memory for replies. With 0, or without a group, the proxy has no store.
+    pub store_bytes: usize,
     /// Replaces the measured time of a hit in the choice of reads to look up.
     pub threshold: Option<Duration>,
     /// Whether to compare results instead of serving them.
@@ -92,6 +97,7 @@ struct State {
     upstream: Upstream,
     started_at: Instant,
     shared: Shared,
+    feed: Feed,
     /// The costs and usage of each worker.
     locals: Vec<Arc<Mutex<Local>>>,
     sessions: Sessions,
@@ -218,10 +224,13 @@ pub fn spawn(context: ProxyContext) -> Proxy {
         shared: Shared {
             is_alone: context.cache.is_none(),
             preparation: context.is_preparing.then(Default::default),
+            store: (context.cache.is_some() && context.store_bytes > 0)
+                .then(|| Store::new(context.store_bytes, rand::random())),
             threshold: context.threshold,
             is_verifying: context.is_verifying,
             ..Shared::default()
         },
+        feed: Feed::default(),
         locals: context.cores.iter().map(|_| Arc::default()).collect(),
         sessions: Sessions::default(),
         metrics: Metrics::new(&context.registry, context.cache.is_some()),
@@ -244,6 +253,9 @@ pub fn spawn(context: ProxyContext) -> Proxy {
         .collect();
     if let Some(options) = context.cache.clone() {
         let watcher = worker(shutdown.clone(), Arc::default());
+        if state.shared.store.is_some() {
+            shutdown.spawn_critical_loop("feed", feed::follow(Arc::clone(&watcher)));
+        }
         shutdown.spawn_critical_loop("gcache watcher", background::watch(watcher, options));
     }
     if let Some(pooler) = pooler {

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -13,19 +14,30 @@ use super::client::Client;
 use crate::preparation::report::Report;
 use crate::preparation::shapes::Shapes;
 use crate::protocol::startup::REPORT_REQUEST;
+use crate::store::Store;
+use crate::store::report::StoreReport;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REPLY_BYTES: u64 = 64 << 20;
 
+/// What a proxy has done since its start.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FullReport {
+    /// The reads that it could prepare.
+    #[serde(flatten)]
+    pub preparation: Report,
+    /// `None` without a store.
+    pub store: Option<StoreReport>,
+}
+
 /// Sends a JSON value and closes the connection.
 pub(super) async fn send(client: &mut Client, state: &State) -> io::Result<()> {
     let reply = if client.owner.is_own().await {
-        Ok(state
-            .shared
-            .preparation
-            .as_ref()
-            .map(Shapes::report)
-            .unwrap_or_default())
+        let shared = &state.shared;
+        Ok(FullReport {
+            preparation: (shared.preparation.as_ref().map(Shapes::report)).unwrap_or_default(),
+            store: shared.store.as_ref().map(Store::report),
+        })
     } else {
         Err("only root and the proxy's own user may read its report")
     };
@@ -37,7 +49,7 @@ pub(super) async fn send(client: &mut Client, state: &State) -> io::Result<()> {
 }
 
 /// Asks the proxy that listens at `address`.
-pub async fn fetch_report(address: SocketAddr) -> io::Result<Report> {
+pub async fn fetch_report(address: SocketAddr) -> io::Result<FullReport> {
     let exchange = async {
         let (mut stream, mut reply) = (TcpStream::connect(address).await?, Vec::new());
         stream
@@ -49,7 +61,9 @@ pub async fn fetch_report(address: SocketAddr) -> io::Result<Report> {
             .await
             .and(Ok(reply))
     };
-    let reply: Result<Report, String> = serde_json::from_slice(&timeout(TIMEOUT, exchange).await??)
-        .map_err(|_| io::Error::other("the port is not that of a gcache proxy of this version"))?;
+    let reply: Result<FullReport, String> =
+        serde_json::from_slice(&timeout(TIMEOUT, exchange).await??).map_err(|_| {
+            io::Error::other("the port is not that of a gcache proxy of this version")
+        })?;
     reply.map_err(io::Error::other)
 }

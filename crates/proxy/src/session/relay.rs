@@ -6,8 +6,11 @@ mod pooling;
 mod preparing;
 mod replies;
 mod requests;
+mod storing;
 #[cfg(test)]
 mod tests;
+
+use std::time::Duration;
 
 use super::tracker::{Effect, Tracker};
 use crate::check::exchange::Requests;
@@ -15,10 +18,13 @@ use crate::client::commands::{Lookup, Reply};
 use crate::policy::Context;
 use crate::pool::traces::Traces;
 use crate::preparation::Preparer;
+use crate::protocol::rows::Verdict;
 use crate::protocol::startup::Login;
+use crate::protocol::state::RelayState;
 use crate::protocol::wire;
 use crate::read::verify::Comparison;
-use crate::read::{Machine, Offer, RelayState, Step, To};
+use crate::read::{Machine, Offer, Step, To};
+use crate::store::{self, freshness::Moment};
 
 /// Of a longer message, only this much is interpreted. gcache serves no larger text or arguments.
 const MAX_INSPECTED_BYTES: usize = 128 << 10;
@@ -36,10 +42,14 @@ pub(crate) enum Action {
     /// Pass the reply to [`Relay::complete_lookup`], for as long as [`Relay::is_looking_up`].
     LookUp(Lookup),
     Offer(Offer),
+    /// Call [`Relay::complete_wait`] once the feed is past this moment, or after this time.
+    AwaitFeed(Moment, Duration),
     /// The client's command needs a database without other sessions.
     RetirePool,
     /// The database has sent its rows.
     Compare(Box<Comparison>),
+    /// The store has compared a reply. The statement of a mismatch is to be logged.
+    CountComparison(Verdict, Option<String>),
 }
 
 /// The part of one direction's input that is not yet forwarded.
@@ -71,10 +81,13 @@ pub(crate) struct Relay {
     tracker: Tracker,
     reads: Machine,
     preparer: Preparer,
+    store: store::Machine,
     client: Input,
     server: Input,
     to_server: Vec<u8>,
     to_client: Vec<u8>,
+    /// How much of that the store has seen, or must not see.
+    recorded: usize,
     /// The proxy's own messages to the client, until the end of the server's message that is being forwarded.
     deferred: Vec<u8>,
     /// A `CommandComplete` that the client gets only if no error follows.
@@ -116,11 +129,13 @@ impl Relay {
         Self {
             tracker,
             preparer: Preparer::new(&login),
+            store: store::Machine::new(&login),
             reads: Machine::new(login),
             client: Input::default(),
             server: Input::default(),
             to_server: Vec::new(),
             to_client: Vec::new(),
+            recorded: 0,
             deferred: Vec::new(),
             withheld: Vec::new(),
             is_stalled: false,
@@ -154,7 +169,9 @@ impl Relay {
     }
 
     pub(crate) fn sent_to_client(&mut self, count: usize) {
+        self.record_output();
         consume(&mut self.to_client, count);
+        self.recorded -= count;
     }
 
     pub(crate) fn accepts_client_input(&self) -> bool {
@@ -167,7 +184,10 @@ impl Relay {
     }
 
     pub(crate) fn is_holding(&self) -> bool {
-        self.reads.is_holding() || self.preparer.is_holding() || self.is_stalled
+        self.reads.is_holding()
+            || self.preparer.is_holding()
+            || self.store.is_holding()
+            || self.is_stalled
     }
 
     pub(crate) fn is_looking_up(&self) -> bool {
@@ -214,6 +234,9 @@ impl Relay {
     pub(crate) fn end(&mut self) {
         self.reads.abandon();
         self.preparer.abandon();
+        if self.store.abandon() {
+            self.answer(&[]);
+        }
         self.is_stalled = false;
     }
 
@@ -228,6 +251,7 @@ impl Relay {
     pub(crate) fn complete_lookup(&mut self, reply: Option<&Reply>, cx: &mut Context<'_>) {
         if let Some(step) = self.reads.complete_lookup(reply, self.state(), cx) {
             self.apply(step, cx);
+            self.advance_store(cx);
             self.resume(cx);
         }
     }
@@ -238,7 +262,12 @@ impl Relay {
             self.apply(step, cx);
         }
         self.preparer.cancel();
-        self.reads.is_holding() || self.preparer.is_holding() && !self.preparer.is_binding()
+        self.store.cancel();
+        let was_stored = self.store.is_holding();
+        self.complete_wait(cx);
+        was_stored
+            || self.reads.is_holding()
+            || self.preparer.is_holding() && !self.preparer.is_binding()
     }
 
     fn state(&self) -> RelayState {

@@ -27,6 +27,7 @@ impl Relay {
         (self.tracker, self.client, self.has_quit) = (Tracker::new(), Default::default(), false);
         self.reads.restart();
         self.preparer.restart();
+        self.store.restart();
         self.receive_from_server(&greeting, cx);
     }
 

@@ -35,17 +35,15 @@ impl Relay {
         } else {
             Some(&b""[..])
         };
-        let Some((name, sql)) = name
-            .zip(reader.string())
-            .filter(|_| cx.shared.preparation.is_some())
-        else {
+        let Some((name, sql)) = name.zip(reader.string()) else {
             return Extent::Other;
         };
         self.preparer.note_statement(name, sql);
-        if !name.is_empty()
+        if cx.shared.preparation.is_none()
+            || !name.is_empty()
             || !may_be_read(sql)
             || self.tracker.status == FAILED
-            || matches!(statement, Statement::Read(read) if cx.prefers_lookup(read))
+            || matches!(statement, Statement::Read(read) if cx.prefers_lookup(read, self.reads.is_storable))
         {
             return Extent::Other;
         }

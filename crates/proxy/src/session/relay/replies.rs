@@ -25,12 +25,13 @@ impl Relay {
             consume(&mut buffer, count);
             self.server.buffer = buffer;
         }
-        if was_holding && !self.is_broken {
+        if !self.is_broken && (was_holding || self.store.is_observing()) {
             if let Some(step) = self.reads.advance(self.state(), cx) {
                 self.apply(step, cx);
             }
             self.advance_preparer(cx);
             self.is_stalled = false;
+            self.advance_store(cx);
             self.resume(cx);
         }
     }
@@ -100,8 +101,9 @@ impl Relay {
     }
 
     fn lose_track(&mut self) {
-        self.is_broken |=
-            self.reads.is_holding() && !self.is_looking_up() || self.preparer.is_holding();
+        self.is_broken |= self.reads.is_holding() && !self.is_looking_up()
+            || self.preparer.is_holding()
+            || self.store.is_holding() && !self.awaits_feed();
         self.tracker.lose();
     }
 
@@ -131,6 +133,7 @@ impl Relay {
             replies.add(purpose, kind, body);
         }
         self.preparer.keep(purpose, kind, body);
+        self.store.keep(purpose, kind, body);
         // The client's unnamed statement outlasts an error, so it is restored only with its description.
         let lent = self
             .reads
@@ -186,8 +189,9 @@ impl Relay {
         if let Some(traces) = self.traces() {
             traces.note_reply(kind, body);
         }
-        if let Some(shapes) = &cx.shared.preparation {
-            self.preparer.note_reply(kind, body, shapes, cx.now);
+        (self.preparer).note_reply(kind, body, cx.shared.preparation.as_ref(), cx.now);
+        if cx.shared.store.is_some() {
+            self.store.note_reply(kind, body);
         }
         if kind == b'K' {
             self.actions.push(Action::SetKey(body.into()));

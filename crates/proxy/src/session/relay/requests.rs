@@ -82,7 +82,13 @@ impl Relay {
             };
             let statement = statement.unwrap_or(Statement::Other);
             let mut extent = Extent::Other;
-            if is_inspected && is_whole && matches!(kind, b'P' | b'Q') {
+            if is_inspected && is_whole && matches!(kind, b'B' | b'P' | b'Q') {
+                extent = self.offer_to_store((kind, body), &statement, rest, cx);
+            }
+            if self.store.is_holding() {
+                break;
+            }
+            if is_inspected && is_whole && extent == Extent::Other && matches!(kind, b'P' | b'Q') {
                 extent = self.prepare(kind, body, &statement, rest, cx);
             }
             if is_inspected && extent == Extent::Other && matches!(kind, b'B' | b'Q') {
@@ -172,6 +178,7 @@ impl Relay {
     fn execute(&mut self, effect: Effect) {
         self.tracker.execute(effect);
         self.reads.note_execution();
+        self.store.note_request(b"");
     }
 
     /// Registers a message of the client's. `body` may be only its start. Only a `Parse` needs its `statement`.
@@ -180,6 +187,7 @@ impl Relay {
             (b'P', _) => {
                 let name = statement_name(Reader(body).string().unwrap_or(body));
                 self.reads.names.note_parse(name);
+                self.store.note_request(name);
                 self.reads.note_analysis(&statement, cx);
                 Request::Parse(name.into(), statement)
             }

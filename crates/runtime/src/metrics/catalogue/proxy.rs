@@ -37,6 +37,16 @@ pub(super) const PART: Part = Part {
             &[],
             "Reads that the proxy has sent as prepared statements",
         ),
+        counter(
+            "gcache_proxy_store_hits_total",
+            &[],
+            "Reads that the proxy has answered from its own store. They also count as the outcome `hit`",
+        ),
+        gauge(
+            "gcache_proxy_store_bytes",
+            &[],
+            "Memory of the replies in the proxy's store, up to `--store-size`",
+        ),
         gauge(
             "gcache_proxy_pool_connections",
             &[one_of("state", &["active", "idle"])],

@@ -1,0 +1,333 @@
+//! Chooses for each read of one connection whether the store takes part. Pure.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+use lru::LruCache;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use super::Store;
+use super::key::{Form, Request};
+use super::machine::Event;
+use super::payoff::{
+    CONNECTION_COST, FIRST_PROFILE_COST, PREPARATION_COST, PROFILE_COST, Savings, Sighting,
+};
+use super::probe::Statement;
+use super::profile::{self, Inquiry, Profile};
+use super::reason::Reason;
+use super::recording::Entry;
+use super::shapes::{Shape, Subject};
+use crate::check::exchange::{Purpose, Requests};
+use crate::preparation::Text;
+use gcache_core::changes::feed::Origin;
+
+/// How long a profile, a refusal and a failure last, unless there is a migration.
+const PROFILE_AGE: Duration = Duration::from_mins(30);
+const REFUSAL_AGE: Duration = Duration::from_mins(5);
+const FAILURE_AGE: Duration = Duration::from_mins(1);
+
+/// With `--threshold`, a hit counts as saving this much.
+const UNLIMITED_GAIN: Duration = Duration::from_hours(1);
+
+/// A read is stored before it has repeated if one hit would save this many times the cost.
+const SPECULATION: u32 = 8;
+
+/// The statements that stay prepared in a session, which take a few MiB of its backend.
+const MAX_STATEMENTS: usize = 256;
+
+/// A read with its key.
+pub(super) struct Candidate<'a> {
+    pub(super) request: Request<'a>,
+    pub(super) scope: u64,
+    pub(super) key: Vec<u8>,
+    pub(super) hash: u128,
+    /// When the client has parsed a statement that the server has.
+    parsed_at: Duration,
+}
+
+impl<'a> Candidate<'a> {
+    pub(super) fn new(
+        request: Request<'a>,
+        parsed_at: Duration,
+        login: &[u8],
+        event: &mut Event<'_>,
+    ) -> Self {
+        let (_, scope) = event.scope.hashes();
+        let mut key = request.key(login, scope);
+        key.push(u8::from(
+            event.relay.is_in_transaction && request.is_undescribed(),
+        ));
+        Self {
+            hash: xxh3_128_with_seed(&key, event.store.seed),
+            request,
+            scope,
+            key,
+            parsed_at,
+        }
+    }
+}
+
+pub(super) enum Path {
+    /// The server must first be asked which one it is.
+    Identify,
+    Inquire(Question),
+    Probe(Box<Plan>),
+}
+
+/// A catalog query for a profile.
+pub(super) struct Question {
+    pub(super) shape: Arc<Shape>,
+    pub(super) subject: Arc<Subject>,
+    pub(super) origin: Arc<Origin>,
+    pub(super) inquiry: Inquiry,
+}
+
+/// A read whose reply is to be served or stored.
+pub(super) struct Plan {
+    pub(super) key: Vec<u8>,
+    pub(super) hash: u128,
+    pub(super) scope: u64,
+    pub(super) context: u64,
+    pub(super) shape: Arc<Shape>,
+    pub(super) profile: Arc<Profile>,
+    pub(super) price: Price,
+}
+
+/// The time of a probe, and what a hit saves.
+#[derive(Clone, Copy)]
+pub(super) struct Price {
+    pub(super) probe: Duration,
+    pub(super) gain: Duration,
+}
+
+impl Store {
+    pub(super) fn entry(&self, hash: u128, context: u64, key: &[u8]) -> Option<Arc<Entry>> {
+        (self.entries.get(hash ^ u128::from(context))).filter(|it| *it.key == *key)
+    }
+}
+
+/// The store's prepared statements in one session.
+pub(super) struct Statements {
+    /// The number in each name.
+    numbers: LruCache<u128, usize>,
+    savings: HashMap<u128, Savings, RandomState>,
+}
+
+impl Default for Statements {
+    fn default() -> Self {
+        Self {
+            numbers: LruCache::unbounded(),
+            savings: HashMap::default(),
+        }
+    }
+}
+
+impl Statements {
+    pub(super) fn has(&self, statement: &Statement) -> bool {
+        self.numbers.contains(&statement.key)
+    }
+
+    fn is_worth(&mut self, statement: &Statement, gain: Duration) -> bool {
+        if self.savings.len() == 4 * MAX_STATEMENTS {
+            self.savings.clear();
+        }
+        self.has(statement)
+            || (self.savings.entry(statement.key).or_default()).add(gain, PREPARATION_COST)
+    }
+
+    /// Returns its name. After an error, the caller must forget all statements.
+    pub(super) fn prepare(&mut self, statement: &Statement, requests: &mut Requests) -> String {
+        let name = |number| ["_gcache_proxy_store_", itoa::Buffer::new().format(number)].concat();
+        if let Some(number) = self.numbers.get(&statement.key) {
+            return name(*number);
+        }
+        let count = self.numbers.len();
+        let evicted = (count == MAX_STATEMENTS).then(|| self.numbers.pop_lru());
+        let number = evicted.flatten().map_or(count, |(_, it)| it);
+        self.numbers.put(statement.key, number);
+        requests.prepare(Purpose::Control, &name(number), &statement.sql);
+        name(number)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Chooser {
+    pub(super) login: Box<[u8]>,
+    /// The server's start time and the database, and the last context. `None` until the server has been asked.
+    pub(super) identity: Option<((i64, u32), u64)>,
+    /// Whether the store is of no use to this session, or to its transaction.
+    pub(super) is_refused: bool,
+    pub(super) skips_transaction: bool,
+    /// Whether it is of no use to the last read's shape, for a reason that lasts.
+    pub(super) has_declined: bool,
+    pub(super) statements: Statements,
+    pub(super) savings: Savings,
+}
+
+impl Chooser {
+    /// `None` if the read is only to be timed.
+    pub(super) fn choose(&mut self, read: Candidate<'_>, event: &Event<'_>) -> Option<Path> {
+        let (store, relay) = (event.store, event.relay);
+        let sighting = store.sightings.get(read.hash);
+        self.has_declined = false;
+        let entry = (self.identity).and_then(|(_, it)| store.entry(read.hash, it, &read.key));
+        let time = (entry.as_ref().map(|it| it.time)).or(sighting.map(|it| it.time))?;
+        let probe = (store.probe_times).get(relay.is_in_transaction, event.round_trip, event.now);
+        let gain = match event.threshold {
+            Some(threshold) => (time >= threshold).then_some(UNLIMITED_GAIN),
+            None => time.checked_sub(probe).filter(|it| *it > probe / 8),
+        };
+        let price = Price { probe, gain: gain? };
+        let Some((server, context)) = self.identity else {
+            // Behind a transaction pooler, a `Sync` would separate the client's `Parse` from its `Bind`.
+            let may_sync = relay.is_in_transaction || !relay.is_batch_open;
+            return (may_sync && self.savings.add(price.gain, CONNECTION_COST))
+                .then_some(Path::Identify);
+        };
+        let origin = Arc::clone(&store.feed.lock().origin);
+        (server == (origin.server_started_us, origin.database)).then_some(())?;
+        let shape = match entry
+            .as_ref()
+            .and_then(|it| store.shapes.shapes.get(it.shape))
+        {
+            Some(shape) => shape,
+            None => self.shape(&read, event)?,
+        };
+        let mut state = shape.state.lock();
+        if !state.debt.repay(price.gain) {
+            state.misses += 1;
+            self.has_declined = state.reason.is_some_and(Reason::lasts);
+            return None;
+        }
+        drop(state);
+        let path = match self.profile(&shape, context, price, origin, event) {
+            Ok(Ok(profile)) => {
+                let plan = Plan {
+                    key: Vec::new(),
+                    hash: read.hash,
+                    scope: read.scope,
+                    context,
+                    shape: Arc::clone(&shape),
+                    profile,
+                    price,
+                };
+                (self.check(&read, &plan, entry.as_deref(), sighting, event)).map(|()| {
+                    Path::Probe(Box::new(Plan {
+                        key: read.key,
+                        ..plan
+                    }))
+                })
+            }
+            Ok(Err(question)) => Ok(Path::Inquire(question)),
+            Err(reason) => Err(reason),
+        };
+        self.has_declined = path.as_ref().is_err_and(|it| it.lasts());
+        path.map_err(|it| shape.note_miss(it)).ok()
+    }
+
+    /// `None` if this text or its values rule out the store.
+    fn shape(&self, read: &Candidate<'_>, event: &Event<'_>) -> Option<Arc<Shape>> {
+        let (request, store) = (&read.request, event.store);
+        let text = Text::new(request.sql)?;
+        let shape =
+            (store.shapes).get_or_add(request, &text, (&self.login, read.scope), store.seed);
+        let is_escaped = ["u&", "U&"].iter().any(|it| text.skeleton.contains(it));
+        let reason = if is_escaped || !event.scope.reads_as_parser(request.sql) {
+            Reason::Encoding
+        } else if request.may_read_clock(&text) {
+            Reason::Clock
+        } else if request.may_have_old_constant(&text) {
+            Reason::OldStatement
+        } else {
+            return Some(shape);
+        };
+        shape.note_miss(reason);
+        None
+    }
+
+    /// The shape's profile, or the question for it.
+    fn profile(
+        &self,
+        shape: &Arc<Shape>,
+        context: u64,
+        price: Price,
+        origin: Arc<Origin>,
+        event: &Event<'_>,
+    ) -> Result<Result<Arc<Profile>, Question>, Reason> {
+        let subject = shape.subject.as_ref().map_err(|it| *it)?;
+        let finding = event.store.shapes.finding(subject, context);
+        let mut feed = event.store.feed.lock();
+        // The connection has been compared with this server.
+        Arc::ptr_eq(&origin, &feed.origin)
+            .then_some(())
+            .ok_or(Reason::Behind)?;
+        if let Some(finding) = finding {
+            let age = match finding.profile {
+                Ok(_) => PROFILE_AGE,
+                Err(Reason::Failure) => FAILURE_AGE,
+                Err(_) => REFUSAL_AGE,
+            };
+            if event.now < finding.at + age && feed.freshness.is_valid(&self.login, finding.moment)
+            {
+                return finding.profile.clone().map(Ok);
+            }
+        }
+        let cost = if self.statements.has(&profile::QUERY) {
+            PROFILE_COST
+        } else {
+            FIRST_PROFILE_COST
+        };
+        (subject.savings.lock().add(price.gain, cost))
+            .then_some(())
+            .ok_or(Reason::Rare)?;
+        let inquiry = Inquiry {
+            moment: (feed.freshness.begin_lookup(&self.login)).ok_or(Reason::Behind)?,
+            catalog_changed: (feed.freshness.catalog_changed(), feed.catalog_changed_at),
+        };
+        Ok(Err(Question {
+            shape: Arc::clone(shape),
+            subject: Arc::clone(subject),
+            origin,
+            inquiry,
+        }))
+    }
+
+    /// Whether a probe is expected to pay.
+    fn check(
+        &mut self,
+        read: &Candidate<'_>,
+        plan: &Plan,
+        entry: Option<&Entry>,
+        sighting: Option<Sighting>,
+        event: &Event<'_>,
+    ) -> Result<(), Reason> {
+        let (profile, Price { probe, gain }) = (&plan.profile, plan.price);
+        if matches!(read.request.form, Form::Parsed(_)) && read.parsed_at < profile.certain_since {
+            return Err(Reason::OldStatement);
+        }
+        let feed = event.store.feed.lock();
+        let is_unchanged = |since| feed.freshness.are_unchanged(&profile.basis.tables, since);
+        if !entry.is_some_and(|it| it.fits(profile, event.now) && is_unchanged(it.stamp)) {
+            let repeats = sighting
+                .filter(|it| is_unchanged(it.since))
+                .map(|it| it.count);
+            if repeats.is_none() {
+                event
+                    .store
+                    .sightings
+                    .restart(read.hash, feed.freshness.now());
+            }
+            // A new entry takes a probe before its execution, and one after it.
+            if gain.saturating_mul(repeats.unwrap_or(0)) + gain / SPECULATION < 2 * probe {
+                return Err(repeats.map_or(Reason::Changed, |_| Reason::Rare));
+            }
+        }
+        drop(feed);
+        let form = &profile.probe.forms[usize::from(event.relay.is_in_transaction)];
+        (self.statements.is_worth(form, gain))
+            .then_some(())
+            .ok_or(Reason::Rare)
+    }
+}

@@ -1,0 +1,189 @@
+//! Measures what a hit would save. Pure.
+//!
+//! Each cost of the store is paid only once the hits that it would have allowed have saved as much. No result depends on
+//! any of this.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::freshness::Moment;
+
+/// About what the database spends on a connection's first queries, on its first profile and on each other, and on
+/// preparing a probe.
+pub(super) const CONNECTION_COST: Duration = Duration::from_millis(2);
+pub(super) const FIRST_PROFILE_COST: Duration = Duration::from_millis(12);
+pub(super) const PROFILE_COST: Duration = Duration::from_millis(2);
+pub(super) const PREPARATION_COST: Duration = Duration::from_micros(300);
+
+const SIGHTINGS: usize = 1 << 16;
+
+/// What a probe takes besides the shortest round trip, until it is measured.
+const FIRST_PROBE_TIME: Duration = Duration::from_micros(30);
+
+/// After this time without a probe, its measurement may be that of a fault.
+const MEASURED_FOR: Duration = Duration::from_secs(5);
+
+/// The most probes that one failure counts as.
+const MAX_DOUBLINGS: u32 = 8;
+
+/// Follows a time downward quickly, and upward slowly, since a busy machine only adds to it.
+fn follow(estimate: Duration, sample: Duration) -> Duration {
+    match estimate.checked_sub(sample) {
+        Some(excess) => sample + excess / 4,
+        None => sample.min(estimate + estimate / 8),
+    }
+}
+
+/// The recent executions of one key.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sighting {
+    hash: u64,
+    pub(super) time: Duration,
+    /// The executions since that moment.
+    pub(super) since: Moment,
+    pub(super) count: u32,
+}
+
+/// A new key replaces the one in its slot.
+pub(super) struct Sightings(Box<[Mutex<Sighting>]>);
+
+impl Default for Sightings {
+    fn default() -> Self {
+        Self((0..SIGHTINGS).map(|_| Mutex::default()).collect())
+    }
+}
+
+impl Sightings {
+    fn slot(&self, hash: u128) -> (&Mutex<Sighting>, u64) {
+        (&self.0[(hash >> 64) as usize % SIGHTINGS], hash as u64)
+    }
+
+    pub(super) fn get(&self, hash: u128) -> Option<Sighting> {
+        let (slot, hash) = self.slot(hash);
+        Some(*slot.lock()).filter(|it| it.hash == hash)
+    }
+
+    /// Takes an execution that has begun at that moment, and has succeeded. Returns the key's time.
+    pub(super) fn add(&self, hash: u128, time: Duration, since: Moment) -> Duration {
+        let (slot, hash) = self.slot(hash);
+        let slot = &mut *slot.lock();
+        if slot.hash != hash {
+            *slot = Sighting {
+                hash,
+                time,
+                since,
+                count: 0,
+            };
+        }
+        (slot.time, slot.count) = (follow(slot.time, time), slot.count.saturating_add(1));
+        slot.time
+    }
+
+    /// Takes a change of the key's tables.
+    pub(super) fn restart(&self, hash: u128, now: Moment) {
+        let (slot, hash) = self.slot(hash);
+        let slot = &mut *slot.lock();
+        if slot.hash == hash {
+            (slot.since, slot.count) = (now, 0);
+        }
+    }
+}
+
+/// Outside a transaction and inside one: the time of a probe, and when it was measured.
+#[derive(Default)]
+pub(super) struct ProbeTimes([Mutex<Option<(Duration, Duration)>>; 2]);
+
+impl ProbeTimes {
+    fn measured(&self, is_in_transaction: bool, now: Duration) -> Option<Duration> {
+        let (time, at) = (*self.0[usize::from(is_in_transaction)].lock())?;
+        (now < at + MEASURED_FOR).then_some(time)
+    }
+
+    pub(super) fn is_recent(&self, now: Duration) -> bool {
+        [false, true]
+            .iter()
+            .any(|it| self.measured(*it, now).is_some())
+    }
+
+    pub(super) fn get(
+        &self,
+        is_in_transaction: bool,
+        round_trip: Duration,
+        now: Duration,
+    ) -> Duration {
+        (self.measured(is_in_transaction, now)).unwrap_or(round_trip + FIRST_PROBE_TIME)
+    }
+
+    pub(super) fn add(
+        &self,
+        is_in_transaction: bool,
+        estimate: Duration,
+        time: Duration,
+        now: Duration,
+    ) {
+        *self.0[usize::from(is_in_transaction)].lock() = Some((follow(estimate, time), now));
+    }
+}
+
+/// Saves up for a cost.
+#[derive(Debug, Default)]
+pub(super) struct Savings(Duration);
+
+impl Savings {
+    /// Returns whether the cost is to be paid now.
+    pub(super) fn add(&mut self, gain: Duration, cost: Duration) -> bool {
+        self.0 = self.0.saturating_add(gain);
+        let is_enough = self.0 >= cost;
+        if is_enough {
+            self.0 = Duration::ZERO;
+        }
+        is_enough
+    }
+}
+
+/// Makes a shape forgo hits after its probes were wasted, for longer while that recurs.
+#[derive(Debug, Default)]
+pub(super) struct Debt {
+    owed: Duration,
+    doublings: u32,
+}
+
+impl Debt {
+    pub(super) fn note_waste(&mut self, time: Duration) {
+        self.owed = time * (1 << self.doublings);
+        self.doublings = MAX_DOUBLINGS.min(self.doublings + 1);
+    }
+
+    pub(super) fn note_hit(&mut self) {
+        self.doublings /= 2;
+    }
+
+    /// Returns whether nothing remains.
+    pub(super) fn repay(&mut self, gain: Duration) -> bool {
+        self.owed = self.owed.saturating_sub(gain);
+        self.owed.is_zero()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_that_always_fail_become_rare() {
+        let (mut debt, probe) = (Debt::default(), Duration::from_micros(100));
+        let probes = (0..10_000).filter(|_| {
+            let is_probed = debt.repay(probe);
+            is_probed.then(|| debt.note_waste(probe)).is_some()
+        });
+        assert!((30..60).contains(&probes.count()));
+    }
+
+    #[test]
+    fn a_stall_hardly_raises_a_time() {
+        let (sightings, usual) = (Sightings::default(), Duration::from_micros(80));
+        let times = [1, 1_000, 1].map(|it| sightings.add(7, usual * it, 0));
+        assert!(times[0] == usual && times[1] <= usual * 9 / 8 && times[2] < times[1]);
+    }
+}
