@@ -7,6 +7,7 @@
 //! clients, `near_cache` a frontend's stream leases, `oracle` the guarantees. `bugs` shows that the oracle catches each bug
 //! that the protocol is there to prevent. `statements` has separate histories, in which the groups are statement groups.
 //! In those of `admissions`, one group gains and loses single statements, and in those of `store`, hooks keep its results.
+//! `feed` has those of a proxy's store.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
@@ -15,6 +16,7 @@ mod bugs;
 mod database;
 mod driver;
 mod faults;
+mod feed;
 mod near_cache;
 mod nodes;
 mod oracle;
