@@ -3,7 +3,7 @@
 from testkit import until
 
 from .site import also_stored, is_hit
-from .wire import error_code, extended
+from .wire import error_code, extended, query
 
 EVENTS = "SELECT sum(n) FROM events WHERE id > {}"
 ATTACH = "ALTER TABLE events ATTACH PARTITION late_events FOR VALUES FROM (100) TO (200)"
@@ -73,3 +73,18 @@ def a_replaced_view_needs_the_privileges_of_its_new_tables(site):
                 site.sleep(0.05)
         finally:
             site.sql(define.format("shelf AS n FROM items"))
+
+
+@also_stored
+def a_partition_is_gone_once_its_concurrent_detach_has_begun(site):
+    read, alter = "SELECT count(*) FROM events", "ALTER TABLE events {} PARTITION early_events {}".format
+    with site.connect() as wire, site.direct() as old, site.direct() as migration:
+        until("the read is a hit", lambda: is_hit(site.proxy, wire, read))
+        old.run(f"BEGIN; {read}")
+        migration.send(query(alter("DETACH", "CONCURRENTLY")))
+        try:
+            until("the partition is hidden", lambda: site.sql(read) == "0")
+            assert [wire.value(read) for _ in range(8)] == ["0"] * 8
+        finally:
+            assert old.run("COMMIT") and not error_code(migration.until_ready())
+            assert not error_code(migration.run(alter("ATTACH", "FOR VALUES FROM (0) TO (100)")))

@@ -311,23 +311,6 @@ def with_default_flags_a_fast_read_stays_on_the_host(site):
 
 
 @scenario
-def a_partition_is_gone_once_its_concurrent_detach_has_begun(site):
-    read, alter = "SELECT count(*) FROM events", "ALTER TABLE events {} PARTITION early_events {}".format
-    with site.storing(), site.connect() as wire, site.direct() as old, site.direct() as migration:
-        # This rules out a lookup, for which gcache notices the change only at its next check.
-        wire.run("SET enable_seqscan = off")
-        until("the read is a hit", lambda: is_hit(site.proxy, wire, read))
-        old.run(f"BEGIN; {read}")
-        migration.send(query(alter("DETACH", "CONCURRENTLY")))
-        try:
-            until("the partition is hidden", lambda: site.sql(read) == "0")
-            assert [wire.value(read) for _ in range(REPEATS)] == ["0"] * REPEATS
-        finally:
-            assert old.run("COMMIT") and not error_code(migration.until_ready())
-            assert not error_code(migration.run(alter("ATTACH", "FOR VALUES FROM (0) TO (100)")))
-
-
-@scenario
 def a_partition_with_a_row_filter_is_not_stored(site):
     read = "SELECT max(n) AS filtered FROM events"
     site.sql("ALTER PUBLICATION gcache ADD TABLE early_events WHERE (id > 50)")

@@ -72,6 +72,7 @@ async fn a_database_that_has_lost_its_guard_is_not_cached_until_the_next_setup()
     for (loss, flags) in [
         ("comment on publication gcache is null", &[][..]),
         ("alter event trigger gcache_guard disable", &[]),
+        ("alter event trigger start_gcache_guard disable", &[]),
         (
             "alter extension plpgsql drop event trigger drop_gcache_guard; drop event trigger drop_gcache_guard",
             &["--no-guard"],

@@ -257,7 +257,7 @@ fn matches_gcache(setting: &str) -> bool {
 }
 
 /// A line of the guard's function. Change it with `setup/guard.sql`, so that a repeated setup replaces older functions.
-pub const GUARD_VERSION: &str = "gcache guard, version 2";
+pub const GUARD_VERSION: &str = "gcache guard, version 3";
 
 pub(crate) const REPEAT_SETUP: &str =
     "repeat `gcache setup`, or run the script of `gcache changes sql`";

@@ -42,13 +42,13 @@ SELECT pg_catalog.json_build_object(
     FROM pg_catalog.pg_roles r WHERE r.rolname = coalesce($2::name, session_user)),
   'guard', (
     SELECT CASE
-      WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc ~ $3) = 2 THEN 'current'
-      WHEN count(*) FILTER (WHERE evtenabled = 'A') = 2 THEN 'outdated'
+      WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc ~ $3) = 3 THEN 'current'
+      WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc !~ $3) = 2 THEN 'outdated'
       WHEN count(*) > 0 OR EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'unpublish'
         AND pronamespace = (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = ($1 || '_guard')::name)) THEN 'broken'
       ELSE 'absent' END
     FROM pg_catalog.pg_event_trigger JOIN pg_catalog.pg_proc p ON p.oid = evtfoid
-    WHERE evtname IN (($1 || '_guard')::name, ('drop_' || $1 || '_guard')::name)),
+    WHERE evtname IN (($1 || '_guard')::name, ('drop_' || $1 || '_guard')::name, ('start_' || $1 || '_guard')::name)),
   'publication', (
     SELECT pg_catalog.json_build_object(
       'has_all_tables', p.puballtables,

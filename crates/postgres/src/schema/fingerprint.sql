@@ -94,6 +94,7 @@ CROSS JOIN LATERAL (SELECT pg_catalog.hashtextextended(ROW(o.kind, o.oid, o.name
     EXISTS (SELECT FROM pg_catalog.pg_shseclabel WHERE objoid = o.oid))::text
   WHEN 'applications' THEN substring(pg_catalog.obj_description(p.oid, 'pg_publication') FROM '"applications":(.*),"assigned_owner"')
   ELSE ROW(p.oid, p.xmin)::text || coalesce((SELECT pg_catalog.string_agg(xmin::text, ',' ORDER BY evtname)
-    FROM pg_catalog.pg_event_trigger WHERE evtname IN (($6 || '_guard')::name, ('drop_' || $6 || '_guard')::name)), '')
+    FROM pg_catalog.pg_event_trigger
+    WHERE evtname IN (($6 || '_guard')::name, ('drop_' || $6 || '_guard')::name, ('start_' || $6 || '_guard')::name)), '')
 END)::text COLLATE "C", 0) OFFSET 0) AS h (hash)
 WHERE h.hash IS DISTINCT FROM o.known

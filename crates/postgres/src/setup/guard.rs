@@ -38,15 +38,17 @@ impl Guard<'_> {
         format!("{}_guard", self.0)
     }
 
-    /// The quoted names of that trigger and of the one for `DROP TABLE`. A prefix survives the truncation of a long name.
-    fn trigger_names(&self) -> [String; 2] {
-        ["", "drop_"].map(|prefix| identifier(&format!("{prefix}{}", self.name())))
+    /// The names of that trigger, and of those for `DROP TABLE` and for the start of `ALTER TABLE`. A prefix survives the
+    /// truncation of a long name.
+    fn trigger_names(&self) -> [String; 3] {
+        ["", "drop_", "start_"].map(|prefix| format!("{prefix}{}", self.name()))
     }
 
     /// Its objects, each before those that it depends on.
-    fn objects(&self) -> [(&'static str, String); 4] {
-        let [name, on_drop] = self.trigger_names();
+    fn objects(&self) -> [(&'static str, String); 5] {
+        let [name, on_drop, on_start] = self.trigger_names().map(|it| identifier(&it));
         [
+            ("EVENT TRIGGER", on_start),
             ("EVENT TRIGGER", on_drop),
             ("EVENT TRIGGER", name.clone()),
             ("FUNCTION", format!("{name}.unpublish()")),
@@ -56,13 +58,11 @@ impl Guard<'_> {
 
     /// An SQL condition that holds if the guard is current.
     fn is_current(&self) -> String {
-        let name = self.name();
         format!(
             "(SELECT pg_catalog.count(*) FROM pg_catalog.pg_event_trigger JOIN pg_catalog.pg_proc p \
-             ON p.oid OPERATOR(pg_catalog.=) evtfoid WHERE evtname OPERATOR(pg_catalog.=) ANY (ARRAY[{}, {}]::pg_catalog.name[]) \
-             AND evtenabled OPERATOR(pg_catalog.=) 'A' AND prosrc OPERATOR(pg_catalog.~) '{GUARD_VERSION}') OPERATOR(pg_catalog.=) 2",
-            literal(&name),
-            literal(&format!("drop_{name}"))
+             ON p.oid OPERATOR(pg_catalog.=) evtfoid WHERE evtname OPERATOR(pg_catalog.=) ANY (ARRAY[{}]::pg_catalog.name[]) \
+             AND evtenabled OPERATOR(pg_catalog.=) 'A' AND prosrc OPERATOR(pg_catalog.~) '{GUARD_VERSION}') OPERATOR(pg_catalog.=) 3",
+            self.trigger_names().map(|it| literal(&it)).join(", ")
         )
     }
 
@@ -80,7 +80,7 @@ impl Guard<'_> {
     /// `pg_dump` omits the members of the extension `plpgsql`. Only a superuser could restore the guard, so it would
     /// otherwise break the restores of the database's owner.
     pub(crate) fn create(&self, choice: GuardChoice) -> Vec<String> {
-        let [name, on_drop] = self.trigger_names();
+        let [name, on_drop, on_start] = self.trigger_names().map(|it| identifier(&it));
         let body = include_str!("guard.sql")
             .replace("$TABLES", TABLES)
             .replace("$VERSION", GUARD_VERSION)
@@ -104,6 +104,10 @@ impl Guard<'_> {
                 "CREATE EVENT TRIGGER {on_drop} ON sql_drop WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION {name}.unpublish();"
             ),
             format!("ALTER EVENT TRIGGER {on_drop} ENABLE ALWAYS;"),
+            format!(
+                "CREATE EVENT TRIGGER {on_start} ON ddl_command_start WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION {name}.unpublish();"
+            ),
+            format!("ALTER EVENT TRIGGER {on_start} ENABLE ALWAYS;"),
             "BEGIN".to_owned(),
         ]);
         let members = self.objects();

@@ -3,8 +3,14 @@ DECLARE target regclass; can_repair bool; is_full bool; altered oid[]; overloade
   -- Any DROP can cascade to a column.
   may_break bool := tg_tag ~ '^(DROP |ALTER (TABLE|TYPE|PUBLICATION)$|CREATE (TABLE|PUBLICATION)$)';
 BEGIN
+  -- DETACH PARTITION CONCURRENTLY hides the partition in a first transaction, and may never end. No function can run it.
+  IF tg_event = 'ddl_command_start' THEN
+    IF current_query() !~* 'concurrently' THEN
+      RETURN;
+    END IF;
+    may_break := false;
   -- Temporary objects are never published. Only the event sql_drop shows which tables were dropped.
-  IF tg_event = 'sql_drop' THEN
+  ELSIF tg_event = 'sql_drop' THEN
     PERFORM FROM pg_event_trigger_dropped_objects() WHERE object_type = 'table' AND NOT is_temporary;
     IF NOT FOUND THEN
       RETURN;

@@ -37,7 +37,7 @@ pub(super) struct Probe {
 impl Probe {
     pub(super) fn new(
         tables: impl Iterator<Item = TableName>,
-        conditions: &[String],
+        privileges: &[String],
         settings: &[&str],
     ) -> Self {
         let tables = tables
@@ -47,7 +47,7 @@ impl Probe {
             Statement::new(format!(
                 "SELECT {}{} AND {}, pg_catalog.pg_current_snapshot(), pg_catalog.pg_current_wal_insert_lsn()",
                 if is_in_transaction { CATCH_UP } else { "" },
-                conditions.join(" AND "),
+                privileges.join(" AND "),
                 session_columns(is_in_transaction, settings)
             ))
         });

@@ -90,7 +90,6 @@ struct Facts {
     /// The OID, name and schema of each of the read's tables.
     named: Vec<Option<(u32, String, String)>>,
     tables: Vec<u32>,
-    partitioned: Vec<u32>,
     /// Each relation that needs a privilege, with 0 or the view whose owner must have it.
     readers: Vec<(u32, u32)>,
     schemas: Vec<u32>,
@@ -172,7 +171,7 @@ impl Facts {
         settings
     }
 
-    fn conditions(&self) -> Vec<String> {
+    fn privileges(&self) -> Vec<String> {
         let oid = |it: &u32| format!("'{it}'::pg_catalog.oid");
         let test = |kind: &str, arguments: String, privilege: &str| {
             format!("pg_catalog.has_{kind}_privilege({arguments}, '{privilege}'::pg_catalog.text)")
@@ -191,15 +190,7 @@ impl Facts {
             .iter()
             .map(|it| test("schema", oid(it), "USAGE"));
         let functions = (self.functions.iter()).map(|it| test("function", oid(it), "EXECUTE"));
-        // `DETACH PARTITION CONCURRENTLY` hides a partition long before it runs the guard.
-        let partitions = (!self.partitioned.is_empty()).then(|| {
-            format!(
-                "NOT EXISTS (SELECT FROM pg_catalog.pg_inherits WHERE inhdetachpending AND inhparent OPERATOR(pg_catalog.=) ANY (ARRAY[{}]))",
-                Vec::from_iter(self.partitioned.iter().map(oid)).join(", ")
-            )
-        });
         (tables.map(|it| test("table", it, "SELECT")))
-            .chain(partitions)
             .chain(schemas)
             .chain(functions)
             .collect()
@@ -270,7 +261,7 @@ impl Profile {
                 name: name.clone(),
             });
         Ok(Self {
-            probe: Probe::new(locked, &facts.conditions(), &facts.settings(syntax, origin)),
+            probe: Probe::new(locked, &facts.privileges(), &facts.settings(syntax, origin)),
             digest,
             version: (digest, if is_complete { 0 } else { changed_at }),
             certain_since: if syntax.compares_with_null {

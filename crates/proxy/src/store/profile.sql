@@ -105,9 +105,10 @@ SELECT pg_catalog.json_build_object(
     WHEN (
       SELECT pg_catalog.count(*) FROM pg_catalog.pg_event_trigger, pg_catalog.pg_proc p
       WHERE p.oid = evtfoid AND evtenabled = 'A' AND pg_catalog.strpos(prosrc, $GUARD) > '0'
-        AND evtname = ANY (ARRAY[pg_catalog.concat($10, '_guard'), pg_catalog.concat('drop_', $10, '_guard')]::pg_catalog.name[])
+        AND evtname = ANY (ARRAY[pg_catalog.concat($10, '_guard'), pg_catalog.concat('drop_', $10, '_guard'),
+          pg_catalog.concat('start_', $10, '_guard')]::pg_catalog.name[])
         AND (SELECT pg_catalog.bool_and(pg_catalog.has_function_privilege(p.proowner, oid, 'EXECUTE'))
-          FROM pg_catalog.pg_proc WHERE proname = 'pg_logical_emit_message')) <> '2' THEN 'guard'
+          FROM pg_catalog.pg_proc WHERE proname = 'pg_logical_emit_message')) <> '3' THEN 'guard'
     WHEN NOT pg_catalog.has_function_privilege('pg_catalog.pg_current_wal_insert_lsn()', 'EXECUTE') THEN 'denied'
   END,
   'named', ARRAY(
@@ -115,7 +116,6 @@ SELECT pg_catalog.json_build_object(
       SELECT nspname FROM pg_catalog.pg_namespace WHERE oid = relnamespace)) FROM relations WHERE oid = named.oid)
     FROM named ORDER BY place),
   'tables', ARRAY(SELECT oid::pg_catalog.int8 FROM relations WHERE relkind <> 'v'),
-  'partitioned', ARRAY(SELECT oid::pg_catalog.int8 FROM relations WHERE relkind = 'p' ORDER BY 1),
   'readers', ARRAY(
     SELECT pg_catalog.to_json(ARRAY[oid, reader]::pg_catalog.int8[]) FROM used WHERE reader IS NOT NULL ORDER BY oid, reader),
   'schemas', ARRAY(SELECT oid::pg_catalog.int8 FROM pg_catalog.pg_namespace WHERE nspname = ANY ($9::pg_catalog.name[])),
