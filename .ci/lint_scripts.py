@@ -63,7 +63,7 @@ def passes_tsc(names: list[str]) -> bool:
         return True
     options = {
         "strict": True, "noEmit": True, "allowJs": True, "checkJs": True, "skipLibCheck": True, "jsx": "preserve",
-        "target": "es2022", "module": "preserve", "allowImportingTsExtensions": True,
+        "target": "esnext", "module": "preserve", "allowImportingTsExtensions": True,
         "typeRoots": [f"{MODULES}/@types"], "types": ["node"], "paths": {"*": [f"{MODULES}/*", f"{MODULES}/*/dist"]},
     }  # fmt: skip
     with tempfile.TemporaryDirectory() as folder:

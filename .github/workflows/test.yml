@@ -45,7 +45,7 @@ jobs:
     timeout-minutes: 180
     container:
       # The system that gcache is tested on.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests create namespaces and mounts, and leave daemons for an init process to reap.
       options: --privileged --init
     env:
@@ -65,7 +65,10 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
-      - name: Install micromamba, which fetches several versions of Python and Node.js
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - name: Install micromamba, which fetches the runtimes of the hook tests
         if: matrix.job == 'hooks'
         uses: mamba-org/setup-micromamba@v2
         with:

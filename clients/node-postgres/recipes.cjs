@@ -1,4 +1,5 @@
 // Derives a result's tags from a reply to GCACHE.RECIPE.
+const { zlib } = require("./builtins.cjs");
 
 /**
  * @typedef {{type: keyof typeof CANONICAL, array: boolean, values: (number | string)[]}} Column
@@ -19,14 +20,6 @@ const COMPACT_UUID = /^(\w{8})(\w{4})(\w{4})(\w{4})(\w{12})$/;
 const SIMPLE_ARRAY = /^\{(?:("?)[\w.@-]+\1(?:,(?!\})|(?=\})))+\}$/;
 const RELATIVE_DATE = /(?<![a-z])(now|today|tomorrow|yesterday)(?![a-z])/i;
 
-// zlib has CRC-32 only from Node.js 20.15.
-const CRC_TABLE = Int32Array.from({ length: 256 }, (_, crc) => {
-  for (let bit = 0; bit < 8; bit++) crc = crc & 1 ? 0xedb88320 ^ (crc >>> 1) : crc >>> 1;
-  return crc;
-});
-/** @type {(data: Buffer, seed: number) => number} */
-const crc32 = (data, seed) => ~data.reduce((crc, byte) => CRC_TABLE[(crc ^ byte) & 255] ^ (crc >>> 8), ~seed) >>> 0;
-
 /**
  * Null if the result must not be stored.
  * @param {Recipe} recipe
@@ -41,7 +34,7 @@ function tagsOf({ dependencies }, values) {
     }
     const keys = texts.map((it) => Buffer.from(it));
     const isNarrow = keys.length && keys.every((it) => it.length <= MAX_VALUES_BYTES);
-    return [bulk, ...(isNarrow ? keys.map((it) => crc32(it, seed)) : [seed])];
+    return [bulk, ...(isNarrow ? keys.map((it) => zlib.crc32(it, seed)) : [seed])];
   });
 }
 

@@ -17,7 +17,7 @@ const { remember } = require("./memo.cjs");
 const TABLE_SHARE = 1 / 8;
 const ENTRY_SHARE = 1 / 32;
 const MAX_SLOTS = 1 << 20;
-// The memory of an entry besides its key, rows and tags. Node.js 20 keeps a JSON text in several pieces.
+// The memory of an entry besides its key, rows and tags.
 const ENTRY_BYTES = 700;
 // A later miss asks for the recipe again, which tells gcache that the statement is still in use.
 const MAX_AGE_MS = 600_000;

@@ -18,7 +18,7 @@ from . import sizes
 HERE = Path(__file__).parent
 PACKAGES = Path.home() / ".cache/gcache/tools/statements-vendure"
 LOCK_FILE = HERE / "package-lock.json"
-MIN_NODE_VERSION = 22
+MIN_NODE_VERSION = 26
 INSTALL_SECONDS = 600
 # By name. A blank line separates them.
 OPERATIONS = {
