@@ -1,7 +1,7 @@
 # The gcache container image: the executable, its shared libraries and the files they read.
 # `./justw image` builds the same image from an existing executable, without Docker, using only the last stage.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends clang libclang-dev libssl-dev make pkgconf protobuf-compiler \
     && rm -rf /var/lib/apt/lists/*

@@ -330,10 +330,6 @@ impl Drop for Postgres {
     }
 }
 
-#[expect(
-    clippy::print_stderr,
-    reason = "shown by the test runner with the failure"
-)]
 fn show(said: &str, log: &Path) {
     let log = std::fs::read_to_string(log).unwrap_or_default();
     eprintln!("--- PostgreSQL ---\n{said}{log}");

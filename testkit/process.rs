@@ -260,7 +260,6 @@ impl Drop for Process {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "shown with the failure")]
 fn show(name: &str, log: &str) {
     eprintln!("--- stderr of {name} ---\n{log}");
 }

@@ -2,11 +2,6 @@
 //!
 //! One test, because the allocator counts for the whole process.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "what was measured, shown when the test fails or on request"
-)]
-
 #[cfg(feature = "simulation")]
 #[path = "alloc/resp.rs"]
 mod resp;

@@ -53,7 +53,7 @@ jobs:
     timeout-minutes: 120
     container:
       # Packages need the libraries of the system that builds them, so this is the oldest supported Debian.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Buildah creates namespaces and mounts.
       options: --privileged
     steps:

@@ -6,6 +6,7 @@
 mod control;
 mod follow;
 #[expect(dead_code, reason = "tests have more to do with it")]
+#[expect(clippy::print_stderr, reason = "the logs of a failed process")]
 #[path = "../../testkit/mod.rs"]
 mod testkit;
 

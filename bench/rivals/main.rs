@@ -12,6 +12,7 @@ mod place;
 mod rounds;
 mod servers;
 #[expect(dead_code, reason = "tests have more to do with it")]
+#[expect(clippy::print_stderr, reason = "the logs of a failed process")]
 #[path = "../../testkit/mod.rs"]
 mod testkit;
 mod workload;

@@ -57,7 +57,6 @@ use gcache_runtime::task::boxed_local;
 use gcache_types::escape;
 
 /// Parses the command line, runs the command, and returns the exit code.
-#[must_use]
 pub(crate) fn main() -> ExitCode {
     arguments::hide();
     let parsed = Args::command()

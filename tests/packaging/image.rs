@@ -30,12 +30,12 @@ fn the_rds_ca_bundle_matches_its_checksum_and_is_valid_for_a_year() {
     let mut count = 0;
     for certificate in CertificateDer::pem_slice_iter(&text) {
         let certificate = Certificate::from_der(&certificate.unwrap()).unwrap();
-        let about = certificate.tbs_certificate;
-        let end = about.validity.not_after.to_unix_duration().as_millis();
+        let about = certificate.tbs_certificate();
+        let end = about.validity().not_after.to_unix_duration().as_millis();
         assert!(
             end > u128::from(unix_ms()) + YEAR_MS,
             "{} expires within a year",
-            about.subject
+            about.subject()
         );
         count += 1;
     }

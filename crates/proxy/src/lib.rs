@@ -26,6 +26,5 @@ pub use self::client::pool::CacheOptions;
 pub use self::preparation::report::{Report, ReportedStatement};
 pub use self::server::report::{FullReport, fetch_report};
 pub use self::server::{PoolOptions, ProxyContext, UnixSocket, spawn};
-#[cfg(feature = "testing")]
 pub use self::store::freshness;
 pub use self::store::report::{StoreReport, StoredStatement};

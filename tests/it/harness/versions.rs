@@ -263,10 +263,6 @@ impl Versions {
     }
 }
 
-#[expect(
-    clippy::print_stderr,
-    reason = "shown by the test runner with a failure, and by just histories"
-)]
 pub(crate) fn show(told: &str) {
     eprintln!("{told}");
 }

@@ -65,7 +65,6 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
 type Run = fn(u64, Option<Bug>) -> Result<Counts, String>;
 
 /// Runs a batch of histories. One of at least the default size must contain all that is `expected`.
-#[expect(clippy::print_stdout, reason = "the summary of a test")]
 fn assert_no_violation(run: Run, default_histories: u64, expected: &[&str]) {
     let first = crate::number("GCACHE_SIM_SEED", 0);
     let histories = crate::number("GCACHE_SIM_SEEDS", default_histories);

@@ -315,11 +315,11 @@ impl World {
         let row = fill.request.1;
         if self.dice.chance(500) {
             let cursor = self.stores.hooks[fill.hook].cursor.expect("it has synced");
-            let after = Some(After::Position(Position {
-                timeline: self.database.timeline,
-                lsn: cursor.lsn,
-            }))
-            .filter(|_| !self.has(Bug::FillWithoutPosition));
+            let after =
+                (!self.has(Bug::FillWithoutPosition)).then_some(After::Position(Position {
+                    timeline: self.database.timeline,
+                    lsn: cursor.lsn,
+                }));
             let (group, id) = (ACCOUNTS, 0);
             // Only a later hit is to show that the fill was old.
             let rows_until = expected.rows_until.filter(|_| after.is_some());

@@ -157,10 +157,6 @@ fn begin(slip: Slip) -> u64 {
     }
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "the seed to set in `begin` when a search gets slow"
-)]
 fn is_caught(slip: Slip) {
     let histories = match slip {
         Slip::LateCopy | Slip::OldLine => LATE_COPY_HISTORIES,

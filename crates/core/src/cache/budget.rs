@@ -72,7 +72,7 @@ impl Budget {
         let limit = self.limit();
         let result = self
             .used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
                 used.checked_add(bytes).filter(|&sum| sum <= limit)
             });
         result.is_ok()

@@ -158,9 +158,9 @@ const ETAG_BYTES: usize = 34;
 fn etag(hash: ContentHash) -> [u8; ETAG_BYTES] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut etag = [b'"'; ETAG_BYTES];
-    for (pair, byte) in etag[1..ETAG_BYTES - 1].chunks_exact_mut(2).zip(hash) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
+    let (pairs, _) = etag[1..ETAG_BYTES - 1].as_chunks_mut();
+    for (pair, byte) in pairs.iter_mut().zip(hash) {
+        *pair = [byte >> 4, byte & 15].map(|it| DIGITS[usize::from(it)]);
     }
     etag
 }

@@ -368,11 +368,7 @@ impl Client {
 
     fn connect(self: &Arc<Self>) -> Result<ConnectionPermit, Problem> {
         let add = |open| (open < self.max_connections).then_some(open + 1);
-        if self
-            .connections
-            .fetch_update(Relaxed, Relaxed, add)
-            .is_err()
-        {
+        if self.connections.try_update(Relaxed, Relaxed, add).is_err() {
             self.refused_connections.increment(1);
             return Err(Problem::too_many_connections(
                 &self.name,

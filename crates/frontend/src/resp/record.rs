@@ -54,8 +54,7 @@ impl<'a> Recorder<'a> {
         let mut line = self.line(method, error.status, error.as_bytes().len());
         if let Some((group, key)) = command.and_then(|command| split_key(command.keys.at(0))) {
             line.group = str::from_utf8(group).ok();
-            line.key =
-                Some(key).filter(|_| !line.group.is_none_or(|it| self.core.may_be_secret(it)));
+            line.key = (line.group.is_some_and(|it| !self.core.may_be_secret(it))).then_some(key);
         }
         let op = command.map_or(Op::Other, |command| op(command.verb, command.keys.len()));
         self.immediate(op, error.outcome(), &line);

@@ -50,7 +50,7 @@ pub(super) async fn run(
             let reason = reason.clone();
             let status = SpareStatus::Failed { reason };
             context.tracker.report_spare(term, status);
-            return pending().await;
+            pending::<!>().await;
         }
     };
     let _reserved = source.reserve(SPARE_CONNECTIONS as usize);

@@ -94,7 +94,7 @@ impl Checker {
     pub(crate) async fn run(self, shutdown: Shutdown) {
         let rounds = async {
             let mut before = None;
-            for round in 0_u64.. {
+            for round in 0..=u64::MAX {
                 let mut checked_view = Arc::clone(&self.view.borrow());
                 let is_full_check =
                     round % FULL_CHECK_ROUNDS == 0 || self.is_designated_checker(&checked_view);

@@ -127,7 +127,7 @@ pub(super) async fn report_to_seeds(
     active_member: &ActiveMember,
     transport: &Transport,
 ) {
-    for round in 0_u64.. {
+    for round in 0..=u64::MAX {
         sleep(jittered(REPORT_INTERVAL)).await;
         let seeds = shared.discovery.places();
         let reporter = Reporter {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, crypto, version};
+use rustls::{ClientConfig, version};
 use tokio::time::timeout;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -20,7 +20,7 @@ pub(super) use self::explain::explain;
 pub(crate) use self::files::TlsError;
 use self::files::{Reloaded, Source};
 use crate::url::{Root, SslMode, Tls};
-use gcache_runtime::security::{DatabaseRoots, DatabaseVerifier};
+use gcache_runtime::security::{DatabaseRoots, DatabaseVerifier, cryptography};
 use gcache_runtime::task::{join_all, spawn_blocking};
 
 /// How long a login waits for the files, which may be on a network file system, before it uses their previous contents.
@@ -104,7 +104,7 @@ impl TlsContext {
             })
             .collect();
         // Select the provider explicitly: the process default panics if crates enable more than one.
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = Arc::new(cryptography());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .expect("ring has cipher suites for TLS 1.2 and 1.3")

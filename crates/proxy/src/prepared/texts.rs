@@ -65,7 +65,7 @@ impl Texts {
     /// Accounts for one more use, and for a new text of this size. False at the limit.
     fn reserve(&self, text_bytes: usize) -> bool {
         let add = |bytes| Some(bytes + ENTRY_BYTES + text_bytes).filter(|it| *it <= MAX_BYTES);
-        self.bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.bytes.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     /// Frees the texts that no connection has any longer. Only one task may call this.

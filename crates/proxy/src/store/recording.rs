@@ -37,7 +37,7 @@ impl Recording {
     pub(super) fn add(&mut self, bytes: &[u8]) -> bool {
         let take = |rest: usize| rest.checked_sub(bytes.len());
         let has_room = self.bytes.len() + bytes.len() <= self.max_bytes
-            && self.budget.0.fetch_update(Relaxed, Relaxed, take).is_ok();
+            && self.budget.0.try_update(Relaxed, Relaxed, take).is_ok();
         if has_room {
             self.bytes.extend_from_slice(bytes);
         }

@@ -143,7 +143,7 @@ impl SeedMonitor {
     pub async fn run(&self, gauge: Gauge, next_round: impl Fn() -> Round) {
         let mut logged = None;
         // A random first round spreads the queries of different processes over the seeds.
-        for number in usize::from(fastrand::u16(..)).. {
+        for number in usize::from(fastrand::u16(..))..=usize::MAX {
             sleep(jittered(INTERVAL)).await;
             let round = next_round();
             self.retain(&round.seeds);

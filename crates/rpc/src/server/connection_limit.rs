@@ -125,9 +125,7 @@ struct Slot(Arc<AtomicUsize>);
 impl Slots {
     fn take(&self, limit: usize) -> Option<Slot> {
         let add = |count| (count < limit).then_some(count + 1);
-        let result = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let result = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         result.is_ok().then(|| Slot(Arc::clone(&self.0)))
     }
 }

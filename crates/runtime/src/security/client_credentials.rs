@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, HeaderValue, header};
 use rustls::ClientConfig;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
@@ -122,7 +121,7 @@ impl ClientCredentials {
             return Ok(Arc::clone(config));
         }
         let verifier = ServerVerifier(roots(self.ca.as_deref())?);
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(super::cryptography()))
             .with_safe_default_protocol_versions()
             .map_err(|error| SecurityError::Authority(error.to_string()))?
             .dangerous()

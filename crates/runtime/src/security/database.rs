@@ -150,7 +150,7 @@ impl ServerCertVerifier for DatabaseVerifier {
             Self::ChainAndName(roots) => {
                 roots.verify(end_entity, intermediates)?;
                 let certificate = Certificate::from_der(end_entity).map_err(malformed)?;
-                check_name(&certificate.tbs_certificate, server_name)?;
+                check_name(certificate.tbs_certificate(), server_name)?;
             }
         }
         Ok(ServerCertVerified::assertion())
@@ -195,7 +195,7 @@ impl ServerCertVerifier for DatabaseVerifier {
 }
 
 fn alternative_names(fields: &TbsCertificate) -> der::Result<Vec<GeneralName>> {
-    let names = fields.get::<SubjectAltName>()?;
+    let names = fields.get_extension::<SubjectAltName>()?;
     Ok(names.map(|(_, names)| names.0).unwrap_or_default())
 }
 
@@ -219,7 +219,7 @@ fn check_name(fields: &TbsCertificate, host: &ServerName<'_>) -> Result<(), Erro
             _ => {}
         }
     }
-    let mut attributes = fields.subject.0.iter().flat_map(|set| set.0.iter());
+    let mut attributes = fields.subject().iter();
     if !has_same_kind && let Some(name) = attributes.find(|it| it.oid == COMMON_NAME) {
         names.push(String::from_utf8_lossy(name.value.value()).into_owned());
     }

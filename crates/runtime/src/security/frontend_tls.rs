@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
@@ -94,7 +93,7 @@ impl LoadedCertificate {
             let reason = pem_error(&error);
             fail(format!("failed to parse {key_setting}: {reason}"))
         })?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(super::cryptography());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));

@@ -54,6 +54,7 @@ pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 use self::peer_authentication::PeerAuthentication;
 pub use self::peer_authentication::{belongs_to_other_user, is_own_user, is_trusted_user};
+pub use self::roots::cryptography;
 pub use self::server_proof::ProofError;
 pub(crate) use self::server_proof::{MAX_PROOF_BYTES, ProofRequest};
 use self::source::Source;

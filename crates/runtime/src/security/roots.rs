@@ -6,17 +6,26 @@ use std::time::{Duration, SystemTime};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use webpki::anchor_from_trusted_cert;
 use x509_cert::der::Decode;
 
+/// The algorithms of every TLS connection.
+#[expect(
+    deprecated,
+    reason = "the provider with post-quantum key exchange would add a large C library"
+)]
+pub fn cryptography() -> CryptoProvider {
+    crypto::ring::default_provider()
+}
+
 /// The first and the last second at which a certificate is valid. `None` if it cannot be parsed.
 pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<(SystemTime, SystemTime)> {
     let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
-    let validity = certificate.tbs_certificate.validity;
+    let validity = certificate.tbs_certificate().validity();
     let at = |time: x509_cert::time::Time| SystemTime::UNIX_EPOCH + time.to_unix_duration();
     Some((at(validity.not_before), at(validity.not_after)))
 }
@@ -60,7 +69,7 @@ impl TrustedCa {
 pub(super) struct ServerVerifier(pub(super) Vec<TrustedCa>);
 
 pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
-    crypto::ring::default_provider().signature_verification_algorithms
+    cryptography().signature_verification_algorithms
 }
 
 fn verify_chain(

@@ -163,7 +163,7 @@ impl Trust {
         Ok(Self {
             cluster: cluster.to_owned(),
             anchors,
-            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+            algorithms: super::cryptography().signature_verification_algorithms,
         })
     }
 

@@ -150,7 +150,7 @@ impl Tracing {
         };
         let result = self
             .rate_window
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, increment);
         result.is_ok()
     }
 }

@@ -199,10 +199,6 @@ impl Report {
     }
 
     /// Prints a line with the run's clock, and with the time of day as the logs of the processes have it.
-    #[expect(
-        clippy::print_stderr,
-        reason = "shown with a failure, and by just soak"
-    )]
     pub(super) fn log(&self, line: &str) {
         let time = time::OffsetDateTime::from_unix_timestamp(
             (gcache_runtime::clock::unix_ms() / 1000).cast_signed(),

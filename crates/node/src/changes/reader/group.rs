@@ -59,7 +59,7 @@ impl GroupStarter {
             let is_followed = |view: &View| view.following(id).is_some();
             let view = context.until_view(is_followed).await;
             let (Some(group), Some(following)) = (view.cache_group(id), view.following(id)) else {
-                return pending().await;
+                pending::<!>().await;
             };
             let (group, definition) = (Arc::clone(group), following.definition);
             drop(view);

@@ -14,7 +14,8 @@ use rustls::{ServerConfig, ServerConnection, SupportedProtocolVersion};
 use rustls_native_certs::CertificateResult;
 use tempfile::NamedTempFile;
 use x509_cert::der::asn1::BitString;
-use x509_cert::der::{Decode, Encode};
+use x509_cert::der::{Any, Decode, Encode};
+use x509_cert::name::Name;
 
 use super::files::system_roots;
 use super::*;
@@ -81,13 +82,14 @@ impl TestCa {
     /// Issues a version 1 certificate with this common name.
     fn issue_v1(&self, name: &str, expired: bool) -> Identity {
         let mut identity = self.issue(&[], expired);
-        let mut certificate = x509_cert::Certificate::from_der(&identity.chain[0]).unwrap();
-        let fields = &mut certificate.tbs_certificate;
-        (fields.version, fields.extensions) = (x509_cert::Version::V1, None);
-        fields.subject = format!("CN={name}").parse().unwrap();
+        // Neither the version, which is the first field, nor the extensions remain.
+        let mut parts = Vec::<Any>::from_der(&identity.chain[0]).unwrap();
+        let mut fields = parts[0].decode_as::<Vec<Any>>().unwrap()[1..7].to_vec();
+        fields[4] = Any::encode_from(&format!("CN={name}").parse::<Name>().unwrap()).unwrap();
         let signature = self.issuer.key().sign(&fields.to_der().unwrap()).unwrap();
-        certificate.signature = BitString::from_bytes(&signature).unwrap();
-        identity.chain = vec![certificate.to_der().unwrap().into()];
+        parts[0] = Any::encode_from(&fields).unwrap();
+        parts[2] = Any::encode_from(&BitString::from_bytes(&signature).unwrap()).unwrap();
+        identity.chain = vec![parts.to_der().unwrap().into()];
         identity
     }
 
@@ -121,7 +123,7 @@ impl ResolvesServerCert for FixedCertificate {
 
 impl Identity {
     fn config(&self, versions: &[&'static SupportedProtocolVersion]) -> Arc<ServerConfig> {
-        let provider = crypto::ring::default_provider();
+        let provider = cryptography();
         let key = provider
             .key_provider
             .load_private_key(self.key.clone_key())

@@ -317,7 +317,7 @@ impl Checker<'_> {
                 .learning
                 .has_table(&relation.schema, name, relation.is_visible)
         {
-            let schema = Some(relation.schema.clone()).filter(|_| !relation.is_visible);
+            let schema = (!relation.is_visible).then(|| relation.schema.clone());
             self.missing_tables.insert(
                 TableName {
                     schema,

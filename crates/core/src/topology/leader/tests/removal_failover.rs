@@ -44,11 +44,11 @@ fn renew_restarted_member(harness: &mut Harness) -> RenewalResponse {
         panic!("{effects:?}")
     };
     let responses = harness.confirm(check).into_iter();
-    let response = responses.filter_map(|effect| match effect {
+    let mut response = responses.filter_map(|effect| match effect {
         Effect::Answer(Caller(91), response) => Some(response),
         _ => None,
     });
-    response.last().expect("each renewal gets a response")
+    response.next_back().expect("each renewal gets a response")
 }
 
 fn has_failover(effects: &[Effect]) -> bool {
