@@ -4,7 +4,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from testkit import HOST, Postgres, until
+from testkit import HOST, Postgres, Relay, until
 
 from .logins import refusal
 from .pairs import Lab, lone_proxy, succeed
@@ -105,26 +105,46 @@ def a_dead_idle_connection_is_not_handed_over(site):
 
 @scenario
 def a_restart_fails_only_the_sessions_that_have_started(site):
-    server, is_over, served, refused = Postgres(site, name="restarting").start(), threading.Event(), [], []
+    server = Postgres(site, name="restarting").start()
+    check_interruption(site, f"postgres://{HOST}:{server.port}", server.stop, server.start)
+    server.stop()
+
+
+@scenario
+def a_failover_fails_only_the_sessions_that_have_started(site):
+    """While it has no server, the load balancer accepts each connection and closes it."""
+    primary = Postgres(site, name="failing").start()
+    standby = Postgres(site, name="promoted").start(follow=primary)
+    with Relay((HOST, primary.port), "postgres") as balancer:
+
+        def promote():
+            assert standby.sql("SELECT pg_promote()") == "t"
+            balancer.target = HOST, standby.port
+
+        check_interruption(site, balancer.url, primary.stop, promote)
+    standby.stop()
+
+
+def check_interruption(site, upstream, interrupt, recover):
+    is_over, served, refused = threading.Event(), [], []
 
     def work(port):
         while not is_over.is_set():
             try:
                 with Wire(port, "postgres") as wire:
-                    served.append(wire.value("SELECT pg_postmaster_start_time()"))
+                    served.append(wire.value("SELECT pg_postmaster_start_time(), pg_current_xact_id()"))
             except ConnectionRefusedError as error:
                 refused.append(error)
             except (AssertionError, ConnectionError):
                 served.append(None)
 
-    flags, upstream = ["--pool", "--pool-timeout=1m"], f"postgres://{HOST}:{server.port}"
-    with lone_proxy(site, upstream, *flags) as proxy, ThreadPoolExecutor() as threads:
+    with lone_proxy(site, upstream, "--pool", "--pool-timeout=1m") as proxy, ThreadPoolExecutor() as threads:
         clients = [threads.submit(work, proxy.port) for _ in range(4)]
         try:
             until("clients are served", lambda: len(served) > 20)
-            server.stop()
+            interrupt()
             wait_for_queue(proxy, len(clients))
-            server.start()
+            recover()
             until("the new server answers", lambda: len({*served} - {None}) == 2)
         finally:
             is_over.set()
@@ -132,4 +152,3 @@ def a_restart_fails_only_the_sessions_that_have_started(site):
         # A backend can be handed over once more before it gets the signal.
         assert served.count(None) <= 2 * len(clients), served.count(None)
         settle(proxy)
-    server.stop()
