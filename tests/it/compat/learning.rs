@@ -185,7 +185,7 @@ async fn the_setup_of_d935b66a_keeps_serving_and_gets_the_guard_by_the_step_that
 
     let guards = || postgres.sql("select count(*) from pg_event_trigger");
     set_up(cluster.folder(), &postgres, &[]).await;
-    assert_eq!(guards(), "2");
+    assert_eq!(guards(), "3");
     workload.run(&postgres, &mut app, |_| true).await;
     let report = cluster.must(&["doctor", "--wait", "60s"]).await;
     assert!(!report.contains("guard"), "{report}");

@@ -43,7 +43,7 @@ SELECT pg_catalog.json_build_object(
   'guard', (
     SELECT CASE
       WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc ~ $3) = 3 THEN 'current'
-      WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc !~ $3) = 2 THEN 'outdated'
+      WHEN count(*) FILTER (WHERE evtenabled = 'A' AND prosrc !~ $3) >= 2 AND bool_and(evtenabled = 'A') THEN 'outdated'
       WHEN count(*) > 0 OR EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'unpublish'
         AND pronamespace = (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = ($1 || '_guard')::name)) THEN 'broken'
       ELSE 'absent' END
