@@ -13,6 +13,7 @@ use gcache_postgres::password::{RolePassword, role_password};
 use gcache_postgres::setup::{ApplicationRole, Roles};
 use gcache_postgres::{Administrator, Reader, search_path_in, with_password, with_search_path};
 use gcache_types::escape;
+use gcache_types::sql_names::quote_identifier;
 
 const DEFAULT_ROLE: &str = "gcache";
 
@@ -139,6 +140,11 @@ pub(super) fn choose_application(
     if chosen.is_empty() {
         chosen = determine(context, roles, tables, path)?;
     }
+    let is_first_setup = context.names.is_empty() && context.files.learning().is_none();
+    let own_path = (is_first_setup && path.is_none())
+        .then(|| path_of_tables(chosen[0], tables))
+        .flatten();
+    let path = path.or(own_path.as_deref());
     let (first, schemas) = (chosen[0], chosen[0].schemas(path));
     if let Some(other) = chosen.iter().find(|it| it.schemas(path) != schemas) {
         return Err(Failure::Usage(format!(
@@ -178,6 +184,30 @@ pub(super) fn choose_application(
         schemas,
         usable_schemas: first.usable_schemas.clone(),
     })
+}
+
+/// The likely `search_path` of an application that sets its own, because its role's has none of its tables. `None` if
+/// those are in several schemas, as with a schema for each tenant.
+fn path_of_tables(role: &ApplicationRole, tables: &[Table]) -> Option<String> {
+    let own = tables.iter().filter(|it| {
+        it.kind == Kind::Table
+            && !it.is_from_extension
+            && it.root.is_none()
+            && role.readable.contains(&it.oid)
+            && role.usable_schemas.contains(&it.schema)
+    });
+    let (mut used, searched) = (
+        BTreeSet::from_iter(own.map(|it| &it.schema)),
+        role.schemas(None),
+    );
+    let schema = used
+        .pop_first()
+        .filter(|it| used.is_empty() && !searched.contains(it))?;
+    let names = [schema]
+        .into_iter()
+        .chain(&searched)
+        .map(|it| quote_identifier(it));
+    Some(Vec::from_iter(names).join(","))
 }
 
 /// The candidates if the choice among them makes no difference, or else the one that the user names. Never empty.

@@ -107,6 +107,24 @@ async fn a_sole_application_role_is_found_and_its_search_path_is_copied() {
 }
 
 #[tokio::test]
+async fn the_only_schema_with_tables_is_found_outside_the_search_path() {
+    let site = Site::start(
+        r#"create schema "My Shop"; create schema tenant; alter table orders set schema "My Shop";
+           alter table users set schema "My Shop"; alter table tags set schema tenant"#,
+    );
+    assert_ended(&site.try_setup(&[]).await, 1, &["?search_path="]);
+    site.sql(r#"alter table tenant.tags set schema "My Shop""#);
+    for _ in 0..2 {
+        site.setup(&[]).await;
+        assert_cached(&site, "orders tags users");
+        let config = site.toml("gcache.toml");
+        let url = config["origin"]["url"].as_str().unwrap();
+        let schemas = site.psql(url, "select current_schemas(false)").unwrap();
+        assert_eq!(schemas, r#"{"My Shop",public}"#);
+    }
+}
+
+#[tokio::test]
 async fn a_backup_role_is_not_taken_for_an_application_that_sets_its_role() {
     let site = Site::start(
         "reset role; alter role owner nologin; create table salaries (id int primary key)",
