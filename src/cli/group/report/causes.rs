@@ -16,9 +16,13 @@ const DJANGO_SESSION: &str = r#""django_session"."expire_date" >"#;
 const LEARNED_SINCE: &str = "it had not been learned yet";
 const NOT_CACHED: &str = "no result was cached for the arguments";
 
+/// After this many reads without a hit, a statement's arguments probably never repeat.
+const MAX_FIRST_LOADS: f64 = 20.0;
+
 /// Whether a cause ends by itself. In a warm group, misses are no longer first loads.
-pub(super) fn is_warm_up(cause: &str, is_warming_up: bool) -> bool {
-    cause == LEARNED_SINCE || (is_warming_up && cause == NOT_CACHED)
+pub(super) fn is_warm_up(cause: &str, count: f64, hits: f64, is_warming_up: bool) -> bool {
+    cause == LEARNED_SINCE
+        || is_warming_up && cause == NOT_CACHED && (hits > 0.0 || count < MAX_FIRST_LOADS)
 }
 
 /// Whether a remedy is something to do. Every other one begins with one of these words.
@@ -136,6 +140,8 @@ pub(super) fn not_learned(
     if let Some(refusal) = offers.statements.iter().find(|it| it.name == name) {
         let remedy = if refusal.reason.contains("permission denied for view") {
             "repeat `gcache setup`, which lets gcache read the views over the group's tables"
+        } else if refusal.reason.contains("permission denied for table") {
+            "repeat `gcache setup`, as after any migration that has created or replaced a table"
         } else if refusal.missing_tables.is_empty() {
             "rewrite the statement, or leave it uncached; if the cause is a secret column or an immutable \
              function, you can add it to the group's statements"

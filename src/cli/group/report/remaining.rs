@@ -23,14 +23,21 @@ pub(super) fn text(report: &Value) -> String {
             plain(&it["remedy"])
         );
     }
-    let is_warm_up =
-        |it: &Value| causes::is_warm_up(&plain(&it["cause"]), report["is_warming_up"] == true);
+    let is_warm_up = |it: &Value, statement: &Value| {
+        let (count, hits) = (number(&it["count"]), number(&statement["hits"]));
+        causes::is_warm_up(
+            &plain(&it["cause"]),
+            count,
+            hits,
+            report["is_warming_up"] == true,
+        )
+    };
     let statements = items(&report["statements"]);
     let (mut warm_up, mut shown) = (Vec::new(), Vec::new());
     for statement in statements {
         let (passing, lasting): (Vec<&Value>, Vec<&Value>) = items(&statement["causes"])
             .iter()
-            .partition(|it| is_warm_up(it));
+            .partition(|it| is_warm_up(it, statement));
         if !lasting.is_empty() || passing.is_empty() {
             shown.push((statement, main_causes(lasting)));
         }
