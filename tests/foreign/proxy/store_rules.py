@@ -277,19 +277,19 @@ def the_store_stays_within_its_size(site):
 
 @scenario
 def verify_finds_a_hidden_write(site):
-    guard = "SELECT format('ALTER EVENT TRIGGER %I {}', evtname) FROM pg_event_trigger \\gexec\n".format
-    hide = f"BEGIN; {guard('DISABLE')} ALTER PUBLICATION gcache DROP TABLE counters; UPDATE counters SET n = n + 1;"
-    hide += f"ALTER PUBLICATION gcache ADD TABLE counters; {guard('ENABLE ALWAYS')} COMMIT"
-    with site.storing("--verify") as proxy, site.connect() as wire:
+    """No event trigger runs, so gcache notices it only at its next check. The other write has the stream report it."""
+    publish = "UPDATE pg_publication SET pubupdate = {}".format
+    hide = f"{publish('false')}; UPDATE counters SET n = n + 1; {publish('true')}; UPDATE pay SET amount = amount"
+    with site.storing("--verify") as proxy, site.connect() as wire, site.direct("postgres") as admin:
 
         def compared(result):
-            assert wire.value(COUNTER) == site.sql(COUNTER)
+            assert wire.value(COUNTER) == admin.value(COUNTER)
             return proxy.metric("compared_reads_total", result=result)
 
         def finds_mismatch():
             count = compared("equal")
             until("results are equal", lambda: compared("equal") > count)
-            site.sql(hide)
+            assert not error_code(admin.run(hide))
             return any(compared("mismatch") for _ in range(3))
 
         until("a mismatch is found", finds_mismatch)

@@ -160,7 +160,7 @@ pub(super) struct Chooser {
     /// Whether the store is of no use to this session, or to its transaction.
     pub(super) is_refused: bool,
     pub(super) skips_transaction: bool,
-    /// Whether it is of no use to the last read's shape, for a reason that lasts.
+    /// Whether the last read is left to a lookup, however fast it is.
     pub(super) has_declined: bool,
     pub(super) statements: Statements,
     pub(super) savings: Savings,
@@ -171,7 +171,8 @@ impl Chooser {
     pub(super) fn choose(&mut self, read: Candidate<'_>, event: &Event<'_>) -> Option<Path> {
         let (store, relay) = (event.store, event.relay);
         let sighting = store.sightings.get(read.hash);
-        self.has_declined = false;
+        // Its shape is unknown yet, so only the operator's threshold can say whether it must be loaded once.
+        self.has_declined = sighting.is_none() && event.threshold.is_some();
         let entry = (self.identity).and_then(|(_, it)| store.entry(read.hash, it, &read.key));
         let time = (entry.as_ref().map(|it| it.time)).or(sighting.map(|it| it.time))?;
         let probe = (store.probe_times).get(relay.is_in_transaction, event.round_trip, event.now);
