@@ -32,6 +32,7 @@ from . import (  # noqa: F401
     transfers,
     traps,
     values,
+    waits,
 )
 from .site import SCENARIOS, Site
 

@@ -24,7 +24,7 @@ EAGER = [*LOOKUPS, "--timeout=20s"]
 # Every repeated read is stored.
 STORING = ["--threshold=0s", "--timeout=20s"]
 SERVE = ["--config=gcache.toml", "--groups=groups.toml", "--set=changes.wait=20s", "--set=changes.checks_per_second=0"]
-SETTINGS = ["jit=off", "max_parallel_workers_per_gather=0", "max_prepared_transactions=4"]
+SETTINGS = ["jit=off", "max_parallel_workers_per_gather=0", "max_prepared_transactions=4", "max_connections=350"]
 SERVED = ("hit", "miss", "invalidated")
 # After DDL, the proxy relays for this long.
 MAX_STALENESS_SECONDS = 3

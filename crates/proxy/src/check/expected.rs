@@ -9,12 +9,13 @@ use gcache_sql::model::comparison::is_compared;
 use gcache_sql::model::keys::sha256_hex;
 
 /// The settings that are judged individually. The others follow them in [`Expected::names`].
-const OWN_SETTINGS: [&str; 7] = [
+const OWN_SETTINGS: [&str; 8] = [
     "transaction_isolation",
     "TimeZone",
     "IntervalStyle",
     "extra_float_digits",
     "statement_timeout",
+    "transaction_timeout",
     "idle_session_timeout",
     "idle_in_transaction_session_timeout",
 ];
@@ -77,6 +78,7 @@ pub(crate) struct Settings {
     /// `None` for the default.
     pub(crate) interval_style: Option<String>,
     pub(crate) statement_timeout: Option<Duration>,
+    pub(crate) transaction_timeout: Option<Duration>,
     /// The name and value of the timeout outside a transaction, and inside one.
     pub(crate) idle_timeouts: [Option<(&'static str, Duration)>; 2],
     pub(crate) differences: Vec<Cause>,
@@ -133,6 +135,7 @@ impl Expected {
                 style,
                 float_digits,
                 statement,
+                transaction,
                 idle,
                 in_transaction,
             ],
@@ -164,6 +167,7 @@ impl Expected {
             zone: (!matches!(*zone, "UTC" | "Etc/UTC")).then(|| (*zone).to_owned()),
             interval_style: (*style != DEFAULT_INTERVAL_STYLE).then(|| (*style).to_owned()),
             statement_timeout: timeout(statement),
+            transaction_timeout: timeout(transaction),
             idle_timeouts: [
                 timeout(idle).map(|it| (idle_name, it)),
                 timeout(in_transaction).map(|it| (in_transaction_name, it)),

@@ -27,7 +27,7 @@ const DENIED_CHECK: &str = "denied-check";
 
 /// The result of a check.
 pub(crate) enum Verdict {
-    Passed(Permit),
+    Passed(Box<Permit>),
     /// A short check has found a change, so a full one must decide.
     Changed,
     /// The objects of the read, which has this description, are not known yet.
@@ -241,12 +241,12 @@ impl Checker<'_> {
             Access::Allowed if objects.may_read_others => {
                 Verdict::Refused(Refusal::of(Outcome::Function))
             }
-            Access::Allowed => Verdict::Passed(Permit {
+            Access::Allowed => Verdict::Passed(Box::new(Permit {
                 description,
                 after,
                 settings,
                 objects,
-            }),
+            })),
         }
     }
 

@@ -1,6 +1,9 @@
 //! Encodes the proxy's RESP commands, and interprets their replies. Pure.
 
+use std::hash::Hash;
 use std::time::Duration;
+
+use xxhash_rust::xxh3::Xxh3;
 
 use gcache_core::resp_reply::{Malformed, Token, next_token};
 use gcache_sql::usage::Outcome;
@@ -58,6 +61,13 @@ impl Lookup {
             arguments: vec![None; argument_count],
             ..Self::default()
         }
+    }
+
+    /// Is the same for lookups of the same result. A collision only makes one wait for the other.
+    pub(super) fn key(&self) -> u64 {
+        let mut hasher = Xxh3::new();
+        (&self.sql, &self.arguments, &self.zone, &self.interval_style).hash(&mut hasher);
+        hasher.digest()
     }
 
     pub(crate) fn encode(&self, group: &str, mode: Mode) -> Vec<u8> {

@@ -1,4 +1,5 @@
 //! The proxy's RESP client for gcache.
 
 pub(crate) mod commands;
+pub(crate) mod flights;
 pub(crate) mod pool;

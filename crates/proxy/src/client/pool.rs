@@ -15,8 +15,11 @@ use gcache_runtime::net::open_within;
 use gcache_runtime::security::{ClientCredentials, ProofError, Stream};
 use gcache_runtime::task::boxed;
 
-/// The limit of one worker's connections. Further reads go to the database.
+/// The limit of one worker's connections.
 const MAX_CONNECTIONS: usize = 256;
+
+/// Lookups leave one in this many to the commands that show whether gcache is alive.
+const RESERVED_SHARE: usize = 8;
 
 /// The connections that a worker keeps open between commands.
 const MAX_IDLE_CONNECTIONS: usize = 32;
@@ -52,28 +55,24 @@ pub(crate) struct Cache {
     pub(crate) options: Arc<CacheOptions>,
     idle: Mutex<Vec<Stream>>,
     permits: Semaphore,
+    lookups: Semaphore,
 }
 
 impl Cache {
-    pub(crate) fn new(options: Arc<CacheOptions>) -> Self {
+    /// `connections` must be at least 2.
+    pub(crate) fn new(options: Arc<CacheOptions>, connections: usize) -> Self {
+        let connections = connections.min(MAX_CONNECTIONS);
         Self {
             options,
             idle: Mutex::default(),
-            permits: Semaphore::new(MAX_CONNECTIONS),
+            permits: Semaphore::new(connections),
+            lookups: Semaphore::new(connections - connections.div_ceil(RESERVED_SHARE)),
         }
-    }
-
-    /// Lowers the limit of connections, for a process with few file descriptors.
-    pub(crate) fn limited_to(self, connections: usize) -> Self {
-        self.permits
-            .forget_permits(MAX_CONNECTIONS.saturating_sub(connections));
-        self
     }
 
     /// Sends a command, without a timeout. Dropping the future closes its connection.
     pub(crate) async fn call(&self, command: &[u8]) -> io::Result<Reply> {
-        let permit = self.permits.try_acquire();
-        let _permit = permit.map_err(|_| io::Error::other("too many commands are in progress"))?;
+        let _permit = self.permits.acquire().await.map_err(io::Error::other)?;
         let idle = self.idle.lock().pop();
         if let Some(mut stream) = idle {
             // gcache may have closed it, or may no longer accept its token.
@@ -129,11 +128,14 @@ impl Cache {
         .await?
     }
 
-    /// Reads a result. `Ok(None)` if the lookup's own wait is over.
+    /// Reads a result. `Ok(None)` if the lookup's own wait is over, or if other loads have all connections.
     ///
     /// # Errors
     /// gcache is unreachable, or has neither replied nor confirmed a load within the timeout.
     pub(crate) async fn look_up(&self, lookup: &Lookup) -> io::Result<Option<Reply>> {
+        let Ok(_permit) = timeout(self.options.timeout, self.lookups.acquire()).await else {
+            return Ok(None);
+        };
         let command = lookup.encode(&self.options.group, Mode::Read);
         tokio::select! {
             biased;

@@ -149,7 +149,7 @@ impl Route {
     }
 
     /// Zero without enough evidence.
-    fn execution_time(&self) -> Duration {
+    pub(super) fn execution_time(&self) -> Duration {
         match self.executions.estimate(1) {
             Some(recent) if recent >= SLOW => recent,
             Some(recent) if self.executions.count > 1 => recent.min(self.executions.mean),

@@ -121,6 +121,11 @@ impl Context<'_> {
         self.seeded_route(read).pays(price)
     }
 
+    /// Zero if it is unknown.
+    pub(crate) fn execution_time(&mut self, read: &Read) -> Duration {
+        self.seeded_route(read).execution_time()
+    }
+
     /// Whether a read is left for a lookup, instead of being prepared.
     pub(crate) fn prefers_lookup(&mut self, read: &Read, is_storable: bool) -> bool {
         let price = self.price(false, is_storable);

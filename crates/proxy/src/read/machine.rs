@@ -16,12 +16,13 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::verify::Comparison;
-use super::{Answer, Forward, Machine, Offer, Step, To};
+use super::{Answer, Fetch, Forward, Machine, Offer, Step, To};
 use crate::check::exchange::{Purpose, Replies, Requests};
 use crate::check::verdict::{Permit, Verdict};
 use crate::check::{Candidate, Checker, Refusal};
 use crate::client::commands::{Lookup, Reply, Skip};
 use crate::policy::{Context, Decision};
+use crate::preparation::Failure;
 use crate::protocol::batch::{Batch, Encoding};
 use crate::protocol::state::RelayState;
 use crate::protocol::statement::{Read, Statement};
@@ -33,6 +34,12 @@ const LASTING_STATEMENTS: u32 = 64;
 
 /// A hit restarts an idle timeout of which it has used more than one part in this many.
 const IDLE_SHARE: u32 = 100;
+
+/// A read waits for a load for twice as long as its executions take, and for this long.
+const MIN_PATIENCE: Duration = Duration::from_secs(1);
+
+/// A lookup within a transaction may use one part in this many of `transaction_timeout`.
+const TRANSACTION_SHARE: u32 = 8;
 
 const QUERY_CANCELED: &str = "57014";
 
@@ -69,6 +76,8 @@ pub(super) struct Held {
     replies: Replies,
     /// When the server answered the last round of requests.
     answered_at: Duration,
+    /// How long it has waited for equal lookups.
+    waited: Duration,
     is_cancelled: bool,
 }
 
@@ -208,6 +217,7 @@ impl Machine {
             key: key(),
             replies: Replies::default(),
             answered_at: cx.now,
+            waited: Duration::ZERO,
             is_cancelled: false,
         }))
     }
@@ -258,8 +268,26 @@ impl Machine {
         let next = match reply {
             // The server may have sent an error meanwhile, which must be the last message.
             Some(reply) if !relay.is_lost => self.serve(&mut held, reply, relay, cx),
-            _ => Next::Release(Outcome::Unavailable),
+            _ => {
+                // Further waits would add up against `transaction_timeout`.
+                self.session.is_transaction_relayed |= relay.is_in_transaction;
+                Next::Release(Outcome::Unavailable)
+            }
         };
+        Some(self.transition(held, next, relay, cx))
+    }
+
+    /// Takes the end of a wait for an equal lookup.
+    pub(crate) fn recheck(&mut self, relay: RelayState, cx: &mut Context<'_>) -> Option<Step> {
+        if relay.is_lost {
+            return self.complete_lookup(None, relay, cx);
+        }
+        let mut held = self.held.take()?;
+        held.waited += cx.now.saturating_sub(held.answered_at);
+        held.candidate.is_sample = false;
+        self.session.may_have_changed = true;
+        let mut checker = self.checker(&mut held.candidate, relay, cx);
+        let next = Next::ask(Phase::Check, |it| checker.request_check(it));
         Some(self.transition(held, next, relay, cx))
     }
 
@@ -325,10 +353,12 @@ impl Machine {
         if let Some((purpose, error)) = &replies.error {
             let code = wire::error_field(error, b'C').unwrap_or_default();
             let is_aborted = relay.status == FAILED;
+            let is_read = held.is_cancelled || *purpose == Purpose::DescribeTwin;
             // The read itself would have failed in this way, or the transaction cannot be restored.
             if *purpose == Purpose::Describe
                 || *purpose == Purpose::DescribeTwin && LOCK_ERRORS.contains(&code)
                 || code == QUERY_CANCELED.as_bytes()
+                    && Failure::of(error, is_read) == Failure::Final
                 || is_aborted && !replies.has_savepoint
             {
                 return Next::reply(|out| wire::write(out, b'E', &[error]));
@@ -362,7 +392,7 @@ impl Machine {
                     return decline(checker.candidate, held.key, Outcome::Unmatched, cx);
                 }
             }
-            Phase::Check => return after_check(checker, held.key, &replies, cx),
+            Phase::Check => return after_check(checker, (held.key, held.waited), &replies, cx),
             _ => return Next::Release(Outcome::Session),
         }
         Next::ask(Phase::Check, |it| checker.request_check(it))
@@ -423,7 +453,7 @@ impl Machine {
 
 fn after_check(
     mut checker: Checker<'_>,
-    key: u64,
+    (key, waited): (u64, Duration),
     replies: &Replies,
     cx: &mut Context<'_>,
 ) -> Next {
@@ -439,7 +469,7 @@ fn after_check(
         {
             Next::Release(Outcome::Unavailable)
         }
-        Verdict::Passed(permit) => look_up(&checker, permit, cx.shared.is_verifying)
+        Verdict::Passed(permit) => look_up(&checker, *permit, waited, cx)
             .unwrap_or_else(|| decline(checker.candidate, key, Outcome::Arguments, cx)),
         Verdict::Changed => Next::ask(Phase::Check, |it| checker.request_check(it)),
         Verdict::Unresolved(description) => Next::ask(Phase::Objects, |it| {
@@ -459,7 +489,12 @@ fn after_check(
 }
 
 /// `None` if gcache cannot take the read's arguments, or its result cannot be sent in the client's formats.
-fn look_up(checker: &Checker<'_>, permit: Permit, is_verifying: bool) -> Option<Next> {
+fn look_up(
+    checker: &Checker<'_>,
+    permit: Permit,
+    waited: Duration,
+    cx: &mut Context<'_>,
+) -> Option<Next> {
     let (candidate, expected) = (&checker.candidate, &checker.candidate.expected);
     let text_types = permit.text_types();
     let (arguments, encoding) = candidate.batch.convert(permit.description, &text_types)?;
@@ -470,22 +505,39 @@ fn look_up(checker: &Checker<'_>, permit: Permit, is_verifying: bool) -> Option<
     let idle_timeout =
         settings.idle_timeouts[usize::from(checker.is_in_transaction)].map(|(_, it)| it);
     // The database applies the statement's timeout itself, once the read is released.
-    let limits = [settings.statement_timeout, idle_timeout.map(|it| it / 2)];
+    let share = if checker.is_in_transaction {
+        TRANSACTION_SHARE
+    } else {
+        1
+    };
+    let limits = [
+        settings.statement_timeout,
+        settings.transaction_timeout.map(|it| it / share),
+        idle_timeout.map(|it| it / 2),
+    ];
     let lookup = Lookup {
         sql: candidate.read.text().to_owned(),
         arguments,
         zone: settings.zone,
         interval_style: settings.interval_style,
         after: permit.after,
-        wait: (limits.into_iter().flatten()).fold(expected.max_wait, Duration::min),
+        wait: (limits.into_iter().flatten())
+            .fold(expected.max_wait, Duration::min)
+            .saturating_sub(waited),
     };
-    let verified = is_verifying.then(|| Box::new(lookup.clone()));
+    let verified = cx.shared.is_verifying.then(|| Box::new(lookup.clone()));
     let phase = Phase::Result {
         encoding,
         idle_timeout,
         verified,
     };
-    Some(Next::Wait(phase, To::Cache(lookup)))
+    let fetch = Fetch {
+        read: Arc::clone(&candidate.read),
+        lookup,
+        has_waited: !waited.is_zero(),
+        patience: MIN_PATIENCE + 2 * cx.execution_time(&candidate.read),
+    };
+    Some(Next::Wait(phase, To::Cache(fetch)))
 }
 
 /// Counts the causes of a refusal.

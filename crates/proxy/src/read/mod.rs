@@ -10,6 +10,7 @@ mod tests;
 pub(crate) mod verify;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::ddl::Ddl;
 use self::machine::Held;
@@ -51,7 +52,7 @@ pub(crate) enum To {
     /// Pass the replies to [`Machine::replies`], and then call [`Machine::advance`].
     Server(Requests),
     /// Pass the reply to [`Machine::complete_lookup`].
-    Cache(Lookup),
+    Cache(Fetch),
 }
 
 #[derive(Default)]
@@ -62,6 +63,17 @@ pub(crate) struct Answer {
     pub(crate) portal_description: Option<Vec<u8>>,
     /// Requests whose replies nothing waits for.
     pub(crate) requests: Requests,
+}
+
+/// A lookup for a held read.
+#[derive(Debug)]
+pub(crate) struct Fetch {
+    pub(crate) read: Arc<Read>,
+    pub(crate) lookup: Lookup,
+    /// After this time, the database would probably have answered.
+    pub(crate) patience: Duration,
+    /// Whether it has already waited for an equal lookup.
+    pub(crate) has_waited: bool,
 }
 
 /// The state of one connection's reads. [`machine`] has the transitions, and [`observe`] follows the relayed messages.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::machine::Phase;
-use super::{Machine, Step, To};
+use super::{Fetch, Machine, Step, To};
 use crate::check::exchange::{Purpose, Requests};
 use crate::check::expected::Expected;
 use crate::client::commands::Reply;
@@ -17,11 +17,12 @@ use crate::protocol::wire::{self, FAILED, HEADER_BYTES, IDLE};
 const SQL: &[u8] = b"SELECT a FROM t";
 const COLUMNS: &[u8] = b"\0\x01a\0\0\0\0\0\0\0\0\0\0\x17\0\x04\xff\xff\xff\xff\0\0";
 const PID: &[u8] = b"1234";
-const SETTINGS: [&str; 9] = [
+const SETTINGS: [&str; 10] = [
     "read committed",
     "UTC",
     "postgres",
     "1",
+    "0",
     "0",
     "0",
     "0",
@@ -251,7 +252,7 @@ impl<'a> Connection<'a> {
                 self.serve(&requests);
                 self.event(Machine::advance)
             }
-            To::Cache(lookup) => {
+            To::Cache(Fetch { lookup, .. }) => {
                 assert_eq!(lookup.after, "00000001:1/2");
                 let reply = self.reply.clone();
                 self.event(|machine, relay, cx| machine.complete_lookup(reply.as_ref(), relay, cx))

@@ -16,10 +16,10 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::client::{Client, Owner};
 use super::failure::{CANNOT_CONNECT_NOW, LOGIN_TIMED_OUT, PROTOCOL_VIOLATION};
+use super::lookup::{self, Ending};
 use super::pooling::Pooler;
 use super::sessions::{Registration, Signal};
 use super::{Worker, background, silence};
-use crate::client::commands::Reply;
 use crate::session::relay::{Action, Relay};
 use gcache_postgres::{Duplex, Link};
 use gcache_runtime::sock_diag::{self, SocketId};
@@ -63,6 +63,7 @@ pub(super) async fn run(
         registration: (worker.state.sessions).register(server.socket.remote.ip(), server_key),
         worker,
         lookup: None,
+        race: None,
         feed_wait: None,
         batch_timer: None,
         login_timer: login_deadline.map(|it| Box::pin(sleep_until(it))),
@@ -156,7 +157,9 @@ struct Connection<'a> {
     socket: SocketId,
     registration: Registration<'a>,
     worker: &'a Arc<Worker>,
-    lookup: Option<BoxFuture<'a, Option<Reply>>>,
+    lookup: Option<BoxFuture<'a, Ending>>,
+    /// Reports the success of a read that races a load. With the relay's count of errors before it.
+    race: Option<(oneshot::Sender<()>, u64)>,
     feed_wait: Option<BoxFuture<'a, ()>>,
     batch_timer: Option<Pin<Box<Sleep>>>,
     login_timer: Option<Pin<Box<Sleep>>>,
@@ -234,17 +237,20 @@ impl Connection<'_> {
             let timer = (self.close_timer).get_or_insert_with(|| Box::pin(sleep(CLOSE_TIMEOUT)));
             task::ready!(timer.as_mut().poll(cx));
             self.close_timer = None;
-            // TCP sends the same packet whether one direction is closed or both.
-            let is_open = match self.owner {
-                Owner::OfSocket(socket) => socket.query().is_ok_and(|it| it.owner.is_some()),
-                Owner::Remote => false,
-                Owner::User(_) => {
-                    let written = Pin::new(&mut self.client.stream).poll_write(cx, &[]);
-                    !matches!(written, Poll::Ready(Err(_)))
-                }
-            };
-            if !is_open {
+            if self.is_client_open(cx) != Some(true) {
                 return Poll::Ready(());
+            }
+        }
+    }
+
+    /// `None` for another machine: TCP sends the same packet whether one direction is closed or both.
+    fn is_client_open(&mut self, cx: &mut task::Context<'_>) -> Option<bool> {
+        match self.owner {
+            Owner::OfSocket(socket) => Some(socket.query().is_ok_and(|it| it.owner.is_some())),
+            Owner::Remote => None,
+            Owner::User(_) => {
+                let written = Pin::new(&mut self.client.stream).poll_write(cx, &[]);
+                Some(!matches!(written, Poll::Ready(Err(_))))
             }
         }
     }
@@ -340,9 +346,7 @@ impl Connection<'_> {
         for action in self.relay.actions.drain(..) {
             match action {
                 Action::SetKey(key) => self.registration.set_key(key),
-                Action::LookUp(lookup) => {
-                    self.lookup = Some(boxed(async move { worker.look_up(&lookup).await }))
-                }
+                Action::LookUp(fetch) => self.lookup = Some(boxed(lookup::run(worker, fetch))),
                 Action::AwaitFeed(moment, limit) => {
                     self.feed_wait = Some(boxed(worker.state.feed.wait(moment, limit)))
                 }
@@ -373,8 +377,31 @@ impl Connection<'_> {
         if !self.relay.is_looking_up() {
             self.lookup = None;
         }
-        let Some(Poll::Ready(reply)) = self.lookup.as_mut().map(|it| it.poll_unpin(cx)) else {
-            return false;
+        if let Some((race, errors)) = self.race.take_if(|_| !self.relay.is_running())
+            && errors == self.relay.errors
+        {
+            let _has_load_ended = race.send(());
+        }
+        let reply = match self.lookup.as_mut().map(|it| it.poll_unpin(cx)) {
+            Some(Poll::Ready(Ending::Reply(reply))) => reply,
+            Some(Poll::Ready(Ending::Race(race))) => {
+                self.race = Some((race, self.relay.errors));
+                None
+            }
+            Some(Poll::Ready(Ending::Recheck)) => {
+                self.lookup = None;
+                self.worker.with_context(|it| self.relay.recheck(it));
+                return true;
+            }
+            // Its locks must not outlast it. A client that has closed only one direction still gets its reply.
+            Some(Poll::Pending) if self.client.has_ended => {
+                if *sock_diag::IS_SUPPORTED && self.is_client_open(cx) == Some(false) {
+                    self.client.is_gone = true;
+                    return false;
+                }
+                None
+            }
+            _ => return false,
         };
         self.lookup = None;
         self.worker

@@ -11,6 +11,7 @@ mod feed;
 mod limits;
 mod listener;
 mod login;
+mod lookup;
 mod metrics;
 mod pooling;
 pub(crate) mod report;
@@ -36,7 +37,7 @@ use self::metrics::Metrics;
 pub use self::pooling::PoolOptions;
 use self::pooling::Pooler;
 use self::sessions::Sessions;
-use crate::client::commands::{Lookup, Reply};
+use crate::client::flights::Flights;
 use crate::client::pool::{Cache, CacheOptions};
 use crate::policy::local::Local;
 use crate::policy::{Context, Shared};
@@ -98,6 +99,7 @@ struct State {
     started_at: Instant,
     shared: Shared,
     feed: Feed,
+    flights: Arc<Flights>,
     /// The costs and usage of each worker.
     locals: Vec<Arc<Mutex<Local>>>,
     sessions: Sessions,
@@ -175,19 +177,6 @@ impl Worker {
     fn spawn_client(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn(self.clients.track_future(task));
     }
-
-    /// `None` if the read must go to the database.
-    async fn look_up(&self, lookup: &Lookup) -> Option<Reply> {
-        let (state, started_at) = (&self.state, Instant::now());
-        let result = self.cache.as_ref()?.look_up(lookup).await;
-        state.metrics.lookup_time.record(started_at.elapsed());
-        if let Err(error) = &result {
-            tracing::debug!(%error, "a lookup has failed");
-            let now = state.started_at.elapsed();
-            state.shared.availability.update(|it| it.note_failure(now));
-        }
-        result.ok().flatten()
-    }
 }
 
 /// Takes the number of threads that connect to gcache.
@@ -231,6 +220,7 @@ pub fn spawn(context: ProxyContext) -> Proxy {
             ..Shared::default()
         },
         feed: Feed::default(),
+        flights: Arc::default(),
         locals: context.cores.iter().map(|_| Arc::default()).collect(),
         sessions: Sessions::default(),
         metrics: Metrics::new(&context.registry, context.cache.is_some()),
@@ -242,7 +232,7 @@ pub fn spawn(context: ProxyContext) -> Proxy {
         Arc::new(Worker {
             state: Arc::clone(&state),
             local,
-            cache: (context.cache.clone()).map(|it| Cache::new(it).limited_to(limits.lookups)),
+            cache: (context.cache.clone()).map(|it| Cache::new(it, limits.lookups)),
             shutdown,
             clients: TaskTracker::new(),
         })

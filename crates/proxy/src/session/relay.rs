@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::tracker::{Effect, Tracker};
 use crate::check::exchange::Requests;
-use crate::client::commands::{Lookup, Reply};
+use crate::client::commands::Reply;
 use crate::policy::Context;
 use crate::pool::traces::Traces;
 use crate::preparation::Preparer;
@@ -23,7 +23,7 @@ use crate::protocol::startup::Login;
 use crate::protocol::state::RelayState;
 use crate::protocol::wire;
 use crate::read::verify::Comparison;
-use crate::read::{Machine, Offer, Step, To};
+use crate::read::{Fetch, Machine, Offer, Step, To};
 use crate::store::{self, freshness::Moment};
 
 /// Of a longer message, only this much is interpreted. gcache serves no larger text or arguments.
@@ -40,7 +40,7 @@ pub(crate) enum Action {
     /// Cancel requests with this key are for this connection.
     SetKey(Box<[u8]>),
     /// Pass the reply to [`Relay::complete_lookup`], for as long as [`Relay::is_looking_up`].
-    LookUp(Lookup),
+    LookUp(Fetch),
     Offer(Offer),
     /// Call [`Relay::complete_wait`] once the feed is past this moment, or after this time.
     AwaitFeed(Moment, Duration),
@@ -88,6 +88,8 @@ pub(crate) struct Relay {
     to_client: Vec<u8>,
     /// How much of that the store has seen, or must not see.
     recorded: usize,
+    /// The errors that the server has sent to the client.
+    pub(crate) errors: u64,
     /// The proxy's own messages to the client, until the end of the server's message that is being forwarded.
     deferred: Vec<u8>,
     /// A `CommandComplete` that the client gets only if no error follows.
@@ -136,6 +138,7 @@ impl Relay {
             to_server: Vec::new(),
             to_client: Vec::new(),
             recorded: 0,
+            errors: 0,
             deferred: Vec::new(),
             withheld: Vec::new(),
             is_stalled: false,
@@ -256,6 +259,14 @@ impl Relay {
         }
     }
 
+    /// Ends a lookup whose check has become too old.
+    pub(crate) fn recheck(&mut self, cx: &mut Context<'_>) {
+        if let Some(step) = self.reads.recheck(self.state(), cx) {
+            self.apply(step, cx);
+            self.resume(cx);
+        }
+    }
+
     /// Takes a cancel request for this session. Returns whether a held read is to end with it.
     pub(crate) fn cancel(&mut self, cx: &mut Context<'_>) -> bool {
         if let Some(step) = self.reads.cancel(self.state(), cx) {
@@ -292,7 +303,7 @@ impl Relay {
                 }
             }
             Step::Request(To::Server(requests)) => self.send(requests),
-            Step::Request(To::Cache(lookup)) => self.actions.push(Action::LookUp(lookup)),
+            Step::Request(To::Cache(fetch)) => self.actions.push(Action::LookUp(fetch)),
             Step::Answer(answer) => {
                 self.send(answer.requests);
                 if answer.portal_description.is_some() {

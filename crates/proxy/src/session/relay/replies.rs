@@ -186,6 +186,7 @@ impl Relay {
             self.lose_track();
         }
         self.reads.note_reply(kind, body, cx);
+        self.errors += u64::from(kind == b'E');
         if let Some(traces) = self.traces() {
             traces.note_reply(kind, body);
         }
