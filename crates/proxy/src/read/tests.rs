@@ -168,7 +168,8 @@ impl<'a> Connection<'a> {
             let (row, replies) = (self.row(*purpose), self.machine.replies().unwrap());
             if let Some((_, code)) = self.error.take_if(|it| it.0 == *purpose) {
                 let mut error = Vec::new();
-                wire::write_error(&mut error, "ERROR", code, "scripted");
+                let (code, message) = code.split_once(' ').unwrap_or((code, "scripted"));
+                wire::write_error(&mut error, "ERROR", code, message);
                 replies.add(*purpose, b'E', &error[HEADER_BYTES..]);
                 self.relay.status = if self.relay.is_in_transaction {
                     FAILED
@@ -391,7 +392,23 @@ fn a_transaction_that_has_written_is_relayed_without_further_checks() {
 fn only_an_error_of_the_read_itself_reaches_the_client() {
     for (error, is_in_transaction, expected) in [
         ((Purpose::Describe, "42P01"), true, "check, answer E"),
-        ((Purpose::Check, "57014"), true, "check, answer E"),
+        ((Purpose::Describe, "57014"), true, "check, answer E"),
+        (
+            (
+                Purpose::Check,
+                "57014 canceling statement due to user request",
+            ),
+            true,
+            "check, answer E",
+        ),
+        (
+            (
+                Purpose::Check,
+                "57014 canceling statement due to statement timeout",
+            ),
+            true,
+            "check, recovery, forward Session",
+        ),
         ((Purpose::Check, "42501"), false, "check, forward Session"),
         (
             (Purpose::Check, "42501"),
