@@ -97,8 +97,8 @@ pub(crate) fn count(path: &Path) -> anyhow::Result<Count> {
 }
 
 /// The symbols of [`Meter`]'s methods. If a compiler names them differently, the missing profile is an error.
-const BEGIN: &str = "counts::measure::Meter::begin";
-const END: &str = "counts::measure::Meter::end";
+const BEGIN: &str = "<counts::measure::Meter>::begin";
+const END: &str = "<counts::measure::Meter>::end";
 
 fn callgrind(executable: &FilePath, profile: &str) -> Command {
     let mut command = Command::new("valgrind");
