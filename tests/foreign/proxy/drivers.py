@@ -48,7 +48,7 @@ def each_driver_gets_hits(site):
             output = site.run(*command, str(site.proxy.port)).stdout
             assert output == expected, (name, output, expected)
             outcomes = site.proxy.outcomes() - before
-            return outcomes["hit"] and sum(outcomes[it] for it in SERVED) >= READS
+            return outcomes["hit"] and sum(outcomes[it] for it in SERVED) == READS
 
         until(f"every read of {name} is served", is_served)
         print(f"served {READS} of {READS} reads: {name}")
