@@ -38,7 +38,7 @@ function currentBudget() {
 /** A POST's read can arrive in a GET's scope, so the sync must be newer than whatever the POST has learned. */
 function watchUnscopedCode() {
   const [{ executionAsyncResource }, key] = [asyncHooks, Symbol("gcache")];
-  // The hook also passes the context on, so that it can read that of the code that has created each promise.
+  // The hook also passes the context on.
   // With v8.promiseHooks, a stack overflow would end the process.
   const hook = asyncHooks.createHook({
     init(_id, type, _trigger, resource) {
