@@ -77,10 +77,15 @@ impl Statement {
         {
             return read;
         }
-        if starts_with_any(
-            sql,
-            &["begin", "start", "deallocate", "create", "do", "drop", ""],
-        ) {
+        let mut later = memchr::memchr_iter(b';', sql.as_bytes()).map(|it| &sql[it + 1..]);
+        let may_be_block = |it: &str| {
+            let start = it.trim_ascii_start().get(..2).unwrap_or_default();
+            ["do", "--", "/*"]
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(start))
+        };
+        let words = ["begin", "start", "deallocate", "create", "do", "drop", ""];
+        if starts_with_any(sql, &words) || later.any(may_be_block) {
             Self::as_command(sql)
         } else {
             Self::Other
@@ -123,7 +128,10 @@ impl Statement {
     fn as_command(sql: &str) -> Self {
         let mut tokens = tokenize(sql);
         while tokens.pop_if(|it| it.is(";")).is_some() {}
+        let mut commands = tokens.split(|it| it.is(";"));
+        let has_block = commands.any(|it| it.first().is_some_and(|it| it.is("do")));
         match &tokens[..] {
+            _ if has_block && has_administrative_words(sql) => Self::AdministrativeBlock,
             [create, words @ ..] if create.is("create") => {
                 if words
                     .iter()
@@ -141,27 +149,6 @@ impl Statement {
                 Some((name, [])) => Self::DropTable(name),
                 _ => Self::Other,
             },
-            all if (all.split(|it| it.is(";")))
-                .any(|it| it.first().is_some_and(|it| it.is("do"))) =>
-            {
-                let text = sql.to_ascii_lowercase();
-                let words = text.split(|it: char| !it.is_alphanumeric() && it != '_');
-                let words = Vec::from_iter(words.filter(|it| !it.is_empty()));
-                let is_administrative = |pair: &[&str; 2]| {
-                    matches!(
-                        pair,
-                        [
-                            "alter" | "drop",
-                            "database" | "event" | "group" | "role" | "user"
-                        ]
-                    )
-                };
-                if words.array_windows().any(is_administrative) {
-                    Self::AdministrativeBlock
-                } else {
-                    Self::Other
-                }
-            }
             _ if tokens.iter().any(|it| it.is(";")) => Self::Other,
             [first, ..] if first.is_any(&["begin", "start"]) => Self::Begin,
             [first, .., name] if first.is("deallocate") => name
@@ -256,6 +243,16 @@ fn starts_with_any(sql: &str, words: &[&str]) -> bool {
         .split(|it: char| !it.is_ascii_alphabetic());
     let first = parts.next().unwrap_or_default();
     words.iter().any(|it| it.eq_ignore_ascii_case(first))
+}
+
+fn has_administrative_words(sql: &str) -> bool {
+    let text = sql.to_ascii_lowercase();
+    let words = text.split(|it: char| !it.is_alphanumeric() && it != '_');
+    let words = Vec::from_iter(words.filter(|it| !it.is_empty()));
+    words.array_windows().any(|[verb, object]| {
+        matches!(*verb, "alter" | "drop")
+            && matches!(*object, "database" | "event" | "group" | "role" | "user")
+    })
 }
 
 /// The name after `[TEMP] TABLE [IF [NOT] EXISTS]`, and the tokens that follow it.
@@ -354,6 +351,14 @@ mod tests {
                 "BEGIN; DO 'BEGIN DROP ROLE a; END'; COMMIT",
                 "AdministrativeBlock",
             ),
+            ("SET a = 1;do 'DROP ROLE a'", "AdministrativeBlock"),
+            ("DROP TABLE t; /**/ DO 'DROP ROLE a'", "AdministrativeBlock"),
+            ("CREATE TABLE t (); DO 'DROP ROLE a'", "AdministrativeBlock"),
+            (
+                "SELECT a FROM t; -- b\nDO 'DROP ROLE a'",
+                "AdministrativeBlock",
+            ),
+            ("INSERT INTO t VALUES ('; DO DROP ROLE a')", "Other"),
             ("DO $$ BEGIN CREATE TABLE a (role text); END $$", "Other"),
             ("DROP TABLE IF EXISTS T;", r#"DropTable("t")"#),
             (
