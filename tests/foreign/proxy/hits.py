@@ -271,3 +271,18 @@ def only_committed_ddl_on_shared_objects_pauses_lookups(site):
             assert is_paused(), steps
         site.wait_for_log(proxy.name, "changed the schema")
     site.sql("DROP TABLE kept")
+
+
+@also_stored
+def a_change_that_the_output_of_xml_omits_ends_the_hits(site):
+    reads = [f"SELECT {it}::text FROM prices WHERE id = 1 ORDER BY id" for it in ("page", "pages[1]", "part")]
+    update = "UPDATE prices SET page = x, pages = ARRAY[x], part = x FROM CAST('{}<a/>' AS xml) x"
+    site.sql(f"""SET ROLE app; CREATE DOMAIN page AS xml;
+        ALTER TABLE prices ADD page xml, ADD pages xml[], ADD part page, REPLICA IDENTITY FULL; {update.format("")}""")
+    try:
+        site.warm(*reads)
+        site.sql(update.format('<?xml version="1.0"?>'))
+        with site.connect() as wire:
+            assert [wire.value(it) for it in reads] == ['<?xml version="1.0"?><a/>'] * 3
+    finally:
+        site.sql("ALTER TABLE prices DROP page, DROP pages, DROP part, REPLICA IDENTITY DEFAULT; DROP DOMAIN page")

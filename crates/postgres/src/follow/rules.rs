@@ -244,7 +244,7 @@ impl Definition<'_> {
         });
         rules.rules.push(TableRule {
             relations: leaves.iter().map(|leaf| leaf.oid).collect(),
-            action: with_lost_defaults(rule, &self.relations.lost_defaults(table.oid)),
+            action: with_unreliable_columns(rule, &self.relations.unreliable_columns(table.oid)),
             partition_shape: (table.kind == Kind::Partitioned).then(|| shape(table)),
         });
         Ok(())
@@ -252,7 +252,7 @@ impl Definition<'_> {
 }
 
 /// Marks the columns whose old values are unreliable. They narrow no dependency of a statement.
-fn with_lost_defaults(mut action: RuleAction, lost: &BTreeSet<&str>) -> RuleAction {
+fn with_unreliable_columns(mut action: RuleAction, lost: &BTreeSet<&str>) -> RuleAction {
     if let RuleAction::Key { columns } | RuleAction::Map { columns, .. } = &mut action {
         for column in columns {
             column.may_lose_default = lost.contains(&*column.name);

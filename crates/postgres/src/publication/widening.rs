@@ -31,7 +31,7 @@ pub(crate) fn current(relations: &Relations) -> LoggedColumns {
     let tables = relations.all().filter_map(|table| {
         let leaves = relations.leaves(table.oid).into_iter();
         let mut columns = common(leaves.map(|leaf| logged(leaf, None)))?;
-        let lost = relations.lost_defaults(table.oid);
+        let lost = relations.unreliable_columns(table.oid);
         columns.retain(|it| !lost.contains(&**it));
         Some((table.oid, columns))
     });

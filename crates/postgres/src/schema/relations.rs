@@ -123,8 +123,8 @@ pub(crate) struct Relation {
     /// The columns that are required, indexed or generated, with these properties. [`Relations::read`] moves them to
     /// `columns`.
     column_flags: Vec<(String, bool, bool, Generated)>,
-    /// The columns whose old value the stream may replace with NULL.
-    lost_defaults: Vec<String>,
+    /// The columns whose old value the stream may replace with NULL, or whose text can hide a change.
+    unreliable_columns: Vec<String>,
     /// The unique indexes.
     pub(crate) indexes: Vec<Index>,
     pub(crate) memberships: Vec<Membership>,
@@ -347,12 +347,12 @@ impl Relations {
         tree
     }
 
-    /// The columns whose old value the stream may replace with NULL, in the table or in any of its descendants.
-    pub(crate) fn lost_defaults(&self, root: u32) -> BTreeSet<&str> {
+    /// The columns whose values in the stream are unreliable, in the table or in any of its descendants.
+    pub(crate) fn unreliable_columns(&self, root: u32) -> BTreeSet<&str> {
         let names = self
             .leaves(root)
             .into_iter()
-            .flat_map(|it| &it.lost_defaults);
+            .flat_map(|it| &it.unreliable_columns);
         names.map(String::as_str).collect()
     }
 

@@ -46,10 +46,20 @@ SELECT pg_catalog.json_build_object(
       FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped OFFSET 0
     ) AS a WHERE a.is_required OR a.is_indexed OR a.attgenerated <> ''),
   -- Under REPLICA IDENTITY FULL, the releases in $4 send NULL for the default of a column that is newer than the old row.
-  'lost_defaults', ARRAY(
-    SELECT attname FROM pg_catalog.pg_attribute
-    WHERE pg_catalog.current_setting('server_version_num')::int = ANY ($4) AND c.relreplident = 'f'
-      AND attrelid = c.oid AND atthasmissing AND NOT attisdropped),
+  -- The output of xml, also inside another type, omits a declaration that a cast to text shows.
+  'unreliable_columns', ARRAY(
+    SELECT attname FROM pg_catalog.pg_attribute a
+    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND (
+      c.relreplident = 'f' AND atthasmissing AND pg_catalog.current_setting('server_version_num')::int = ANY ($4)
+      OR atttypid IN (142, 143) OR atttypid > 16383 AND EXISTS (
+        WITH RECURSIVE parts (oid) AS (
+          SELECT a.atttypid
+          UNION
+          SELECT pg_catalog.unnest((
+            SELECT ARRAY(SELECT atttypid FROM pg_catalog.pg_attribute WHERE attrelid = t.typrelid) || ARRAY[typbasetype, typelem]
+            FROM pg_catalog.pg_type t WHERE t.oid = parts.oid)) FROM parts
+        )
+        SELECT FROM parts WHERE oid = 142))),
   -- A partition has the names, types and collations of its root.
   'columns', ARRAY(
     SELECT pg_catalog.json_build_object(

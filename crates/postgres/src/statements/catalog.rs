@@ -68,7 +68,7 @@ impl Catalog {
             let relation = relations.get(row.get(0))?;
             // A partition is described with its parent's columns, whose order can differ.
             let may_narrow = relation.ancestors.is_empty() && !row.get::<_, bool>(2);
-            let lost = relations.lost_defaults(relation.oid);
+            let lost = relations.unreliable_columns(relation.oid);
             let column = |it: &Column| {
                 (
                     it.name.clone(),

@@ -54,7 +54,7 @@ impl Batch {
             return None;
         }
         let relation = self.relations.get(table)?;
-        let lost = self.relations.lost_defaults(table);
+        let lost = self.relations.unreliable_columns(table);
         let declared = |index: &usize| {
             // The stream may omit a generated column.
             let column = (relation.columns.get(*index))

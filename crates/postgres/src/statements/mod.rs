@@ -536,7 +536,7 @@ impl Batch {
     fn other_keys(&self, analysis: &Analysis, occurrence: usize) -> Vec<WatchedKey> {
         let read = &analysis.reads[occurrence];
         let columns = &self.catalog.relations[read.relation].columns;
-        let lost = (self.relations).lost_defaults(self.catalog.oids[read.relation]);
+        let lost = (self.relations).unreliable_columns(self.catalog.oids[read.relation]);
         let guard = (analysis.lookups.guards.get(&occurrence))
             .filter(|guard| !guard.columns.iter().any(|it| lost.contains(&**it)));
         let narrowing = read.dependencies.iter().map(|equalities| {
