@@ -49,6 +49,7 @@ pub use self::pg_error::PgError;
 pub use self::pool::dial::upstream::{Duplex, Link, Upstream};
 pub use self::pool::session::OUTPUT_SETTINGS;
 pub use self::publication::server::GUARD_VERSION;
+pub use self::replication::old_minor::LOST_DEFAULT_VERSIONS;
 pub use self::request::{FallbackRequest, ValueLimit};
 pub use self::request::{MarkedRowCallback, Row, RowCallback};
 pub use self::setup::role::Reader;

@@ -28,6 +28,7 @@ from . import (  # noqa: F401
     sequences,
     sidecars,
     silence,
+    store_columns,
     store_faults,
     store_rules,
     transfers,

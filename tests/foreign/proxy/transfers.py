@@ -14,7 +14,7 @@ from .store_faults import frozen
 from .wire import Wire, error_code, extended, rows
 
 ACCOUNTS = 20
-ACCOUNT = "SELECT balance, version FROM accounts WHERE id = $1"
+ACCOUNT = "SELECT balance, version FROM accounts WHERE id = $1 ORDER BY id"
 TOTAL = "SELECT sum(balance), sum(version) FROM accounts"
 MIGRATION = "ALTER TABLE accounts ADD note text; ALTER TABLE accounts DROP note; CREATE TABLE a (); DROP TABLE a"
 # How a transfer begins its writes, and how it ends.
@@ -111,10 +111,11 @@ class Bank:
                         self.versions[account] = max(self.versions[account], version + 1)
 
     def write_elsewhere(self, port):
-        """The change stream omits these commits."""
-        with Wire(port, "postgres", database="template1") as wire:
+        """The change stream omits the first commit, and no read uses the second's column."""
+        with Wire(port, "postgres", database="template1") as other, Wire(port) as wire:
             while not self.stop.wait(ELSEWHERE_PAUSE_SECONDS):
-                wire.value("SELECT pg_current_xact_id()")
+                other.value("SELECT pg_current_xact_id()")
+                wire.value(f"UPDATE accounts SET visits = visits + 1 WHERE id = {ACCOUNTS - 1} RETURNING visits")
 
     def read(self, proxy):
         random = Random(f"{self.seed} reader {proxy.port}")
@@ -136,7 +137,8 @@ def check(site, flags, pause_seconds):
     """Returns the hits of the stores."""
     options, bank = site.options, Bank(site.options.seed, pause_seconds)
     with Cluster(site.executable, flags) as cluster, ThreadPoolExecutor(6) as pool:
-        cluster.prepare().serve().add_standby()
+        cluster.prepare().sql("ALTER TABLE accounts ADD visits int DEFAULT 0, REPLICA IDENTITY FULL")
+        cluster.serve().add_standby()
         for proxy in cluster.proxies:
             cluster.warm(TOTAL, extended(ACCOUNT, 1), proxy=proxy)
         writers = [pool.submit(bank.transfer, it.port) for it in [*cluster.proxies, cluster.postgres]]

@@ -9,7 +9,7 @@ use super::world::Counts;
 use super::{HISTORIES, assert_no_violation};
 use crate::dice::Dice;
 use gcache_core::changes::Snapshot;
-use gcache_core::changes::feed::{Commit, Log, Origin, Progress, Update};
+use gcache_core::changes::feed::{Changes, Log, Origin, Progress, Tag, Update};
 use gcache_proxy::freshness::{Basis, Freshness, Moment, Sight, Verdict};
 
 const STEPS: usize = 4_000;
@@ -21,12 +21,22 @@ const TABLES: [u32; 4] = [1, 2, 3, 4];
 /// What a migration changes. Every read depends on it.
 const CATALOG: u32 = 9;
 
+/// What the transaction with this index does to its table. No client reads the last column.
+fn change(index: usize, table: u32) -> Tag {
+    match index % 3 {
+        1 if table != CATALOG => Tag::column(table, b"read"),
+        2 if table != CATALOG => Tag::column(table, b"unread"),
+        _ => Tag::rows(table),
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
     IgnoresWriters,
     IgnoresInvisibleCommits,
     IgnoresInvisibleMigration,
     IgnoresGap,
+    IgnoresUpdates,
     ServesWhileBehind,
 }
 
@@ -58,10 +68,12 @@ impl Database {
         self.first_xid + index as u64
     }
 
-    /// The number of visible commits that have written it.
+    /// The number of visible commits that have changed what a client reads of it.
     fn version(&self, table: u32) -> usize {
-        let is_counted = |it: &&(u32, State)| **it == (table, State::Visible);
-        self.transactions.iter().filter(is_counted).count()
+        let unread = Tag::column(table, b"unread");
+        let visible = (self.transactions.iter().enumerate())
+            .filter(|(_, it)| **it == (table, State::Visible));
+        visible.filter(|it| change(it.0, table) != unread).count()
     }
 
     fn reply(&self, table: u32) -> [usize; 2] {
@@ -152,8 +164,9 @@ impl World {
             if table == CATALOG {
                 self.migrations.push(index);
             } else if table != TABLES[3] {
-                let tables = vec![table];
-                commits.push(Commit { xid, tables });
+                let mut changes = Changes::default();
+                changes.add(change(index, table));
+                commits.push(changes.commit(xid));
             }
         }
         if is_restart {
@@ -207,8 +220,11 @@ impl World {
                 let writers = (database.open())
                     .filter(|it| database.transactions[*it].0 == TABLES[table])
                     .filter(|_| self.bug != Some(Bug::IgnoresWriters));
+                let mut tags = vec![change(0, TABLES[table]), change(1, TABLES[table])];
+                tags.pop_if(|_| self.bug == Some(Bug::IgnoresUpdates));
                 let basis = Basis {
                     moment,
+                    tags,
                     tables: vec![TABLES[table]],
                     writers: writers.map(|it| database.xid(it) as u32).collect(),
                 };
@@ -303,6 +319,7 @@ fn each_mistake_in_a_proxys_store_is_noticed() {
         Bug::IgnoresInvisibleCommits,
         Bug::IgnoresInvisibleMigration,
         Bug::IgnoresGap,
+        Bug::IgnoresUpdates,
         Bug::ServesWhileBehind,
     ] {
         let is_noticed = (0..10 * HISTORIES).any(|seed| run(seed, Some(bug)).is_err());

@@ -1,4 +1,4 @@
-//! The *feed*, from which a proxy learns each commit's transaction ID and tables. Pure.
+//! The *feed*, from which a proxy learns each commit's transaction ID, tables and updated columns. Pure.
 //!
 //! The reader keeps one bounded log for all proxies, and nothing for any one of them. A proxy whose cursor has left the
 //! log gets a gap. docs/internals/store.md has the argument.
@@ -10,11 +10,83 @@ use prost::Message;
 /// Stands for every table.
 pub const ALL_TABLES: u32 = 0;
 
-/// A transaction that changes more tables counts as changing all.
-pub(super) const MAX_TABLES: usize = 1_024;
+/// A transaction with more tags counts as changing whole tables, and with more tables as changing all.
+const MAX_TAGS: usize = 1_024;
 
-/// The most transaction IDs and tables in the log, which also bounds a reply.
+/// The most transaction IDs, tables and columns in the log, which also bounds a reply.
 const MAX_WORDS: usize = 32 << 10;
+
+/// A kind of change of one table: its OID, and in the low half a constant or the hash of a column's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Tag(u64);
+
+impl Tag {
+    const fn new(table: u32, kind: u32) -> Self {
+        Self((table as u64) << 32 | kind as u64)
+    }
+
+    /// Any change.
+    pub const fn any(table: u32) -> Self {
+        Self::new(table, 0)
+    }
+
+    /// Any change but an update whose changed columns are known.
+    pub const fn rows(table: u32) -> Self {
+        Self::new(table, 1)
+    }
+
+    /// An update that is known to change this column.
+    pub fn column(table: u32, name: &[u8]) -> Self {
+        Self::new(table, crc32fast::hash(name).max(2))
+    }
+
+    fn table(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+}
+
+/// What an open transaction has changed, in ascending order.
+#[derive(Debug, Default)]
+pub struct Changes(Vec<Tag>);
+
+impl Changes {
+    /// Whether no further change of this table matters.
+    pub fn has_rows(&self, table: u32) -> bool {
+        self.0.binary_search(&Tag::rows(table)).is_ok()
+    }
+
+    /// Takes a change. [`Tag::any`] stands for an update that has changed no column.
+    pub fn add(&mut self, tag: Tag) {
+        let Err(place) = self.0.binary_search(&tag) else {
+            return;
+        };
+        self.0.insert(place, tag);
+        if self.0.len() > MAX_TAGS {
+            (self.0.iter_mut()).for_each(|it| *it = Tag::rows(it.table()));
+            self.0.dedup();
+        }
+        if self.0.len() > MAX_TAGS {
+            self.0 = vec![Tag::rows(ALL_TABLES)];
+        }
+    }
+
+    /// Ends the transaction.
+    pub fn commit(self, xid: u32) -> Commit {
+        let (mut tables, mut updates) = (Vec::new(), Vec::new());
+        for tags in self.0.chunk_by(|it, next| it.table() == next.table()) {
+            let table = tags[0].table();
+            tables.push(table);
+            if !tags.contains(&Tag::rows(table)) {
+                updates.extend(tags.iter().map(|it| it.0));
+            }
+        }
+        Commit {
+            xid,
+            tables,
+            updates,
+        }
+    }
+}
 
 /// A decoded commit, which other sessions may not see yet.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -25,6 +97,29 @@ pub struct Commit {
     /// The OIDs of the published tables that it has changed.
     #[prost(uint32, repeated, tag = 2)]
     pub tables: Vec<u32>,
+    /// The ascending tags of those that it has only updated. A peer that lacks this field sees changes of whole tables.
+    #[prost(fixed64, repeated, tag = 3)]
+    updates: Vec<u64>,
+}
+
+impl Commit {
+    /// All that apply to it.
+    pub fn tags(&self) -> impl Iterator<Item = Tag> {
+        let is_updated = |table| {
+            (self
+                .updates
+                .binary_search_by_key(table, |it| Tag(*it).table()))
+            .is_ok()
+        };
+        let whole = self.tables.iter().filter(move |it| !is_updated(*it));
+        (self.tables.iter().map(|it| Tag::any(*it)))
+            .chain(whole.map(|it| Tag::rows(*it)))
+            .chain(self.updates.iter().map(|it| Tag(*it)))
+    }
+
+    fn words(&self) -> usize {
+        1 + self.tables.len() + self.updates.len()
+    }
 }
 
 /// How far the reader is.
@@ -127,11 +222,11 @@ impl Log {
         }
         (self.version, self.progress) = (self.version + 1, progress);
         for commit in commits {
-            self.words += 1 + commit.tables.len();
+            self.words += commit.words();
             self.commits.push_back((self.version, commit));
         }
         while let Some((version, commit)) = self.commits.pop_front_if(|_| self.words > MAX_WORDS) {
-            self.words -= 1 + commit.tables.len();
+            self.words -= commit.words();
             self.complete_after = version;
         }
         true
@@ -162,8 +257,21 @@ mod tests {
     use super::*;
 
     fn commit(xid: u32) -> Commit {
-        let tables = vec![16_384];
-        Commit { xid, tables }
+        Changes(vec![Tag::rows(16_384)]).commit(xid)
+    }
+
+    #[test]
+    fn too_many_columns_count_as_their_tables_and_too_many_tables_as_all() {
+        let tags = |tables: u32| {
+            let mut changes = Changes::default();
+            for table in 1..=tables {
+                changes.add(Tag::column(table, b"a"));
+                changes.add(Tag::column(table, b"b"));
+            }
+            Vec::from_iter(changes.commit(7).tags())
+        };
+        let has = |tables, table| tags(tables).contains(&Tag::rows(table));
+        assert!(!has(512, 1) && has(513, 1) && !has(1_024, ALL_TABLES) && has(1_025, ALL_TABLES));
     }
 
     #[test]

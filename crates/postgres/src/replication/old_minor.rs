@@ -14,7 +14,7 @@ use super::probe::{ProbeConnection, request};
 const FIXED_VERSIONS: [u32; 3] = [150_013, 160_009, 170_005];
 
 /// The releases that send NULL as the old value of a column, if the row predates its `ADD COLUMN … DEFAULT`.
-pub(crate) const LOST_DEFAULT_VERSIONS: [i32; 8] = [
+pub const LOST_DEFAULT_VERSIONS: [i32; 8] = [
     150_000, 150_001, 150_002, 150_003, 150_004, 150_005, 160_000, 160_001,
 ];
 

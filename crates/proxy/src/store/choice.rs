@@ -434,7 +434,7 @@ impl Chooser {
             return Err(Reason::OldStatement);
         }
         let feed = event.store.feed.lock();
-        let is_unchanged = |since| feed.freshness.are_unchanged(&profile.basis.tables, since);
+        let is_unchanged = |since| feed.freshness.is_unchanged(&profile.basis, since);
         if event.store.sightings.note_recurrence(read.hash)
             && sighting.is_some_and(|it| is_unchanged(it.since))
         {

@@ -7,10 +7,10 @@ use std::collections::{HashMap, VecDeque};
 use foldhash::fast::RandomState;
 
 use gcache_core::changes::Snapshot;
-use gcache_core::changes::feed::{ALL_TABLES, Progress, Update};
+use gcache_core::changes::feed::{ALL_TABLES, Commit, Progress, Tag, Update};
 
-/// Beyond this many changed tables, all count as changed.
-const MAX_TABLES: usize = 1 << 16;
+/// Beyond this many changed tags, all tables count as changed.
+const MAX_TAGS: usize = 1 << 17;
 
 const MAX_WITNESSES: usize = 256;
 
@@ -33,6 +33,8 @@ pub struct Basis {
     pub moment: Moment,
     /// Every table that it reads.
     pub tables: Vec<u32>,
+    /// The changes of those that can affect it.
+    pub tags: Vec<Tag>,
     /// The transactions that had write locks on them. The feed may never report those.
     pub writers: Vec<u32>,
 }
@@ -109,10 +111,10 @@ impl Witness {
 pub struct Freshness {
     now: Moment,
     progress: Progress,
-    /// When the catalog, all tables, and each table have last changed. A gap changes everything.
+    /// When the catalog, all tables, and each tag have last changed. A gap changes everything.
     catalog_changed: Moment,
     all_changed: Moment,
-    changed: HashMap<u32, Moment, RandomState>,
+    changed: HashMap<Tag, Moment, RandomState>,
     witnesses: HashMap<Box<[u8]>, Witness>,
 }
 
@@ -125,9 +127,10 @@ impl Freshness {
         if is_gap || before.is_migrating || before.catalog != update.progress.catalog {
             self.catalog_changed = now;
         }
-        let tables = update.commits.iter().flat_map(|it| &it.tables);
-        self.changed.extend(tables.map(|it| (*it, now)));
-        if is_gap || self.changed.len() > MAX_TABLES || self.changed.contains_key(&ALL_TABLES) {
+        let tags = update.commits.iter().flat_map(Commit::tags);
+        self.changed.extend(tags.map(|it| (it, now)));
+        let has_all = self.changed.contains_key(&Tag::any(ALL_TABLES));
+        if is_gap || has_all || self.changed.len() > MAX_TAGS {
             self.changed.clear();
             self.all_changed = now;
         }
@@ -177,10 +180,10 @@ impl Freshness {
             && self.has_followed(login, moment)
     }
 
-    /// Whether the feed has reported no change of these tables since that moment.
-    pub fn are_unchanged(&self, tables: &[u32], moment: Moment) -> bool {
-        let is_unchanged = |table| self.changed.get(table).is_none_or(|it| *it <= moment);
-        self.all_changed <= moment && tables.iter().all(is_unchanged)
+    /// Whether the feed has reported no change that can affect a read since that moment.
+    pub fn is_unchanged(&self, basis: &Basis, moment: Moment) -> bool {
+        let is_unchanged = |tag| self.changed.get(tag).is_none_or(|it| *it <= moment);
+        self.all_changed <= moment && basis.tags.iter().all(is_unchanged)
     }
 
     /// Takes a probe. Returns the *stamp* for the reply to a read that is sent after this call, unless that read could
@@ -203,7 +206,7 @@ impl Freshness {
             return Verdict::Outdated;
         };
         let is_covered = witness.observe(sight, self.progress.position);
-        if !self.are_unchanged(&basis.tables, stamp) {
+        if !self.is_unchanged(basis, stamp) {
             Verdict::Outdated
         } else if is_covered {
             Verdict::Current

@@ -4,6 +4,7 @@
 
 mod bounded;
 mod choice;
+mod columns;
 pub mod freshness;
 mod key;
 mod machine;

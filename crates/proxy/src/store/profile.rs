@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::columns::{Column, SUMMARIES};
 use super::freshness::{Basis, Moment};
 use super::probe::{self, Probe, Statement};
 use super::reason::Reason;
@@ -14,8 +15,8 @@ use super::syntax::Syntax;
 use crate::check::queries::with_qualified_operators;
 use crate::preparation::{is_plain_type, literal};
 use crate::protocol::values::array_text;
-use gcache_core::changes::feed::Origin;
-use gcache_postgres::{GUARD_VERSION, STABLE_BUILT_INS};
+use gcache_core::changes::feed::{Origin, Tag};
+use gcache_postgres::{GUARD_VERSION, LOST_DEFAULT_VERSIONS, STABLE_BUILT_INS};
 use gcache_types::sql_names::TableName;
 
 pub(super) static QUERY: LazyLock<Statement> = LazyLock::new(|| {
@@ -23,7 +24,10 @@ pub(super) static QUERY: LazyLock<Statement> = LazyLock::new(|| {
         .split(' ')
         .chain(["timestamp", "timestamptz", "time"]);
     let sql = with_qualified_operators(include_str!("profile.sql"))
-        .replace("$STABLE", &literal(&array_text(stable.map(Some))))
+        .replace("$STABLE", &literal(&array(stable)))
+        .replace("$LOST_DEFAULT", &literal(&array(LOST_DEFAULT_VERSIONS)))
+        .replace("$SIMPLE", &literal(&array(SIMPLE_TYPES)))
+        .replace("$SUMMARIES", &literal(&array(SUMMARIES.split(' '))))
         .replace("$GUARD", &literal(GUARD_VERSION))
         .replace("$SESSION", &probe::session_columns(true, &[]));
     Statement::new(sql)
@@ -64,11 +68,12 @@ const OTHER_SETTINGS: [&str; 7] = [
     "xmloption",
 ];
 
+fn array(values: impl IntoIterator<Item = impl ToString>) -> String {
+    array_text(values.into_iter().map(|it| Some(it.to_string())))
+}
+
 /// The arguments of [`QUERY`].
-pub(super) fn arguments(syntax: &Syntax, origin: &Origin) -> [String; 10] {
-    fn array(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-        array_text(names.into_iter().map(Some))
-    }
+pub(super) fn arguments(syntax: &Syntax, origin: &Origin) -> [String; 11] {
     [
         array(syntax.tables.keys()),
         array(&syntax.functions),
@@ -76,10 +81,11 @@ pub(super) fn arguments(syntax: &Syntax, origin: &Origin) -> [String; 10] {
         syntax.has_scalar_fields.to_string(),
         array(&syntax.operators),
         array(&syntax.types),
-        array(syntax.declared.iter().map(u32::to_string)),
+        array(&syntax.declared),
         array(syntax.temporal.keys()),
         array(&syntax.schemas),
         origin.publication.clone(),
+        array(syntax.columns.names()),
     ]
 }
 
@@ -90,6 +96,8 @@ struct Facts {
     /// The OID, name and schema of each of the read's tables.
     named: Vec<Option<(u32, String, String)>>,
     tables: Vec<u32>,
+    /// `None` if the read depends on whole tables.
+    columns: Option<Vec<Column>>,
     /// Each relation that needs a privilege, with 0 or the view whose owner must have it.
     readers: Vec<(u32, u32)>,
     schemas: Vec<u32>,
@@ -226,6 +234,7 @@ impl Profile {
         let statements = self.probe.forms.iter().chain([&self.probe.locks]);
         size_of::<Self>()
             + 4 * (self.basis.tables.len() + self.basis.writers.len())
+            + size_of_val(&self.basis.tags[..])
             + statements.map(|it| it.sql.capacity()).sum::<usize>()
     }
 
@@ -252,6 +261,12 @@ impl Profile {
                 .types
                 .iter()
                 .any(|it| *it > 16_383 || *it == REGCONFIG));
+        let oids = facts.named.iter().map(|it| Some(it.as_ref()?.0));
+        let named = (syntax.tables.keys().zip(oids)).filter_map(|(name, it)| Some((&**name, it?)));
+        let tags = match &facts.columns {
+            Some(catalog) => syntax.columns.tags(named, catalog),
+            None => Vec::from_iter(facts.tables.iter().map(|it| Tag::any(*it))),
+        };
         let locked = facts
             .named
             .iter()
@@ -277,6 +292,7 @@ impl Profile {
             basis: Basis {
                 moment: inquiry.moment,
                 tables: facts.tables,
+                tags,
                 writers: facts.writers,
             },
         })

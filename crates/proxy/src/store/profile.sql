@@ -1,6 +1,7 @@
 -- Describes everything that a read may use, as the session resolves it. $1 has its tables, $2 its functions, $3 its
 -- qualified columns, $4 whether those can belong to other values than rows, $5 its operators, $6 the types of its casts,
--- $7 those of its parameters, $8 the columns that it converts to a date or time, and $9 its schemas. $10 is the publication.
+-- $7 those of its parameters, $8 the columns that it converts to a date or time, and $9 its schemas. $10 is the publication,
+-- and $11 has the names that may be those of its tables' columns.
 -- It over-approximates: a name stands for all overloads in all schemas. OIDs up to 16383 are built in.
 -- The caller qualifies each operator with its schema, and replaces the words that begin with a dollar sign.
 WITH RECURSIVE named AS (
@@ -33,13 +34,13 @@ WITH RECURSIVE named AS (
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_publication_rel WHERE prrelid = ANY (lineage) AND prpubid = p.oid AND prqual IS NOT NULL)
     ORDER BY a.oid) AS published
   FROM (SELECT DISTINCT oid FROM used) u, LATERAL (
-    SELECT xmin, oid, relname, relnamespace, reltype, relkind, relpersistence, relrowsecurity, relispartition,
+    SELECT xmin, oid, relname, relnamespace, reltype, relkind, relpersistence, relrowsecurity, relispartition, relhassubclass,
       CASE WHEN relispartition THEN ARRAY(SELECT pg_catalog.pg_partition_ancestors(oid)::pg_catalog.oid)
         ELSE ARRAY[oid] END AS lineage
     FROM pg_catalog.pg_class WHERE oid = u.oid OFFSET 0) c
 ), columns AS (
   SELECT a.* FROM relations r, LATERAL (
-    SELECT xmin, attname, atttypid FROM pg_catalog.pg_attribute
+    SELECT xmin, attrelid, attname, atttypid, attgenerated, atthasmissing FROM pg_catalog.pg_attribute
     WHERE attrelid = r.oid AND attnum > '0' AND NOT attisdropped OFFSET 0) a
   WHERE NOT relispartition OR EXISTS (SELECT FROM used WHERE oid = r.oid AND reader IS NOT NULL)
 ), rules AS (
@@ -75,7 +76,7 @@ WITH RECURSIVE named AS (
   WHERE oid > '16383' AND (castsource < '16384' OR castsource = ANY (oids)) AND (casttarget < '16384' OR casttarget = ANY (oids))
 ), functions AS (
   SELECT p.* FROM code, LATERAL (
-    SELECT xmin, oid, proname, proacl IS NOT NULL AS has_grants, CASE
+    SELECT xmin, oid, proname, prokind, proacl IS NOT NULL AS has_grants, CASE
       WHEN oid < '16384' THEN proname !~ '^pg_' AND (provolatile = 'i' OR provolatile = 's' AND (
         proname = ANY ($STABLE::pg_catalog.name[])
         OR EXISTS (SELECT FROM pg_catalog.pg_operator WHERE oid < '16384' AND oprcode::pg_catalog.oid = code.oid)))
@@ -116,6 +117,18 @@ SELECT pg_catalog.json_build_object(
       SELECT nspname FROM pg_catalog.pg_namespace WHERE oid = relnamespace)) FROM relations WHERE oid = named.oid)
     FROM named ORDER BY place),
   'tables', ARRAY(SELECT oid::pg_catalog.int8 FROM relations WHERE relkind <> 'v'),
+  -- Other aggregates can depend on the order of rows, which any update may change. The stream lacks generated and unlisted
+  -- columns, and the text of other types can hide a change, such as that of an XML declaration.
+  'columns', CASE
+    WHEN NOT EXISTS (SELECT FROM relations WHERE relkind <> 'r' OR relhassubclass OR relispartition)
+      AND NOT EXISTS (SELECT FROM functions WHERE prokind <> 'f' AND proname <> ALL ($SUMMARIES::pg_catalog.name[]))
+      AND NOT EXISTS (
+        SELECT FROM pg_catalog.pg_publication_rel WHERE prrelid = ANY (ARRAY(SELECT oid FROM relations)) AND prattrs IS NOT NULL)
+    THEN ARRAY(
+      SELECT pg_catalog.json_build_array(attrelid::pg_catalog.int8, attname, attgenerated = ''
+        AND NOT (atthasmissing AND pg_catalog.current_setting('server_version_num') = ANY ($LOST_DEFAULT::pg_catalog.text[]))
+        AND (atttypid = ANY ($SIMPLE::pg_catalog.oid[]) OR atttypid = ANY (ARRAY(SELECT oid FROM types WHERE typtype = 'e'))))
+      FROM columns WHERE attname = ANY ($11::pg_catalog.name[])) END,
   'readers', ARRAY(
     SELECT pg_catalog.to_json(ARRAY[oid, reader]::pg_catalog.int8[]) FROM used WHERE reader IS NOT NULL ORDER BY oid, reader),
   'schemas', ARRAY(SELECT oid::pg_catalog.int8 FROM pg_catalog.pg_namespace WHERE nspname = ANY ($9::pg_catalog.name[])),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pg_query::protobuf::AExprKind;
 use serde_json::Value;
 
+use super::columns::{Columns, References};
 use super::reason::Reason;
 use crate::stack::with_large_stack;
 use gcache_types::sql_names::TableName;
@@ -60,6 +61,7 @@ pub(super) struct Syntax {
     pub(super) computes: bool,
     /// Whether it uses a collation or a text search configuration.
     pub(super) uses_other_objects: bool,
+    pub(super) columns: Columns,
 }
 
 impl Syntax {
@@ -69,7 +71,9 @@ impl Syntax {
 
     pub(super) fn bytes(&self) -> usize {
         let sets = [&self.functions, &self.fields, &self.operators, &self.types];
-        64 * (self.tables.len() + sets.iter().map(|it| it.len()).sum::<usize>())
+        64 * (self.tables.len()
+            + self.columns.names().count()
+            + sets.iter().map(|it| it.len()).sum::<usize>())
     }
 }
 
@@ -83,15 +87,19 @@ fn analyze(sql: &str, declared: &[u32]) -> Result<Syntax, Reason> {
     walker.walk(&tree)?;
     walker.check_conversions()?;
     let mut found = walker.found;
+    if !walker.has_set_operation {
+        found.columns = walker.references.columns(node(&tree["stmt"]).1);
+    }
     // `f.date` is a cast if `f` is a function's text.
     if found.has_scalar_fields && found.fields.iter().any(|it| is_listed(TEMPORAL_TYPES, it)) {
         return Err(Reason::Clock);
     }
     for (schema, name) in walker.tables {
         let may_be_common = schema.is_empty() && walker.common_tables.contains(name);
-        let (schema, name) = ((!schema.is_empty()).then(|| schema.into()), name.into());
-        found.schemas.extend(schema.clone());
-        (found.tables).insert(TableName { schema, name }.sql(), may_be_common);
+        found
+            .schemas
+            .extend((!schema.is_empty()).then(|| schema.into()));
+        found.tables.insert(table_sql(schema, name), may_be_common);
     }
     found.schemas.remove("pg_catalog");
     found.declared.extend(declared);
@@ -110,30 +118,35 @@ fn analyze(sql: &str, declared: &[u32]) -> Result<Syntax, Reason> {
     }
 }
 
-fn is_listed(list: &str, name: &str) -> bool {
+pub(super) fn table_sql(schema: &str, name: &str) -> String {
+    let (schema, name) = ((!schema.is_empty()).then(|| schema.into()), name.into());
+    TableName { schema, name }.sql()
+}
+
+pub(super) fn is_listed(list: &str, name: &str) -> bool {
     list.split_ascii_whitespace().any(|it| it == name)
 }
 
-fn text(value: &Value) -> &str {
+pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn items(list: &Value) -> &[Value] {
+pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The kind and the fields of a node.
-fn node(value: &Value) -> (&str, &Value) {
+pub(super) fn node(value: &Value) -> (&str, &Value) {
     let entry = value["node"].as_object().and_then(|it| it.iter().next());
     entry.map_or(("", &Value::Null), |(kind, fields)| (kind, fields))
 }
 
-fn string(value: &Value) -> &str {
+pub(super) fn string(value: &Value) -> &str {
     text(&node(value).1["sval"])
 }
 
 /// The last part of a qualified name. It is empty for `*`.
-fn last(parts: &Value) -> &str {
+pub(super) fn last(parts: &Value) -> &str {
     items(parts).last().map_or("", string)
 }
 
@@ -148,6 +161,7 @@ struct Walker<'a> {
     definitions: Vec<(&'a str, &'a Value)>,
     /// Its other branches define a column without naming it.
     has_set_operation: bool,
+    references: References<'a>,
 }
 
 impl<'a> Walker<'a> {
@@ -169,6 +183,7 @@ impl<'a> Walker<'a> {
                 kind if kind.starts_with(|it: char| it.is_ascii_uppercase()) => {
                     is_listed(NODES, kind).then_some(()).ok_or(Reason::Syntax)?;
                     self.visit(kind, child);
+                    self.references.visit(kind, child);
                     self.walk(child)?;
                 }
                 _ => self.walk(child)?,

@@ -74,6 +74,11 @@ impl Decoder {
         self.captured.extend_from_slice(columns);
     }
 
+    /// Requests the changed columns of that row, which only an update can have.
+    pub(super) fn compare(&mut self) {
+        self.row.is_compared = self.row.operation == Operation::Update;
+    }
+
     /// The row whose [`Message::RowEnd`] was just returned.
     pub(super) fn row(&self) -> &Row {
         &self.row
@@ -175,7 +180,7 @@ impl Decoder {
                 let relation = fields.skip(xid)?.u32()?;
                 return Ok(Some(Message::RowStart { relation }));
             }
-            State::RowBody if self.captured.is_empty() => return Ok(Some(Message::RowEnd)),
+            State::RowBody if self.is_skipped() => return Ok(Some(Message::RowEnd)),
             State::RowBody => self.state = State::TupleHeader,
             State::TupleHeader => return self.start_tuple(fields),
             State::ColumnType => match fields.u8()? {
@@ -186,7 +191,8 @@ impl Decoder {
             },
             State::ColumnLength => {
                 let length = fields.u32()? as usize;
-                self.state = if self.is_captured() && length <= MAX_VALUE_BYTES {
+                let is_needed = self.row.is_compared || self.is_captured();
+                self.state = if is_needed && length <= MAX_VALUE_BYTES {
                     State::Value(length)
                 } else {
                     State::SkipValue(length)
@@ -229,8 +235,14 @@ impl Decoder {
     }
 
     fn start_tuple(&mut self, mut fields: Fields<'_>) -> Result<Option<Message>, DecodeError> {
+        let kind = fields.u8()?;
+        // Only `REPLICA IDENTITY FULL` gives an old tuple of the kind `O`.
+        self.row.is_compared &= kind == b'O' || self.row.old.column_count.is_some();
+        if self.is_skipped() {
+            return Ok(Some(Message::RowEnd));
+        }
         let row = &mut self.row;
-        let tuple = match (fields.u8()?, row.operation) {
+        let tuple = match (kind, row.operation) {
             (b'K' | b'O', Operation::Update | Operation::Delete)
                 if row.old.column_count.is_none() =>
             {
@@ -252,12 +264,19 @@ impl Decoder {
         }
     }
 
+    fn is_skipped(&self) -> bool {
+        self.captured.is_empty() && !self.row.is_compared
+    }
+
     fn is_captured(&mut self) -> bool {
         let next = self.tuple().values.len();
         self.captured.get(next) == Some(&self.column)
     }
 
     fn end_column(&mut self, value: Value) -> Option<Message> {
+        if self.row.is_compared {
+            self.row.compare(self.column, &value);
+        }
         if self.is_captured() {
             self.tuple().values.push(value);
         }
@@ -269,7 +288,8 @@ impl Decoder {
     fn next_column(&mut self) -> Option<Message> {
         let is_last_tuple =
             self.row.new.column_count.is_some() || self.row.operation == Operation::Delete;
-        let has_all_values = self.tuple().values.len() == self.captured.len();
+        let has_all_values =
+            !self.row.is_compared && self.tuple().values.len() == self.captured.len();
         let is_at_end = Some(self.column) == self.tuple().column_count;
         if is_last_tuple && (has_all_values || is_at_end) {
             self.state = State::SkipFrame;

@@ -62,10 +62,7 @@ pub(super) fn is_unaffected(row: &Row, plan: &Plan, compared: Option<&[u16]>) ->
         let index = plan.captured.binary_search(column).ok();
         match [&row.old, &row.new].map(|tuple| tuple.values.get(index?).filter(|_| is_whole(tuple)))
         {
-            [Some(_), Some(Value::Unchanged)] | [Some(Value::Null), Some(Value::Null)] => true,
-            [Some(Value::Text(old)), Some(Value::Text(new))] => {
-                row.text[old.clone()] == row.text[new.clone()]
-            }
+            [Some(old), Some(new)] => row.is_kept(old, new),
             _ => false,
         }
     };

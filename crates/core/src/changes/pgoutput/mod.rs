@@ -30,7 +30,8 @@ pub(crate) use self::message::Migration;
 pub use self::message::{ALL_OBJECTS, DecodeError, MAX_ANNOUNCED_OBJECTS, MIGRATION_PREFIX};
 use self::message::{Message, Relation};
 use self::relations::{Plan, Relations, ResetScope, Target};
-use super::feed::{ALL_TABLES, Commit, MAX_TABLES};
+use self::row::Tuple;
+use super::feed::{Changes, Commit, Tag};
 use super::row_log::{KeyLogs, RowLogs};
 use super::rules::TableRule;
 use super::{Event, Lsn, Work};
@@ -41,7 +42,7 @@ use gcache_types::ids::GroupId;
 /// Extracts events from the bytes that the server sends after `START_REPLICATION`. Each stream needs its own extractor,
 /// because the server describes each table only once.
 ///
-/// Memory use does not depend on the size of rows or transactions: only some short columns of one row are buffered,
+/// Memory use does not depend on the size of rows or transactions: only the short columns of one row are buffered,
 /// apart from the limited logs.
 #[derive(Default)]
 pub struct Extractor {
@@ -64,10 +65,10 @@ pub struct Extractor {
     position: Lsn,
     ignored_updates: u64,
     migrations: Vec<(u32, Migration)>,
-    /// The tables that each open transaction has changed, in ascending order.
-    tables: BTreeMap<u32, Vec<u32>>,
-    /// The table of the last row of the current transaction, or streamed block of one.
-    last_table: Option<u32>,
+    /// Those of each open transaction.
+    changes: BTreeMap<u32, Changes>,
+    /// The table of the row that is being read, unless the feed needs no more of it.
+    fed_table: Option<u32>,
     commits: Vec<Commit>,
     is_started: bool,
     is_reply_requested: bool,
@@ -173,7 +174,7 @@ impl Extractor {
             }
             Message::Begin { xid } | Message::StreamStart { xid } => {
                 self.expect_no_transaction()?;
-                (self.xid, self.is_empty, self.last_table) = (Some(xid), true, None);
+                (self.xid, self.is_empty) = (Some(xid), true);
                 self.row_logs.begin(xid);
                 self.key_logs.begin(xid);
                 self.reset.clear();
@@ -192,14 +193,14 @@ impl Extractor {
             Message::StreamAbort { xid, subxid } if xid != subxid => {}
             Message::StreamAbort { xid, .. } => {
                 self.expect_no_transaction()?;
-                self.tables.remove(&xid);
+                self.changes.remove(&xid);
                 self.row_logs.abort(xid);
                 self.key_logs.abort(xid);
                 events.push(Event::Abort { xid });
             }
             Message::Relation(relation) => self.describe(relation)?,
             Message::RowStart { relation } => {
-                self.note_table(relation);
+                self.start_row(relation);
                 self.plan = self.relations.plan(relation)?;
                 if let Some(plan) = &self.plan {
                     self.decoder.capture(&plan.captured);
@@ -207,13 +208,14 @@ impl Extractor {
             }
             Message::RowEnd => {
                 let xid = self.xid.ok_or(NO_TRANSACTION)?;
+                self.feed_row(xid);
                 if let Some(plan) = self.plan.take() {
                     self.extract_row(xid, &plan, events);
                 }
             }
             Message::Truncate { relation } => {
                 let xid = self.xid.ok_or(NO_TRANSACTION)?;
-                self.note_table(relation);
+                (self.changes.entry(xid).or_default()).add(Tag::rows(relation));
                 for scope in self.relations.scopes(relation) {
                     events.extend(self.reset_once(xid, scope, ResetReason::Truncate));
                 }
@@ -232,15 +234,29 @@ impl Extractor {
         self.relations.describe(relation)
     }
 
-    fn note_table(&mut self, table: u32) {
-        if self.last_table.replace(table) != Some(table)
-            && let Some(tables) = self.xid.map(|it| self.tables.entry(it).or_default())
-            && let Err(place) = tables.binary_search(&table)
-        {
-            tables.insert(place, table);
-            if tables.len() > MAX_TABLES {
-                *tables = vec![ALL_TABLES];
-            }
+    fn start_row(&mut self, table: u32) {
+        let changes = self.xid.and_then(|it| self.changes.get(&it));
+        self.fed_table = (changes.is_none_or(|it| !it.has_rows(table))).then_some(table);
+        if self.fed_table.is_some() {
+            self.decoder.compare();
+        }
+    }
+
+    fn feed_row(&mut self, xid: u32) {
+        let Some(table) = self.fed_table else {
+            return;
+        };
+        let (row, columns) = (self.decoder.row(), self.relations.columns(table));
+        let changes = self.changes.entry(xid).or_default();
+        let is_whole = |it: &Tuple| it.column_count.map(usize::from) == Some(columns.len());
+        if !(row.is_compared && is_whole(&row.old) && is_whole(&row.new)) {
+            return changes.add(Tag::rows(table));
+        }
+        if row.changed.is_empty() {
+            changes.add(Tag::any(table));
+        }
+        for index in &row.changed {
+            changes.add(Tag::column(table, &columns[usize::from(*index)].name));
         }
     }
 
@@ -253,8 +269,8 @@ impl Extractor {
 
     fn commit(&mut self, xid: u32, end: Lsn) -> Event {
         self.advance(end);
-        let tables = self.tables.remove(&xid).unwrap_or_default();
-        self.commits.push(Commit { xid, tables });
+        let changes = self.changes.remove(&xid).unwrap_or_default();
+        self.commits.push(changes.commit(xid));
         self.row_logs.commit(xid, end);
         self.key_logs.commit(xid, end);
         Event::Commit { xid, end }

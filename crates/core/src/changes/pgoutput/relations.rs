@@ -139,6 +139,10 @@ impl Relations {
         Ok(())
     }
 
+    pub(super) fn columns(&self, relation: u32) -> &[Column] {
+        self.descriptions.get(&relation).map_or(&[], Vec::as_slice)
+    }
+
     /// The scopes of a table's rules.
     pub(super) fn scopes(&self, relation: u32) -> Vec<ResetScope> {
         let scopes = self.rules.iter().flat_map(|(group, tables)| {

@@ -39,15 +39,44 @@ pub(super) struct Row {
     pub(super) old: Tuple,
     pub(super) new: Tuple,
     pub(super) text: Vec<u8>,
+    /// Whether all columns are compared. That ends unless the message has the whole old tuple.
+    pub(super) is_compared: bool,
+    /// If so, all old values, and the indexes of those that may differ in the new tuple.
+    pub(super) previous: Vec<Value>,
+    pub(super) changed: Vec<u16>,
 }
 
 impl Row {
     pub(super) fn start(&mut self, operation: Operation) {
-        self.operation = operation;
+        (self.operation, self.is_compared) = (operation, false);
         self.text.clear();
+        self.previous.clear();
+        self.changed.clear();
         for tuple in [&mut self.old, &mut self.new] {
             tuple.column_count = None;
             tuple.values.clear();
+        }
+    }
+
+    /// Whether an update is known to have kept a value.
+    pub(super) fn is_kept(&self, old: &Value, new: &Value) -> bool {
+        match (old, new) {
+            (_, Value::Unchanged) | (Value::Null, Value::Null) => true,
+            (Value::Text(old), Value::Text(new)) => {
+                self.text[old.clone()] == self.text[new.clone()]
+            }
+            _ => false,
+        }
+    }
+
+    /// Takes the value of the next column of a compared row.
+    pub(super) fn compare(&mut self, column: u16, value: &Value) {
+        if self.new.column_count.is_none() {
+            self.previous.push(value.clone());
+        } else if !(self.previous.get(usize::from(column)))
+            .is_some_and(|it| self.is_kept(it, value))
+        {
+            self.changed.push(column);
         }
     }
 }

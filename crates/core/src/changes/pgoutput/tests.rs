@@ -88,6 +88,57 @@ fn an_update_yields_each_distinct_key_once() {
 }
 
 #[test]
+fn the_feed_has_an_updates_columns_only_if_the_stream_has_the_whole_old_row() {
+    type Tuples<'a> = &'a [(u8, &'a [Cell<'a>])];
+    let tags = |rows: &[(u8, Tuples<'_>)]| {
+        let [without_rule, with_rule] = [
+            Extractor::new(),
+            extractor_for(key(KeyConversion::Verbatim)),
+        ]
+        .map(|mut it| {
+            let mut writer = Writer::default();
+            writer.begin(7).relation(TABLE, &["*k", "*a", "*b"]);
+            for (tag, tuples) in rows {
+                writer.row(*tag, TABLE, tuples);
+            }
+            feed(&mut it, writer.commit(9));
+            let tags = Vec::from_iter(it.take_commits()[0].tags());
+            assert!(tags.contains(&Tag::any(TABLE)));
+            let column = |name: &str| Tag::column(TABLE, name.as_bytes());
+            let names = ["k", "a", "b"].map(|it| (it, column(it)));
+            let names = names.into_iter().chain([("rows", Tag::rows(TABLE))]);
+            String::from_iter(names.filter(|it| tags.contains(&it.1)).map(|it| it.0))
+        });
+        assert_eq!(without_rule, with_rule);
+        with_rule
+    };
+    let (one, two, long) = (Text(b"1"), Text(b"2"), Text(&[b'x'; MAX_VALUE_BYTES + 1]));
+    for (old, new, expected) in [
+        ([one, one, Null], [one, one, Null], ""),
+        ([one, one, one], [one, one, two], "b"),
+        ([one, Null, Text(b"")], [two, Text(b""), Null], "kab"),
+        ([one, long, long], [one, long, Unchanged], "a"),
+    ] {
+        assert_eq!(tags(&[(b'U', &[(b'O', &old), (b'N', &new)])]), expected);
+    }
+    let (old, new): (&[_], &[_]) = (&[one, one, one], &[one, two, one]);
+    let update: (u8, Tuples<'_>) = (b'U', &[(b'O', old), (b'N', new)]);
+    let others: [(u8, Tuples<'_>); 5] = [
+        (b'U', &[(b'N', new)]),
+        (b'U', &[(b'K', old), (b'N', new)]),
+        (b'U', &[(b'O', old), (b'N', &[one, one])]),
+        (b'I', &[(b'N', new)]),
+        (b'D', &[(b'O', old)]),
+    ];
+    for other in others {
+        assert_eq!(
+            [tags(&[update, other]), tags(&[other, update])],
+            ["rows"; 2]
+        );
+    }
+}
+
+#[test]
 fn an_old_null_that_may_be_a_default_resets_the_group() {
     let update = |old, new| {
         let mut columns = column(KeyConversion::Verbatim);
