@@ -9,8 +9,8 @@ from .site import is_hit, scenario
 TABLES = """SET ROLE app;
     CREATE TABLE topics (id int PRIMARY KEY, forum int, title text, body text, views int, score float8, "größe" int,
         doubled int GENERATED ALWAYS AS (views * 2) STORED, page xml);
-    INSERT INTO topics SELECT n, n % 2, 'title', (SELECT string_agg(md5(m::text), '') FROM generate_series(1, 900) m), n,
-        0.3, 0 FROM generate_series(1, 4) n;
+    INSERT INTO topics SELECT n, n % 2, 'title', (SELECT string_agg(md5(m::text), '') FROM generate_series(1, 900) m),
+        n, 0.3, 0 FROM generate_series(1, 4) n;
     CREATE TABLE forums (forum int PRIMARY KEY, views int, to_json text);
     UPDATE topics SET page = '<?xml version="1.0"?><a/>';
     INSERT INTO forums SELECT n, n FROM generate_series(0, 99) n;
