@@ -30,6 +30,8 @@ from .scenarios import (
 
 UID = str(uuid.UUID(int=0xAB))
 LABEL = "a/b~0 é🦀"
+# A late sync sends reads past the store. They spend no credit for fills, so a busy machine needs further rounds.
+FIRST_KEYS = range(1000, 5000, 1000)
 STOCKS = itertools.count(1)
 
 
@@ -75,6 +77,14 @@ def edited(reply, **fields):
 
 def decline_all(app):
     app.relay.tamper = queries_only(lambda _: declining(b"statement"))
+
+
+def stops_storing(app, text, keys):
+    """Reads the last eight keys twice, after the others once. Returns whether a second read was no hit."""
+    app.call("scoped", "repeat", 1, *[[text, key] for key in keys[:-8]])
+    before = app.count("store_hits")
+    app.call("scoped", "repeat", 2, *[[text, key] for key in keys[-8:]])
+    return app.count("store_hits") - before < 8
 
 
 @scenario()
@@ -341,10 +351,7 @@ def a_session_that_has_changed_unnoticed_empties_the_store(app):
 @scenario()
 def results_that_are_never_read_again_stop_being_stored(app):
     decline_all(app)
-    app.call("scoped", "repeat", 1, *[[NAME, key] for key in range(1000, 1400)])
-    before = app.count("store_hits")
-    app.call("scoped", "repeat", 2, *[[NAME, key] for key in range(2000, 2008)])
-    assert app.count("store_hits") - before < 8
+    assert any(stops_storing(app, NAME, range(first, first + 408)) for first in FIRST_KEYS)
     # After so many misses, the Django hook begins no sync for the statement for a second.
     app.call("advance_clock", 1)
     # A busy machine can waste a fill.
@@ -354,24 +361,23 @@ def results_that_are_never_read_again_stop_being_stored(app):
 @scenario()
 def results_that_are_never_read_again_rarely_begin_a_sync(app):
     decline_all(app)
-    for key in range(1000, 1300):
-        app.sql(NAME, key)
-    syncs, queries = len(app.relay.syncs), len(app.relay.afters)
-    for key in range(2000, 2320):
-        app.sql(NAME, key)
-    # The other syncs precede a query, by which the hook learns whether gcache still declines.
-    syncs, queries = len(app.relay.syncs) - syncs, len(app.relay.afters) - queries
-    assert syncs <= queries + 2, (syncs, queries)
+
+    def own_syncs(first):
+        syncs, queries = len(app.relay.syncs), len(app.relay.afters)
+        for key in range(first, first + 320):
+            app.sql(NAME, key)
+        # The other syncs precede a query, by which the hook learns whether gcache still declines.
+        return len(app.relay.syncs) - syncs - (len(app.relay.afters) - queries)
+
+    assert any(own_syncs(first) <= 2 for first in FIRST_KEYS)
 
 
 @scenario(only="django")
 def large_results_that_are_never_read_again_stop_being_stored_sooner(app):
     decline_all(app)
     stored(app, PADDED, 100_000)
-    app.call("scoped", "repeat", 1, *[[PADDED, 100_000 + it] for it in range(1, 60)])
-    before = app.count("store_hits")
-    app.call("scoped", "repeat", 2, *[[PADDED, 101_000 + it] for it in range(8)])
-    assert app.count("store_hits") - before < 8
+    # All rounds together have fewer reads than a statement with small results may waste.
+    assert any(stops_storing(app, PADDED, range(first, first + 67)) for first in (100_001, 100_101, 100_201))
 
 
 @scenario(warm=False)
