@@ -82,6 +82,8 @@ async fn a_node_whose_directory_is_wiped_rejoins_as_a_new_member_and_fails_no_re
 /// Starts the victim, and waits until the cluster has recorded this incarnation.
 async fn goes_on(grown: &mut Processes, incarnation: u64) {
     grown.run_in(OWN[VICTIM], VICTIM, &[]);
+    // Until it has a lease, the down timeout of the killed process can still end.
+    grown.tells(VICTIM, "[+] lease: valid").await;
     until("the incarnation is recorded", async || {
         let member = grown.members_named("n2").await.remove(0);
         if member["incarnation"] == incarnation && member["status"] == "up" {
