@@ -165,6 +165,11 @@ impl Shard {
         self.entries.admits(hash, bytes as usize, self.now)
     }
 
+    /// The lowest score of an entry that an eviction would consider, or `None` if the shard is empty.
+    pub(super) fn lowest_score(&mut self) -> Option<f32> {
+        self.entries.lowest_score(self.now)
+    }
+
     /// Removes the key's entry. Returns false if there is none.
     pub(super) fn remove(
         &mut self,

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::Cache;
 use super::accounts::RemovalCause;
 use super::budget::charge;
-use super::entries::{History, Insertion};
+use super::entries::{History, Insertion, SAMPLE_SIZE};
 use super::entry::{Entry, Phase};
 use super::flight::Flight;
 use super::freshness::Fill;
@@ -209,12 +209,41 @@ impl Cache {
         let missing = bytes.saturating_sub(old);
         let mut empty_shards = 0;
         while !budget.fits(missing) && empty_shards < SHARDS {
-            let index = self.next_eviction_shard();
-            let mut shard = self.inner.shards[index].lock();
+            let first = self.next_eviction_shard();
+            let mut shard = self.inner.shards[first].lock();
+            let mut evictions = EVICTIONS_PER_SHARD;
+            // LRU groups do not rank their entries by score.
+            if shard.entries.len() < SAMPLE_SIZE && !entry.is_lru() {
+                drop(shard);
+                let Some(lowest) = self.lowest_scoring_shard(first) else {
+                    return;
+                };
+                (shard, evictions) = (self.inner.shards[lowest].lock(), 1);
+            }
             let mut evict_one = || !budget.fits(missing) && shard.evict_for(insertion, budget);
-            let has_evicted = (0..EVICTIONS_PER_SHARD).take_while(|_| evict_one()).count() > 0;
+            let has_evicted = (0..evictions).take_while(|_| evict_one()).count() > 0;
             empty_shards = if has_evicted { 0 } else { empty_shards + 1 };
         }
+    }
+
+    /// Returns the shard with the lowest-scoring entry, among as many shards from `first` on as hold a full sample. With
+    /// large values, one shard has so few entries that even its worst is often popular. `None` if all are empty.
+    fn lowest_scoring_shard(&self, first: usize) -> Option<usize> {
+        let (mut lowest, mut sampled) = (None, 0);
+        let others = std::iter::repeat_with(|| self.next_eviction_shard());
+        for index in std::iter::once(first).chain(others).take(SHARDS) {
+            let mut shard = self.inner.shards[index].lock();
+            if let Some(score) = shard.lowest_score()
+                && lowest.is_none_or(|(lowest, _)| score < lowest)
+            {
+                lowest = Some((score, index));
+            }
+            sampled += shard.entries.len();
+            if sampled >= SAMPLE_SIZE {
+                break;
+            }
+        }
+        lowest.map(|(_, index)| index)
     }
 
     /// Evicts from other shards until `bytes` would fit. Returns false if nothing could be evicted.

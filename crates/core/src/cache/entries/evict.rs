@@ -7,7 +7,7 @@ use gcache_types::hash::KeyHash;
 use gcache_types::ids::Millis;
 
 /// Entries compared per eviction. Their 16-byte slots are contiguous.
-const SAMPLE_SIZE: usize = 24;
+pub(in super::super) const SAMPLE_SIZE: usize = 24;
 
 /// The slots that an eviction within one group examines. Each may cost a CPU cache miss under the shard lock.
 const MATCHING_SCAN_SLOTS: usize = 512;
@@ -127,6 +127,15 @@ impl<V: SlotValue> Entries<V> {
         })?;
         self.advance_clock(1);
         Some(self.take(victim))
+    }
+
+    /// Returns the lowest score among the eviction candidates, for comparison with other shards.
+    pub(in super::super) fn lowest_score(&mut self, now: Millis) -> Option<f32> {
+        let worst = self.worst(now).map(|(score, _)| score);
+        let lists = [(&self.window, Segment::Window), (&self.lru, Segment::Lru)];
+        let oldest = lists.map(|(list, segment)| self.find_in(list.oldest()?, segment));
+        let scores = oldest.into_iter().flatten().map(|slot| self.score(slot));
+        scores.chain(worst).reduce(f32::min)
     }
 
     /// Removes the victim. Also returns the clock increment that applies if it is evicted for a load.

@@ -31,6 +31,7 @@ use gcache_types::ids::Millis;
 pub use self::access_stats::History;
 use self::access_stats::{AccessStats, Tick};
 use self::evict::CandidatePool;
+pub(super) use self::evict::SAMPLE_SIZE;
 use self::ghosts::Ghosts;
 pub(super) use self::hit_rates::HitRates;
 pub(super) use self::index::IndexHint;

@@ -8,33 +8,38 @@ use rand_distr::Zipf;
 use super::*;
 use gcache_types::ids::Partition;
 
-const KEYS: f64 = 40_000.0;
-
-/// Enough for a fifth of the keys.
 const MEMORY: u64 = 2 << 20;
 
-const WARM_UP: usize = 300_000;
-
 /// A Zipf workload over all keys. Each member owns alternate partitions.
-struct Workload(Xoshiro256PlusPlus, Zipf<f64>);
+#[derive(Clone)]
+struct Workload {
+    random: Xoshiro256PlusPlus,
+    keys: Zipf<f64>,
+    value: String,
+}
 
 impl Workload {
     fn next(&mut self) -> String {
-        format!("account:{}", self.1.sample(&mut self.0))
+        format!("account:{}", self.keys.sample(&mut self.random))
     }
 
-    /// Returns the hit percentage of `requests` reads, routed by `member`.
-    fn hits(&mut self, requests: usize, member: impl Fn(Partition) -> Fixture) -> f64 {
-        let is_hit = |key: String| {
+    /// Makes `requests` reads, routed by `member`, and loads the misses.
+    fn warm(&mut self, requests: usize, member: impl Fn(Partition) -> Fixture) {
+        for _ in 0..requests {
+            let key = self.next();
             let fixture = member(hash(&key).partition());
-            let is_hit = fixture.get(&key).is_some();
-            if !is_hit {
-                fixture.load_value(&key, &"v".repeat(150));
+            if fixture.get(&key).is_none() {
+                fixture.load_value(&key, &self.value);
             }
-            is_hit
-        };
-        let hits = (0..requests).filter(|_| is_hit(self.next())).count();
-        100.0 * hits as f64 / requests as f64
+        }
+    }
+
+    /// Returns the hit percentage of the current entries. Nothing is loaded, so a dip cannot heal meanwhile.
+    fn hits(&mut self, member: impl Fn(Partition) -> Fixture) -> f64 {
+        const REQUESTS: usize = 20_000;
+        let is_hit = |key: String| member(hash(&key).partition()).get(&key).is_some();
+        let hits = (0..REQUESTS).filter(|_| is_hit(self.next())).count();
+        100.0 * hits as f64 / REQUESTS as f64
     }
 }
 
@@ -65,18 +70,32 @@ impl Fixture {
 
 #[test]
 fn a_member_keeps_the_most_valuable_of_its_own_and_transferred_entries() {
+    assert_no_dip_after_merge(40_000, 150);
+}
+
+#[test]
+fn a_member_keeps_the_most_valuable_entries_although_each_shard_holds_only_a_few() {
+    assert_no_dip_after_merge(2_500, 4_000);
+}
+
+/// Moves a member's entries to another, and compares that with one that has served all keys. Each fits a fifth of them.
+fn assert_no_dip_after_merge(keys: usize, value_bytes: usize) {
     const NEXT: Tenure = Tenure(20);
-    let zipf = Zipf::new(KEYS, 0.99).expect("there are keys");
-    let mut workload = Workload(Xoshiro256PlusPlus::seed_from_u64(1), zipf);
+    let warm_up = 8 * keys;
+    let mut workload = Workload {
+        random: Xoshiro256PlusPlus::seed_from_u64(1),
+        keys: Zipf::new(keys as f64, 0.99).expect("there are keys"),
+        value: "v".repeat(value_bytes),
+    };
     let (sender, receiver, baseline) = (member(), member(), member());
-    workload.hits(WARM_UP, |partition| {
+    workload.clone().warm(warm_up, |partition| {
         if is_moved(partition) {
             sender.with_tenure(STAMPS.tenure)
         } else {
             receiver.with_tenure(STAMPS.tenure)
         }
     });
-    workload.hits(WARM_UP, |_| baseline.with_tenure(STAMPS.tenure));
+    workload.warm(warm_up, |_| baseline.with_tenure(STAMPS.tenure));
 
     let all_partitions = || {
         (0..=u16::MAX)
@@ -106,14 +125,14 @@ fn a_member_keeps_the_most_valuable_of_its_own_and_transferred_entries() {
         }
     }
 
-    let merged_hits = workload.hits(20_000, |partition| {
+    let merged_hits = workload.clone().hits(|partition| {
         if is_moved(partition) {
             receiver.with_tenure(NEXT)
         } else {
             receiver.with_tenure(STAMPS.tenure)
         }
     });
-    let baseline_hits = workload.hits(20_000, |_| baseline.with_tenure(STAMPS.tenure));
+    let baseline_hits = workload.hits(|_| baseline.with_tenure(STAMPS.tenure));
     assert!(
         merged_hits > baseline_hits - 1.0,
         "{merged_hits} % instead of {baseline_hits} %"
