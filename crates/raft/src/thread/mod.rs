@@ -248,16 +248,17 @@ impl<D: Disk> Thread<D> {
     fn publish(&mut self) {
         let (status, state) = (self.driver.standing(), self.driver.state());
         let quorum = state.quorum();
-        let is_alone =
-            quorum.voters.len() + quorum.learners.len() == 1 && state.members().count() == 1;
-        if !(is_alone && status.role.is_leader) || status.applied != self.status_tx.borrow().applied
-        {
+        let has_one_member = state.members().count() == 1;
+        let is_alone = has_one_member && quorum.voters.len() + quorum.learners.len() == 1;
+        let leads_alone = is_alone && status.role.is_leader;
+        if !leads_alone || status.applied != self.status_tx.borrow().applied {
             self.active_at = Instant::now();
         }
-        // A heartbeat changes nothing that a follower's tasks wait for.
+        // A heartbeat changes nothing that a task waits for. Only the leader of a single member plans on these ticks.
         self.status_tx.send_if_modified(|current| {
             let state = |it: &DriverStatus| (it.role, it.applied, it.commit);
-            let is_news = status.role.is_leader || state(&status) != state(current);
+            let is_news =
+                has_one_member && status.role.is_leader || state(&status) != state(current);
             *current = status;
             is_news
         });
