@@ -407,6 +407,7 @@ impl Cluster {
                     }
                     Ok(Err(error)) => {
                         errors.push(error.to_string());
+                        search.record_failure(next);
                         continue;
                     }
                     Err(_) if is_change => {

@@ -59,6 +59,7 @@ pub(super) async fn submit_encoded(
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(%error, "membership request failed");
+                search.record_failure(target);
                 continue;
             }
         };

@@ -25,6 +25,9 @@ use gcache_types::ids::{ClusterId, Epoch};
 /// Timeout for one request to a peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The delay before the next peer is also asked. Each request costs both ends a TLS handshake.
+const PEER_STAGGER: Duration = Duration::from_millis(200);
+
 /// How long a member may stay below the version before it reports that. It covers an election and the restarts of the
 /// other members.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -57,7 +60,7 @@ pub(super) async fn find_older_cluster(
     peers: &[Target],
 ) -> Option<Obstacle> {
     // One finalized peer is enough, because the others may be replaying their logs.
-    let outcome = race(peers, Duration::ZERO, async |peer| {
+    let outcome = race(peers, PEER_STAGGER, async |peer| {
         let state = shown(peer, PEER_TIMEOUT).await.ok();
         let state = state.filter(|it| it.cluster() == cluster).ok_or(None)?;
         let Err(reason) = state.check_minimum_version() else {

@@ -10,6 +10,7 @@ use gcache_runtime::net::Caller;
 #[derive(Debug)]
 pub struct Search {
     targets: Vec<Target>,
+    failed: Vec<Target>,
     remaining: usize,
     from: Caller,
 }
@@ -21,6 +22,7 @@ impl Search {
     pub fn new(targets: Vec<Target>, max_attempts: usize, from: Caller) -> Self {
         Self {
             targets,
+            failed: Vec::new(),
             remaining: max_attempts,
             from,
         }
@@ -30,8 +32,16 @@ impl Search {
     pub fn follow(&mut self, redirect: &Redirect) -> bool {
         let leader = named_leader(redirect, &self.from);
         let has_leader = leader.is_some();
-        self.targets.extend(leader);
+        self.targets
+            .extend(leader.filter(|leader| !self.failed.contains(leader)));
         has_leader
+    }
+
+    /// Skips `target` from now on. Until an election ends, every node redirects to the failed leader, and each attempt
+    /// can cost a timeout.
+    pub fn record_failure(&mut self, target: Target) {
+        self.targets.retain(|other| *other != target);
+        self.failed.push(target);
     }
 }
 
@@ -75,6 +85,21 @@ mod tests {
         assert_eq!(search.next(), Some(target("c")));
         assert_eq!(search.next(), Some(target("a")));
         assert_eq!(search.next(), None);
+    }
+
+    #[test]
+    fn a_failed_node_is_not_tried_again() {
+        let mut search = Search::new(["dead", "a", "b"].map(target).into(), 9, FROM.into());
+        let mut tried = Vec::new();
+        while let Some(node) = search.next() {
+            tried.push(node.host.clone());
+            if node.host == "dead" {
+                search.record_failure(node);
+            } else {
+                search.follow(&redirect_to("dead:8001"));
+            }
+        }
+        assert_eq!(tried, ["b", "dead", "a"]);
     }
 
     #[test]

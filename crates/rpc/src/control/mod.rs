@@ -38,6 +38,9 @@ pub(crate) const MAX_CONTROL_BYTES: usize = 4 << 20;
 /// Maximum size of a control reply. It fits a state with the largest groups, their history and their derivations.
 pub(super) const MAX_REPLY_BYTES: usize = 8 << 20;
 
+/// The same limit as for a connection between Raft peers, without which a member could not work either.
+const ENTER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Summarizes several failures. Each distinct reason appears once, with the first node that failed for that reason.
 #[must_use]
 pub fn reasons(errors: &[RequestFailure]) -> String {
@@ -62,7 +65,8 @@ pub async fn status(target: &Target, timeout: Duration) -> Result<StatusReply, R
     .await
 }
 
-/// Submits a member's command, such as a join or resume, to the node at `target`.
+/// Submits a member's command, such as a join or resume, to the node at `target`. Only the commit may take `timeout`:
+/// a node that has just failed is still among the seeds and members, and must not delay the attempts on the others.
 ///
 /// # Errors
 /// The request fails or times out. The command may still have been committed.
@@ -72,10 +76,8 @@ pub async fn enter(
     timeout: Duration,
 ) -> Result<EnterReply, RequestFailure> {
     check_size(target, request.command.len())?;
-    call_control(target, timeout, async move |mut client| {
-        client.enter(request).await
-    })
-    .await
+    let (channel, _) = boxed(channel(target, ENTER_CONNECT_TIMEOUT)).await?;
+    response(target, timeout, client(channel).enter(request)).await
 }
 
 /// Submits an operator's command to the node at `target`.
@@ -317,16 +319,21 @@ pub(super) async fn call_node<T>(
     timeout: Duration,
     send: impl AsyncFnOnce(Connection) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, RequestFailure> {
-    let failure = |reason: String| RequestFailure::new(target, reason);
     let (channel, _) = boxed(channel(target, timeout)).await?;
-    let attempt = async {
-        let result = send(channel).await;
-        result.map_err(|status| RequestFailure::from_status(target, &status))
-    };
-    let result = tokio::time::timeout(timeout, attempt).await;
-    Ok(result
-        .map_err(|_| failure(format!("no response within {timeout:?}")))??
-        .into_inner())
+    response(target, timeout, send(channel)).await
+}
+
+/// Waits up to `timeout` for the response of `target` to `request`.
+async fn response<T>(
+    target: &Target,
+    timeout: Duration,
+    request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, RequestFailure> {
+    let result = tokio::time::timeout(timeout, request).await;
+    let response = result
+        .map_err(|_| RequestFailure::new(target, format!("no response within {timeout:?}")))?
+        .map_err(|status| RequestFailure::from_status(target, &status))?;
+    Ok(response.into_inner())
 }
 
 /// Encodes an ID as 16 big-endian bytes.
