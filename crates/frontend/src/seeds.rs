@@ -6,6 +6,7 @@ use std::time::Duration;
 use metrics::Gauge;
 use tokio::sync::watch;
 
+use crate::nodes::Routing;
 use gcache_core::membership::orphan::Orphan;
 use gcache_core::membership::split::Selection;
 use gcache_core::topology::view::View;
@@ -42,12 +43,18 @@ impl Seeds {
 
     /// Monitors the seeds' clusters from the first topology until cancelled. Before the first topology, the topology
     /// watcher queries the seeds.
-    pub(super) async fn watch(mut self, gauge: Gauge, views: watch::Receiver<Arc<View>>) {
+    pub(super) async fn watch(mut self, gauge: Gauge, routings: watch::Receiver<Arc<Routing>>) {
         let _follower_ended = self.cluster.wait_for(Option::is_some).await.is_err();
-        let round = || Round {
-            seeds: self.targets(),
-            own: *self.cluster.borrow(),
-            view: Arc::clone(&views.borrow()),
+        let round = || {
+            let routing = Arc::clone(&routings.borrow());
+            // A node of another cluster refuses the pipeline.
+            let live = routing.reachable_members();
+            Round {
+                seeds: self.targets(),
+                own: *self.cluster.borrow(),
+                view: Arc::clone(&routing.view),
+                live: live.map(|it| Target::of(it, &self.caller)).collect(),
+            }
         };
         self.monitor.run(gauge, round).await;
     }

@@ -158,7 +158,7 @@ impl TopologyWatcher {
     /// Watches the topology until shutdown, and reports the epoch of `routing` to the watched node.
     pub(super) async fn run(mut self, routing: watch::Receiver<Arc<Routing>>, shutdown: Shutdown) {
         let gauge = self.known_clusters.clone();
-        let monitoring = boxed(self.seeds().watch(gauge, self.views.subscribe()));
+        let monitoring = boxed(self.seeds().watch(gauge, routing.clone()));
         tokio::select! {
             () = self.watch(&routing) => {}
             () = monitoring => {}
@@ -319,6 +319,7 @@ impl TopologyWatcher {
                 Ok(first) => first,
                 Err(error) => {
                     tracing::debug!(%error, "failed to fetch the topology");
+                    search.record_failure(target);
                     continue;
                 }
             };

@@ -23,6 +23,7 @@ use gcache_core::membership::seed_status::SeedStatus;
 use gcache_core::membership::split::{Selection, Split};
 use gcache_core::membership::{Reason, founding, join, open_log};
 use gcache_core::topology::commands::{Command, Joiner};
+use gcache_core::topology::model::member::MemberStatus;
 use gcache_core::topology::state::versions::MIN_CLUSTER_VERSION;
 use gcache_core::topology::state::{BootstrapParams, State};
 use gcache_raft::directory::{Directory, node_names};
@@ -318,10 +319,18 @@ impl MemberContext {
     pub(crate) fn monitor_seeds(self: &Arc<Self>, registry: &Registry) {
         let (shared, gauge) = (Arc::clone(self), SeedMonitor::gauge(registry));
         self.shutdown.spawn(async move {
-            let round = || Round {
-                seeds: shared.other_seeds(),
-                own: shared.cluster(),
-                view: Arc::clone(&shared.views.borrow()),
+            let round = || {
+                let view = Arc::clone(&shared.views.borrow());
+                // With a lease, the view is recent, and each member that is up in it has recently renewed its own.
+                let is_recent = !shared.renewer.is_isolated();
+                let members = view.members().iter();
+                let live = members.filter(|it| is_recent && it.status == MemberStatus::Up);
+                Round {
+                    seeds: shared.other_seeds(),
+                    own: shared.cluster(),
+                    live: live.map(|it| Target::of(it, &shared.from)).collect(),
+                    view,
+                }
             };
             tokio::select! {
                 () = shared.seed_monitor.run(gauge, round) => {}

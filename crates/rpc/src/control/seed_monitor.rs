@@ -43,6 +43,8 @@ pub struct Round {
     pub own: Option<ClusterId>,
     /// The process's current topology view.
     pub view: Arc<View>,
+    /// The addresses that are known to be live members of `own` right now.
+    pub live: Vec<Target>,
 }
 
 /// Tracks which cluster each seed belongs to. Clones share their state.
@@ -167,12 +169,14 @@ impl SeedMonitor {
 
 /// Returns the seeds to query in round `number`. Successive rounds rotate through all of them.
 ///
-/// A seed is confirmed if it is an `up` member of the process's own cluster and has not reported another cluster.
+/// A seed is confirmed if it is an `up` member of the process's own cluster and has not reported another cluster. Once
+/// it has reported, it is not queried while it is live, so a healthy cluster makes no TLS handshakes for this.
 fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
     let Round {
         seeds,
         own: own_cluster,
         view,
+        live,
     } = round;
     let is_confirmed = |seed: &Target| {
         let mut up = view
@@ -186,9 +190,10 @@ fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
             None => up.any(|member| *member.host == *seed.host && member.grpc_port == seed.port),
         }
     };
-    let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
+    let (mut confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
     let mut due = window(unconfirmed, number, MAX_UNCONFIRMED);
     if number.is_multiple_of(CONFIRMED_ROUND_INTERVAL) {
+        confirmed.retain(|seed| !live.contains(seed) || known.report(&seed.to_string()).is_none());
         due.extend(window(confirmed, number / CONFIRMED_ROUND_INTERVAL, 1));
     }
     due
@@ -245,19 +250,23 @@ mod tests {
             };
             known.record(&seed.to_string(), Response::Member(report), Millis(0));
         }
-        let mut queried = Vec::new();
-        for number in 7..27 {
-            let round = Round {
-                seeds: seeds.clone(),
-                own: Some(own_cluster),
-                view: Arc::new(state.view().unwrap()),
-            };
-            let due = due(&known, round, number);
-            assert!(due.len() <= MAX_UNCONFIRMED + 1, "{due:?}");
-            queried.extend(due);
-        }
-        let count = |seed: &Target| queried.iter().filter(|target| *target == seed).count();
-        let counts: Vec<_> = seeds.iter().map(count).collect();
-        assert_eq!(counts, [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
+        let counts = |live: &[Target]| -> Vec<usize> {
+            let mut queried = Vec::new();
+            for number in 7..27 {
+                let round = Round {
+                    seeds: seeds.clone(),
+                    own: Some(own_cluster),
+                    view: Arc::new(state.view().unwrap()),
+                    live: live.into(),
+                };
+                let due = due(&known, round, number);
+                assert!(due.len() <= MAX_UNCONFIRMED + 1, "{due:?}");
+                queried.extend(due);
+            }
+            let count = |seed: &Target| queried.iter().filter(|target| *target == seed).count();
+            seeds.iter().map(count).collect()
+        };
+        assert_eq!(counts(&[]), [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
+        assert_eq!(counts(&seeds[..3]), [0, 0, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
     }
 }
