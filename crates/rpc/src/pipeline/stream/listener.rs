@@ -1,11 +1,12 @@
 //! The receive loop of a pipeline stream: delivers responses, sends pings and tracks reachability.
 
 use std::pin::pin;
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 
 use super::{PipelineState, fail, open, when_woken};
 use crate::connect::Activity;
@@ -32,6 +33,13 @@ pub(super) struct Listener<'a> {
 struct Idle {
     next_call: oneshot::Receiver<()>,
     time: Duration,
+}
+
+/// Shortens `time` to end at a multiple of itself, so that the idle pipelines of a process share one wakeup.
+fn aligned(time: Duration) -> Duration {
+    static ZERO: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let past = ZERO.elapsed().as_nanos().checked_rem(time.as_nanos());
+    time - Duration::from_nanos_u128(past.unwrap_or(0))
 }
 
 /// Returns whether a whole idle period has passed. A call gets its first tick after one interval.
@@ -70,9 +78,10 @@ impl<'a> Listener<'a> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The first tick sends the ping whose response opens the pipeline.
         let mut idle = None;
-        loop {
+        'ticks: loop {
             let mut tick = pin!(when_woken(next_tick(&mut ticks, idle)));
             loop {
+                let awaits_pong = self.detector.is_ping_outstanding();
                 let result = tokio::select! {
                     // Poll responses first, so that a late tick does not time out a response that has arrived.
                     biased;
@@ -86,6 +95,11 @@ impl<'a> Listener<'a> {
                 };
                 if let Err(reason) = result {
                     return reason;
+                }
+                if awaits_pong && let Some(next) = self.idle() {
+                    self.shared.gauges.set_in_flight(0);
+                    idle = Some(next);
+                    continue 'ticks;
                 }
             }
             if let Err(reason) = self.tick() {
@@ -106,7 +120,7 @@ impl<'a> Listener<'a> {
             time: if self.shared.local.is_some() {
                 Duration::MAX
             } else {
-                time
+                aligned(time)
             },
         })
     }
