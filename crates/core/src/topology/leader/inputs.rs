@@ -51,7 +51,7 @@ pub(crate) struct TermObservations<'a> {
     pub settled: Epoch,
     /// The current time on the leader's clock.
     pub now: Millis,
-    /// The time of the last failover or aborted move in this term.
+    /// The time of the last aborted move in this term, or failover of a member that may restart.
     pub failed_over: Option<Millis>,
     /// Whether the partitions are already known to be balanced in the current epoch.
     pub is_shared_out: bool,

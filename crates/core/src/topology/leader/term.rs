@@ -48,7 +48,7 @@ pub(super) struct Term {
     pub(super) slow_members: SlowMembers,
     /// The step in flight, and its removal request, if any.
     step: Option<(Step, Option<RemovalStep>)>,
-    /// The time of the last failover or aborted move.
+    /// The time of the last aborted move, or failover of a member that may restart.
     failed_over: Option<Millis>,
     /// The last epoch in which the partitions were found to be balanced.
     balanced_epoch: Option<Epoch>,
@@ -441,7 +441,13 @@ impl Term {
             );
         } else if let Some(fail_over) = fail_over {
             if outcome == Outcome::Applied {
-                self.failed_over = Some(now);
+                // A `leaves_on_term` member restarts under a new name, and its replacement need not wait for it.
+                if !state
+                    .member(fail_over.id)
+                    .is_some_and(|it| it.leaves_on_term)
+                {
+                    self.failed_over = Some(now);
+                }
                 effects.push(Effect::Report(Report::Down(fail_over.id)));
             }
         } else if let Step::HandOver(successor) = &step {

@@ -8,9 +8,9 @@ mod timing;
 use super::autopilot::Step;
 use super::pending_removals::{REMOVAL_MAX_MS, REMOVALS_MAX};
 use super::*;
-use crate::topology::commands::Command;
+use crate::topology::commands::{Command, Joiner};
 use crate::topology::connections::Connections;
-use crate::topology::fixtures::cluster;
+use crate::topology::fixtures::{cluster, joiner, status};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::quorum::{Progress, Quorum};
@@ -250,6 +250,41 @@ fn a_silent_member_is_failed_over_and_each_step_waits_for_the_previous_one() {
     assert_eq!(retry, steps);
     harness.commit(&retry[0]);
     assert!(!harness.state.is_up(NodeId(3)));
+}
+
+#[test]
+fn a_replacement_waits_for_its_partitions_only_if_the_failed_member_can_restart() {
+    for leaves_on_term in [false, true] {
+        let mut harness = Harness::new(3);
+        let failing = Joiner {
+            leaves_on_term,
+            ..joiner(4)
+        };
+        let commands = [Command::Join(failing), status(4, MemberStatus::Up)];
+        let replacement = [Command::Join(joiner(5)), status(5, MemberStatus::Up)];
+        for command in commands.iter().chain(&replacement) {
+            harness.state.apply(command).unwrap();
+        }
+        harness.state.set_quorum(Quorum {
+            learners: [4, 5].map(NodeId).into(),
+            ..harness.state.quorum().clone()
+        });
+        harness.standing.progress.push(Progress {
+            node: NodeId(5),
+            ..harness.standing.progress[0]
+        });
+        harness.renew(&[1, 2, 3, 4, 5]);
+        harness.now = harness.now.plus(DOWN_MS);
+        harness.renew(&[1, 2, 3, 5]);
+        let failover = harness.tick();
+        let next = harness.commit(&failover[0]);
+        assert!(!harness.state.is_up(NodeId(4)));
+        let moves = matches!(
+            next[..],
+            [Effect::Take(_, Step::Propose(Command::PrepareMoves(_)))]
+        );
+        assert_eq!(moves, leaves_on_term, "{next:?}");
+    }
 }
 
 #[test]
