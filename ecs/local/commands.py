@@ -1,5 +1,7 @@
 """What people and tests ask of the local ECS beside what AWS can be asked for."""
 
+import itertools
+import os
 import pathlib
 import secrets
 import shutil
@@ -28,7 +30,7 @@ class Commands:
     def __init__(self, region):
         self.region = region
         # How services were defined before something was set.
-        self.before, self.core_before, self.wanted_before = {}, None, {}
+        self.before, self.wanted_before = {}, {}
 
     def run(self, name, arguments):
         return getattr(self, name.replace("-", "_"))(*arguments)
@@ -175,12 +177,18 @@ class Commands:
         service.change(service.definition.with_properties(**sizes, ContainerDefinitions=[first, *others]))
         return f"{name}: replacing all tasks"
 
-    def core(self, share=None):
-        """What a core of a task that starts from now on is worth of one here: few cores for many nodes are shared evenly."""
-        delays = self.region.delays
-        self.core_before = self.core_before or delays.core
-        delays.core = float(share) if share else self.core_before
-        return f"host cores per task vCPU: {delays.core}"
+    def cap_nodes(self, share=None):
+        """Limits each vCPU of the running nodes to this share of a host core, or to the share that tasks start with."""
+        cores = float(share) if share else self.region.delays.core
+        cpus = os.sched_getaffinity(0)
+        tasks = [task for name in ("nodes", "spot-nodes") for task in self.service(name).tasks() if task.limits]
+        for task, cpu in zip(tasks, itertools.cycle(cpus)):
+            units = int(int(task.definition.properties["Cpu"]) * cores)
+            # Raft's work does not shrink with the cap, so it goes first. That needs one CPU, because the kernel gives a
+            # small quota as a whole to the CPU of the busy worker.
+            task.limits.schedule(*(({cpu}, 19) if share and units < 1024 else (cpus, 0)))
+            task.limits.cap(units)
+        return f"host cores per node vCPU: {cores}"
 
     def reset(self, name):
         """Undoes all that was set."""

@@ -1,5 +1,7 @@
 """What a task may use of the machine, and what it has used: a control group, in either version, where we may make one."""
 
+import contextlib
+import os
 import pathlib
 
 from . import where
@@ -32,18 +34,32 @@ class Limits:
                 # Two controllers may share one folder.
                 folder.mkdir(exist_ok=True)
                 self.folders.append(folder)
-            quota = units and units * PERIOD_US // 1024
+            self.cap(units)
             limit = mebibytes and mebibytes << 20
             if is_second:
-                self.write("cpu.max", quota and f"{quota} {PERIOD_US}")
                 self.write("memory.max", limit)
                 self.write("cpu.weight", weight and 100 * weight)
             else:
-                self.write("cpu.cfs_quota_us", quota)
                 self.write("memory.limit_in_bytes", limit)
                 self.write("cpu.shares", weight and 1024 * weight)
         except OSError:
             self.close()
+
+    def cap(self, units):
+        """Limits the CPU to `units` 1024ths of a core."""
+        quota = units and self.folders and units * PERIOD_US // 1024
+        if (GROUPS / "cgroup.controllers").exists():
+            self.write("cpu.max", quota and f"{quota} {PERIOD_US}")
+        else:
+            self.write("cpu.cfs_quota_us", quota)
+
+    def schedule(self, cpus, workers_nice):
+        """Runs all threads on these CPUs, and gcache's workers with this nice value."""
+        for thread in map(int, (self.read("cgroup.threads", "tasks") or "").split()):
+            with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+                os.sched_setaffinity(thread, cpus)
+                if pathlib.Path(f"/proc/{thread}/comm").read_text().startswith("core-"):
+                    os.setpriority(os.PRIO_PROCESS, thread, workers_nice)
 
     def write(self, file, value):
         if value:

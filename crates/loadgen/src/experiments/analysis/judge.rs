@@ -30,7 +30,9 @@ fn collect_findings(hypothesis: &Hypothesis, spec: &Scenario, results: &Results)
         findings.add(waves::findings(measure, results));
         // Stage workloads do not follow an action, so a failure hypothesis with `after` does not cover them.
         if measure != Measure::FailedPercent || hypothesis.after.is_empty() {
-            findings.add(stages::findings(measure, results));
+            findings.add(stages::findings(measure, results, &|it| {
+                hypothesis.is_violated_by(it)
+            }));
         }
     }
     for (_, name) in findings.cases.extract_if(.., |(value, _)| value.is_nan()) {
@@ -49,11 +51,7 @@ fn evaluate(hypothesis: &Hypothesis, findings: Findings, record: &Record) -> (Ve
         _ => true,
     };
     let sign = if lower_is_better { 1.0 } else { -1.0 };
-    let violates_bounds = |value: f64| {
-        hypothesis.at_most.is_some_and(|bound| value > bound)
-            || hypothesis.below.is_some_and(|bound| value >= bound)
-            || hypothesis.at_least.is_some_and(|bound| value < bound)
-    };
+    let violates_bounds = |value: f64| hypothesis.is_violated_by(value);
     // A violation ranks first, because a bound may be on the side that the measure considers better.
     let worst = findings.cases.iter().max_by(|(a, _), (b, _)| {
         let by_violation = violates_bounds(*a).cmp(&violates_bounds(*b));

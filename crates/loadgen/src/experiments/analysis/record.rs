@@ -265,6 +265,18 @@ pub struct Direct {
     pub cores_per_node: f64,
     /// Mean CPU usage per node for background work, such as Raft and leases.
     pub rest_cores: f64,
+    /// CPU time per lookup of the control that ran beside the nodes, in microseconds.
+    pub control_us: Option<f64>,
+    /// Half the interquartile range of the windows' relative costs, as a fraction of their median.
+    #[serde(default)]
+    pub spread: f64,
+}
+
+impl Direct {
+    /// The CPU time per lookup, as a multiple of the control's if there is one.
+    pub(crate) fn relative_cost(self) -> f64 {
+        self.cpu_us / self.control_us.unwrap_or(1.0)
+    }
 }
 
 /// The client-side results of a workload.

@@ -33,12 +33,28 @@ pub(super) fn words(words: &[&str]) -> Vec<String> {
 }
 
 impl Driver {
-    /// Cores that a node may use per vCPU of its size; `None` unless a `size` action has capped them.
+    /// Cores that a node may use per vCPU of its size while its throughput is measured; `None` before a `size` action.
     pub(crate) fn cores_per_vcpu(&self) -> Option<f64> {
         self.original_settings
             .lock()
-            .contains_key("core")
+            .contains_key("size")
             .then_some(CORES_PER_VCPU)
+    }
+
+    /// Scales the CPU limits of the running nodes down uniformly, so that all fit on the host. `None` restores them.
+    pub(crate) async fn cap_nodes(&self, cores_per_vcpu: Option<f64>) -> Result<(), String> {
+        let restore = words(&["cap-nodes"]);
+        if let Some(cores) = cores_per_vcpu {
+            self.original_settings.lock().insert("cap", restore);
+            return self
+                .execute(&words(&["cap-nodes", &cores.to_string()]))
+                .await;
+        }
+        if self.original_settings.lock().contains_key("cap") {
+            self.execute(&restore).await?;
+            self.original_settings.lock().remove("cap");
+        }
+        Ok(())
     }
 
     /// Returns the commands that perform `action`, and records how to undo them.
@@ -63,16 +79,10 @@ impl Driver {
             }
             Action::Size(cpu, memory) => {
                 let (cpu, memory) = (format!("Cpu={cpu}"), format!("Memory={memory}"));
-                // Scale CPU limits down uniformly, so that all nodes fit on the host.
-                record_original("core", words(&["core"]));
                 record_original("size", words(&["reset", "nodes"]));
                 record_original("spot size", words(&["reset", "spot-nodes"]));
                 let set = |service| words(&["set", service, &cpu, &memory]);
-                vec![
-                    words(&["core", &CORES_PER_VCPU.to_string()]),
-                    set("nodes"),
-                    set("spot-nodes"),
-                ]
+                vec![set("nodes"), set("spot-nodes")]
             }
             Action::KillFollower | Action::KillLeader => vec![words(&["kill-task", first])],
             Action::FreezeLeader => {

@@ -104,13 +104,18 @@ fn direct(record: &Record) -> Section {
             cap.map_or_else(|| NONE.into(), |cores| format!("{cores:.3}")),
             format!("{:.3}", direct.cores_per_node),
             format!("{:.3}", direct.rest_cores),
-            format!("{:.1}", direct.cpu_us),
+            format!("{:.2}", direct.cpu_us),
+            direct
+                .control_us
+                .map_or_else(|| NONE.into(), |us| format!("{us:.2}")),
+            format!("{:.1}", 100.0 * direct.spread),
         ])
     };
     let section = Section {
         title: "Node throughput",
         note: "Nodes are queried directly for cached keys, as fast as they answer, without frontends or a load \
-               balancer. These figures compare cluster sizes; they are not the capacity of a deployment."
+               balancer. These figures compare cluster sizes; they are not the capacity of a deployment. \
+               A control does fixed work on the same host at the same time, and sizes are compared relative to it."
             .into(),
         headers: vec![
             "Cluster",
@@ -120,6 +125,8 @@ fn direct(record: &Record) -> Section {
             "CPU used per node (cores)",
             "Background CPU per node (cores)",
             "CPU per lookup, less background (µs)",
+            "Control's CPU per lookup (µs)",
+            "Spread (%)",
         ],
         rows: record.stages.iter().filter_map(row).collect(),
     };

@@ -180,6 +180,7 @@ fn a_scaling_report_shows_eviction_and_states_the_scope_of_node_throughput() {
             cpu_us: 2.0,
             cores_per_node: 0.05,
             rest_cores: 0.01,
+            ..Direct::default()
         }),
         cores_per_vcpu: Some(0.05),
         ..Stage::default()

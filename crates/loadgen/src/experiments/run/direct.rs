@@ -13,6 +13,7 @@ use futures_util::stream::{self, StreamExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::control::Control;
 use crate::experiments::analysis::record::Direct;
 use crate::experiments::analysis::sample::{Cluster, ClusterSample};
 use crate::experiments::analysis::steps::cpu_and_lookups;
@@ -34,8 +35,8 @@ const DEPTH: usize = 512;
 /// The timeout for opening all pipelines, and for each lookup.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The cheapest of this many measurements counts, because interference from the host only adds CPU time.
-const WINDOWS: usize = 3;
+/// The median of this many measurements counts.
+const WINDOWS: usize = 7;
 
 /// How long the load runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -49,13 +50,15 @@ pub trait WorkerSampler: Sync {
     fn sample_workers(&self) -> BoxFuture<'_, Result<WorkerSample, String>>;
 }
 
-/// Sends lookups for `keys` of `group` to their owners, in windows of `seconds`. The keys must already be cached.
+/// Sends lookups for `keys` of `group` to their owners, in windows of `seconds`. The keys must already be cached. A
+/// `control` must run on the nodes' host.
 ///
 /// # Errors
 /// A member is unreachable, a lookup fails, or the nodes' metrics are unavailable.
 pub(super) async fn drive(
     cluster: &impl Cluster,
     workers: Option<&dyn WorkerSampler>,
+    control: Option<&Control>,
     group: &str,
     keys: impl Iterator<Item = Bytes>,
     seconds: u64,
@@ -105,7 +108,7 @@ pub(super) async fn drive(
         tasks.spawn(send_lookups(pipeline, keys, call));
     }
     sleep(WARM_UP).await;
-    let measured = measure(cluster, workers, Duration::from_secs(seconds)).await;
+    let measured = measure(cluster, workers, control, Duration::from_secs(seconds)).await;
     let early_exit = tasks.try_join_next();
     shutdown.begin();
     drop(tasks);
@@ -118,6 +121,7 @@ pub(super) async fn drive(
 async fn measure(
     cluster: &impl Cluster,
     workers: Option<&dyn WorkerSampler>,
+    control: Option<&Control>,
     window: Duration,
 ) -> anyhow::Result<Direct> {
     let sample = async || match workers {
@@ -127,13 +131,29 @@ async fn measure(
     let mut first = sample().await.map_err(anyhow::Error::msg)?;
     let mut results = Vec::new();
     for _ in 0..WINDOWS {
+        let before = control.map(Control::totals);
         sleep(window).await;
         let last = sample().await.map_err(anyhow::Error::msg)?;
-        results.push(summarize(&first, &last)?);
+        let totals = control.map(Control::totals).zip(before);
+        let control_us = totals.map(|(now, before)| now.cpu_us_since(before));
+        results.push(Direct {
+            control_us: control_us.transpose()?,
+            ..summarize(&first, &last)?
+        });
         first = last;
     }
-    results.sort_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
-    Ok(results[0])
+    Ok(median(results))
+}
+
+/// Returns the window with the median cost, and the spread of all.
+fn median(mut windows: Vec<Direct>) -> Direct {
+    windows.sort_by(|a, b| a.relative_cost().total_cmp(&b.relative_cost()));
+    let (quarter, count) = (windows.len() / 4, windows.len());
+    let [low, middle, high] = [quarter, count / 2, count - 1 - quarter].map(|at| windows[at]);
+    Direct {
+        spread: (high.relative_cost() - low.relative_cost()) / 2.0 / middle.relative_cost(),
+        ..middle
+    }
 }
 
 /// Computes throughput and CPU usage between two samples.
@@ -155,6 +175,7 @@ fn summarize(first: &WorkerSample, last: &WorkerSample) -> anyhow::Result<Direct
         cpu_us: 1e6 * for_lookups / lookups,
         cores_per_node: used / seconds / nodes,
         rest_cores: (used - for_lookups).max(0.0) / seconds / nodes,
+        ..Direct::default()
     })
 }
 
@@ -200,6 +221,18 @@ mod tests {
     use super::*;
     use crate::experiments::analysis::sample::NodeMetrics;
     use crate::experiments::analysis::sample::tests::sample;
+
+    #[test]
+    fn the_median_window_is_chosen_by_its_cost_relative_to_the_control() {
+        let costs = [(9.0, 1.0), (4.0, 2.0), (1.0, 1.0), (7.5, 3.0), (1.5, 1.0)];
+        let windows = costs.map(|(cpu_us, control_us)| Direct {
+            cpu_us,
+            control_us: Some(control_us),
+            ..Direct::default()
+        });
+        let median = median(windows.into());
+        assert_eq!((median.cpu_us, median.spread), (4.0, 0.25));
+    }
 
     #[test]
     fn background_cpu_is_not_charged_to_lookups() {

@@ -2,6 +2,7 @@
 
 mod caller_pool;
 mod command;
+mod control;
 mod direct;
 mod fill;
 pub(super) mod live;

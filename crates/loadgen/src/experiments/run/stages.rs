@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::caller_pool::CallerPool;
+use super::control::Control;
 use super::load_target::Steady;
 use super::monitor::Monitor;
 use super::{Environment, WorkerSampler, direct};
@@ -98,8 +99,13 @@ impl<C: Cluster> Stages<'_, C> {
             let keys = (1..=DIRECT_KEYS).map(|key| Bytes::from(key.to_string()));
             let group = self.env.place.group.as_deref().unwrap_or(group);
             self.monitor.set_paused(true);
+            let control = result.cores_per_vcpu.map(|_| Control::start());
+            let control = control.transpose().context("failed to start the control")?;
+            self.cap_nodes(result.cores_per_vcpu).await?;
+            let (cluster, workers) = (self.monitor.cluster, self.workers);
             let throughput =
-                direct::drive(self.monitor.cluster, self.workers, group, keys, seconds).await;
+                direct::drive(cluster, workers, control.as_ref(), group, keys, seconds).await;
+            self.cap_nodes(None).await?;
             self.monitor.set_paused(false);
             match throughput {
                 Ok(throughput) => result.direct = Some(throughput),
@@ -110,6 +116,16 @@ impl<C: Cluster> Stages<'_, C> {
             }
         }
         Ok(Some(result))
+    }
+
+    async fn cap_nodes(&self, cores_per_vcpu: Option<f64>) -> anyhow::Result<()> {
+        match self.env.driver {
+            Some(driver) => driver
+                .cap_nodes(cores_per_vcpu)
+                .await
+                .map_err(anyhow::Error::msg),
+            None => Ok(()),
+        }
     }
 
     /// Performs `action` and waits for the cluster to stabilize. Returns the reason if it was skipped.

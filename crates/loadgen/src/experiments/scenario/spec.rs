@@ -159,6 +159,12 @@ impl Hypothesis {
         self.at_most.or(self.below).is_some()
     }
 
+    pub(crate) fn is_violated_by(&self, value: f64) -> bool {
+        self.at_most.is_some_and(|bound| value > bound)
+            || self.below.is_some_and(|bound| value >= bound)
+            || self.at_least.is_some_and(|bound| value < bound)
+    }
+
     /// Whether phases with this action count.
     pub(crate) fn covers(&self, action: &str) -> bool {
         if self.after.is_empty() {

@@ -7,6 +7,9 @@ use crate::experiments::scenario::measure::Measure;
 /// Nodes are saturated if they use at least this share of the CPU time per vCPU that they used in the first stage.
 const MIN_SATURATION: f64 = 0.85;
 
+/// Whether a value violates the hypothesis.
+type Violates<'a> = &'a dyn Fn(f64) -> bool;
+
 /// A stage whose nodes were queried directly.
 #[derive(Clone, Copy, Debug)]
 struct Throughput<'a> {
@@ -19,14 +22,14 @@ impl Throughput<'_> {
         self.direct.cores_per_node * self.stage.members as f64 / self.stage.power
     }
 
-    /// Lookups per second per available core, given `cores_per_vcpu` cores per vCPU.
+    /// Lookups per second per available core, given `cores_per_vcpu` cores per vCPU, relative to the control's.
     ///
     /// Background CPU is subtracted, because under a small cap it takes a large share, which depends on the node size.
     fn per_available_core(self, cores_per_vcpu: f64) -> f64 {
         let idle = self.direct.rest_cores * self.stage.members as f64;
         let available = cores_per_vcpu * self.stage.power - idle;
         if available > 0.0 {
-            self.direct.lookups_per_second / available
+            self.direct.lookups_per_second / available * self.direct.control_us.unwrap_or(1.0)
         } else {
             f64::NAN
         }
@@ -34,7 +37,7 @@ impl Throughput<'_> {
 }
 
 /// The values of `measure` in the stages and placements of `record`.
-pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
+pub(super) fn findings(measure: Measure, record: &Record, violates: Violates<'_>) -> Findings {
     let rings = |metric: fn(&Ring) -> f64| {
         let rings = record.rings.iter();
         rings
@@ -51,8 +54,8 @@ pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
         })
         .collect();
     match (measure, &throughputs[..]) {
-        (Measure::CostGrowth, [first, others @ ..]) => cost_growth(*first, others),
-        (Measure::LinearPercent, [first, others @ ..]) => linearity(*first, others),
+        (Measure::CostGrowth, [first, others @ ..]) => cost_growth(*first, others, violates),
+        (Measure::LinearPercent, [first, others @ ..]) => linearity(*first, others, violates),
         (Measure::RingOffPartitions, _) => rings(|ring| ring.off_partitions),
         (Measure::RingSurplusMoves, _) => {
             rings(|ring| ring.moved.saturating_sub(ring.least) as f64)
@@ -70,26 +73,65 @@ fn failed_percent(stage: &Stage) -> impl Iterator<Item = (f64, String)> {
     })
 }
 
-fn cost_growth(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
-    let growth = |other: &Throughput<'_>| {
-        (
-            other.direct.cpu_us / first.direct.cpu_us,
-            other.stage.what.clone(),
-        )
-    };
-    others.iter().map(growth).collect()
+/// The case of `other`, whose `value` compares it with `first`. It is missing if their spread includes the bound.
+fn comparison(
+    measure: Measure,
+    value: f64,
+    [first, other]: [Throughput<'_>; 2],
+    violates: Violates<'_>,
+) -> Findings {
+    let (name, spread) = (
+        &other.stage.what,
+        first.direct.spread.hypot(other.direct.spread),
+    );
+    let mut findings = Findings::default();
+    if violates(value * (1.0 - spread)) == violates(value * (1.0 + spread)) {
+        findings.cases.push((value, name.clone()));
+    } else {
+        let reason = format!(
+            "cannot decide, because the measurement varied by {:.1}%",
+            100.0 * spread
+        );
+        findings
+            .missing
+            .push(excluded_case(measure, name, value, &reason));
+    }
+    findings
+}
+
+fn cost_growth(
+    first: Throughput<'_>,
+    others: &[Throughput<'_>],
+    violates: Violates<'_>,
+) -> Findings {
+    let mut findings = Findings::default();
+    for other in others {
+        let growth = other.direct.relative_cost() / first.direct.relative_cost();
+        findings.add(comparison(
+            Measure::CostGrowth,
+            growth,
+            [first, *other],
+            violates,
+        ));
+    }
+    findings
 }
 
 /// Each stage's throughput per available core, as a percentage of the first stage's. The first stage is assumed to be
 /// saturated.
-fn linearity(first: Throughput<'_>, others: &[Throughput<'_>]) -> Findings {
+fn linearity(first: Throughput<'_>, others: &[Throughput<'_>], violates: Violates<'_>) -> Findings {
     let cores = first.cores_used_per_vcpu();
     let mut findings = Findings::default();
     for other in others {
         let percent = 100.0 * other.per_available_core(cores) / first.per_available_core(cores);
         let name = &other.stage.what;
         if other.cores_used_per_vcpu() >= MIN_SATURATION * cores {
-            findings.cases.push((percent, name.clone()));
+            findings.add(comparison(
+                Measure::LinearPercent,
+                percent,
+                [first, *other],
+                violates,
+            ));
         } else {
             let reason = "the load generator did not saturate the nodes";
             findings
@@ -115,6 +157,7 @@ mod tests {
                 cpu_us: 2.0,
                 cores_per_node,
                 rest_cores: 0.02,
+                ..Direct::default()
             }),
             ..Stage::default()
         }
@@ -125,13 +168,46 @@ mod tests {
             stages: vec![stage(3.0, 0.05), other],
             ..Record::default()
         };
-        findings(Measure::LinearPercent, &record)
+        findings(Measure::LinearPercent, &record, &|percent| percent < 80.0)
     }
 
     #[test]
     fn idle_cpu_does_not_make_larger_nodes_look_superlinear() {
         let (percent, _) = against_small_nodes(stage(12.0, 0.2)).cases[0];
         assert_eq!(percent.round(), 100.0);
+    }
+
+    /// The findings for twelve vCPUs whose lookups and whose control's are slower by these factors.
+    fn slowed(measure: Measure, [nodes, control]: [f64; 2], spread: f64) -> Findings {
+        let mut stages = vec![stage(3.0, 0.05), stage(12.0, 0.2)];
+        stages[0].direct.as_mut().unwrap().control_us = Some(0.5);
+        let direct = stages[1].direct.as_mut().unwrap();
+        direct.lookups_per_second /= nodes;
+        direct.cpu_us *= nodes;
+        (direct.control_us, direct.spread) = (Some(0.5 * control), spread);
+        let record = Record {
+            stages,
+            ..Record::default()
+        };
+        findings(measure, &record, &|growth| growth > 1.1)
+    }
+
+    #[test]
+    fn only_a_slowdown_beyond_the_controls_counts() {
+        let value = |measure, factors| slowed(measure, factors, 0.0).cases[0].0;
+        assert_eq!(value(Measure::CostGrowth, [2.0, 2.0]), 1.0);
+        assert_eq!(value(Measure::CostGrowth, [2.0, 1.0]), 2.0);
+        assert_eq!(value(Measure::LinearPercent, [2.0, 2.0]).round(), 100.0);
+        assert_eq!(value(Measure::LinearPercent, [2.0, 1.0]).round(), 50.0);
+    }
+
+    #[test]
+    fn a_value_within_its_spread_of_the_bound_decides_nothing() {
+        for (growth, is_decided) in [(1.0, true), (1.08, false), (1.12, false), (1.2, true)] {
+            let findings = slowed(Measure::CostGrowth, [growth, 1.0], 0.05);
+            let counts = (findings.cases.len(), findings.missing.len());
+            assert_eq!(counts, if is_decided { (1, 0) } else { (0, 1) }, "{growth}");
+        }
     }
 
     #[test]

@@ -201,7 +201,7 @@ fn stage(members: usize, power: f64, lookups_per_second: f64, cores_per_node: f6
             lookups_per_second,
             cpu_us: 1e6 * cores_per_node * members as f64 / lookups_per_second,
             cores_per_node,
-            rest_cores: 0.0,
+            ..Direct::default()
         }),
         ..Stage::default()
     }
