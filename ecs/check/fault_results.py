@@ -59,7 +59,7 @@ def write_results(gcache: str, runs: Sequence[Run]) -> None:
     version = subprocess.run([gcache, "--version"], capture_output=True, text=True, check=True).stdout.strip()
     table = "\n".join(rows(runs))
     RESULTS.write_text(f"""\
-# An application through faults
+# An application behind the proxy, through faults
 
 Results of `./justw ecs-faults --runs {len(runs)}`; see the
 [method](../../../docs/internals/local-ecs.md#an-application-through-faults). Pages are counted over all runs, and the

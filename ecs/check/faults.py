@@ -1,4 +1,4 @@
-"""Runs an application with a hook and the proxy through faults of the local ECS: `just ecs-faults [FAULT ...]`.
+"""Runs an application behind the proxy through faults of the local ECS: `just ecs-faults [FAULT ...]`.
 
 It fails if a page fails or misses an earlier commit, or if the database's load exceeds its limits.
 """
@@ -40,13 +40,13 @@ UNCACHED_CORES, MIN_ORDERS_PER_SHOP = 0.3, 10_000
 CONTROL_PROCESSES = shop.PROCESSES // 2
 # In seconds: the time that the cache has to warm up, and how long a fault is observed after its last step.
 WARM_UP, OBSERVED = 90, 40
-# The greatest load, as a multiple of the uncached one.
-MAX_LOAD = 1.3
+# The greatest load, as a multiple of the uncached one, by what the application uses.
+MAX_LOAD = {"proxy": 1.0, "hook": 1.3}
 # This share of the saving must be back after this many seconds.
 RECOVERED_SHARE, MAX_RECOVERY = 0.9, 30
 # A process that renders less than this share of its pages has stalled, which would look like a saving.
 MIN_PAGE_SHARE = 0.95
-# The hook and the proxy each serve half of the pages, so a larger saving needs both.
+# With less, a fault would have little effect to observe.
 MIN_SAVING = 0.6
 
 
@@ -153,17 +153,18 @@ def set_up(gcache: str, folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def cached_application(gcache: str, folder: Path) -> Iterator[None]:
-    """Two processes with the hook, and two behind one proxy, all with default settings."""
+def cached_application(gcache: str, folder: Path, client: str) -> Iterator[None]:
+    """Processes that share one proxy, or that each have the hook, with default settings."""
     url, token, ca = urlsplit(ask("owner-url")), (folder / "app.token").read_text().strip(), folder / "ca.pem"
     login, _, address = url.netloc.partition("@")
     proxy = [*IN_VPC, gcache, "proxy", f"--upstream=postgres://{address}?{url.query}", "--group=app"]
     proxy += [f"--cache=rediss://{CACHE}", f"--ca={ca}"]
     hook = {"mode": "serve", "group": "app", "roles": [url.username], "url": f"rediss://:{token}@{CACHE}"}
-    kinds = [[url.geturl(), json.dumps(hook)], [f"postgres://{login}@127.0.0.1:9432{url.path}"]]
-    workers = [IN_VPC + worker(folder, number, *kinds[number % 2]) for number in range(shop.PROCESSES)]
-    with running(log := folder / "proxy.log", [proxy], {"GCACHE_TOKEN": token}):
-        until("the proxy starts", lambda: "proxy started" in log.read_text())
+    arguments = {"hook": [url.geturl(), json.dumps(hook)], "proxy": [f"postgres://{login}@127.0.0.1:9432{url.path}"]}
+    workers = [IN_VPC + worker(folder, number, *arguments[client]) for number in range(shop.PROCESSES)]
+    proxies = [proxy] if client == "proxy" else []
+    with running(log := folder / "proxy.log", proxies, {"GCACHE_TOKEN": token}):
+        until("the proxy starts", lambda: not proxies or "proxy started" in log.read_text())
         with running(folder / "application.log", workers, {"SSL_CERT_FILE": str(ca)}):
             yield
 
@@ -223,11 +224,11 @@ def inject(gcache: str, folder: Path, name: str, load: DatabaseLoad, uncached: f
     return measured
 
 
-def is_within_limits(fault: Measurement) -> bool:
-    return fault.saving >= MIN_SAVING and fault.peak_load <= MAX_LOAD and fault.recovery <= MAX_RECOVERY
+def is_within_limits(fault: Measurement, client: str) -> bool:
+    return fault.saving >= MIN_SAVING and fault.peak_load < MAX_LOAD[client] and fault.recovery <= MAX_RECOVERY
 
 
-def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, load: DatabaseLoad) -> Run:
+def scenario(gcache: str, folder: Path, client: str, names: list[str], orders_per_shop: int, load: DatabaseLoad) -> Run:
     shop.create(folder, orders_per_shop, sql)
     direct = [IN_VPC + worker(folder, it, ask("owner-url")) for it in range(shop.PROCESSES)]
     with running(folder / "application.log", direct, {}):
@@ -235,7 +236,7 @@ def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, 
         uncached = load.baseline()
     report(f"{orders_per_shop} orders per shop need {uncached.cores:.2f} cores without a cache")
     set_up(gcache, folder)
-    with cached_application(gcache, folder):
+    with cached_application(gcache, folder, client):
         started_at = time.time()
         time.sleep(WARM_UP)
         faults = [inject(gcache, folder, name, load, uncached.load) for name in names]
@@ -243,7 +244,7 @@ def scenario(gcache: str, folder: Path, names: list[str], orders_per_shop: int, 
     return Run(orders_per_shop, uncached.cores, faults, wrong)
 
 
-def run_once(gcache: str, names: list[str], uncached_cores: float) -> Run:
+def run_once(gcache: str, client: str, names: list[str], uncached_cores: float) -> Run:
     # A local ECS sets variables that name its files, which the next run must not inherit.
     with patch.dict(os.environ), directory() as folder, local_ecs():
         orders_per_shop = calibrate(folder / "calibration", uncached_cores)
@@ -253,7 +254,7 @@ def run_once(gcache: str, names: list[str], uncached_cores: float) -> Run:
             control_application(control, folder / "control", orders_per_shop),
             contextlib.closing(DatabaseLoad(control)) as load,
         ):
-            return scenario(gcache, folder, names, orders_per_shop, load)
+            return scenario(gcache, folder, client, names, orders_per_shop, load)
 
 
 def main() -> None:
@@ -262,18 +263,20 @@ def main() -> None:
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"{', '.join(FAULTS)} [default: all]")
     parser.add_argument("--runs", type=int, default=1, help="number of runs, each on a new local ECS [default: 1]")
     parser.add_argument("--cores", type=float, default=UNCACHED_CORES, help="uncached load [default: %(default)s]")
+    parser.add_argument("--client", choices=MAX_LOAD, default="proxy", help="what caches [default: %(default)s]")
     options = parser.parse_intermixed_args()
     unknown = set(options.faults) - FAULTS.keys()
     require(not unknown, f"unknown fault {', '.join(unknown)}; expected one of {', '.join(FAULTS)}")
     require(options.runs > 0, "--runs must be at least 1")
     require(0 < options.cores <= 1, "--cores must be above 0 and at most 1")
-    runs = [run_once(options.gcache, options.faults or list(FAULTS), options.cores) for _ in range(options.runs)]
+    names, client = options.faults or list(FAULTS), options.client
+    runs = [run_once(options.gcache, client, names, options.cores) for _ in range(options.runs)]
     print(*rows(runs), sep="\n")
-    if not options.faults and options.cores == UNCACHED_CORES:
+    if not options.faults and options.cores == UNCACHED_CORES and client == "proxy":
         write_results(options.gcache, runs)
     wrong = {outcome for it in runs for outcome in it.wrong_outcomes}
     require(not wrong, f"pages were {', '.join(wrong)}")
-    failed = [row([fault]) for it in runs for fault in it.faults if not is_within_limits(fault)]
+    failed = [row([fault]) for it in runs for fault in it.faults if not is_within_limits(fault, client)]
     require(not failed, "\n".join(["the saving, the peak load or the recovery missed its limit:", *failed]))
 
 
