@@ -43,6 +43,7 @@ impl Totals {
 pub(super) struct Control(Arc<Mutex<Totals>>);
 
 impl Control {
+    #[expect(clippy::disallowed_methods, reason = "it sleeps on its own thread")]
     pub(super) fn start() -> io::Result<Self> {
         let (mut work, control) = (Work::new()?, Self(Arc::default()));
         let totals = Arc::downgrade(&control.0);
