@@ -4,6 +4,7 @@
 mod observe;
 mod seeds;
 
+use std::mem::take;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -395,8 +396,7 @@ impl Cluster {
             let max_attempts = 3 * targets.len();
             // The last leader is tried first, because a change that is sent to any hung node has an unknown outcome.
             targets.extend(self.last_leader.lock().take());
-            let previous_round = (std::mem::take(&mut errors), has_leader);
-            has_leader = false;
+            let previous_round = (take(&mut errors), take(&mut has_leader));
             let mut search = Search::new(targets, max_attempts, self.caller.clone());
             while let Some(next) = search.next() {
                 let reply = match timeout_at(deadline, self.call_verified(&next, &call)).await {
