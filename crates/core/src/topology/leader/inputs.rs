@@ -51,7 +51,7 @@ pub(crate) struct TermObservations<'a> {
     pub settled: Epoch,
     /// The current time on the leader's clock.
     pub now: Millis,
-    /// The time of the last aborted move in this term, or failover of a member that may restart.
+    /// The time of the last failover or aborted move in this term that delays rebalancing.
     pub failed_over: Option<Millis>,
     /// Whether the partitions are already known to be balanced in the current epoch.
     pub is_shared_out: bool,
@@ -122,6 +122,13 @@ impl AutopilotInputs<'_> {
             }
         }
         unresponsive > responsive
+    }
+
+    /// Whether a member is up without partitions, and no other is about to be failed over, as after a zone's loss.
+    pub(super) fn has_waiting_replacement(&self) -> bool {
+        let members = || self.state.members().map(|member| member.id);
+        let up = || members().filter(|id| self.state.is_up(*id));
+        up().all(|id| self.is_responsive(id)) && up().any(|id| self.state.table().owned_by(id) == 0)
     }
 
     /// Whether the responsive voters form a quorum both before and after `change`.

@@ -50,6 +50,8 @@ pub(super) struct Term {
     step: Option<(Step, Option<RemovalStep>)>,
     /// The time of the last aborted move, or failover of a member that may restart.
     failed_over: Option<Millis>,
+    /// The time of the last failover of a `leaves_on_term` member, until a replacement waits for its partitions.
+    unreplaced_since: Option<Millis>,
     /// The last epoch in which the partitions were found to be balanced.
     balanced_epoch: Option<Epoch>,
     /// The time since which each caught-up member has been continuously caught up.
@@ -290,10 +292,12 @@ impl Term {
                 heard: &self.last_renewals,
                 settled: self.leases.settled(now, state),
                 now,
-                failed_over: self.failed_over,
+                failed_over: self.failed_over.max(self.unreplaced_since),
                 is_shared_out: self.balanced_epoch == Some(state.epoch()),
             },
         };
+        self.unreplaced_since
+            .take_if(|_| inputs.has_waiting_replacement());
         let members = state.members().map(|member| member.id);
         let caught_up: BTreeSet<_> = members.filter(|id| inputs.has_caught_up(*id)).collect();
         // A member that may hold a lease may still act as an owner, so even a removal must not fail it over.
@@ -441,12 +445,9 @@ impl Term {
             );
         } else if let Some(fail_over) = fail_over {
             if outcome == Outcome::Applied {
-                // A `leaves_on_term` member restarts under a new name, and its replacement need not wait for it.
-                if !state
-                    .member(fail_over.id)
-                    .is_some_and(|it| it.leaves_on_term)
-                {
-                    self.failed_over = Some(now);
+                match state.member(fail_over.id) {
+                    Some(member) if member.leaves_on_term => self.unreplaced_since = Some(now),
+                    _ => self.failed_over = Some(now),
                 }
                 effects.push(Effect::Report(Report::Down(fail_over.id)));
             }

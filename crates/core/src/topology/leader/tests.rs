@@ -253,8 +253,9 @@ fn a_silent_member_is_failed_over_and_each_step_waits_for_the_previous_one() {
 }
 
 #[test]
-fn a_replacement_waits_for_its_partitions_only_if_the_failed_member_can_restart() {
-    for leaves_on_term in [false, true] {
+fn a_replacement_waits_for_its_partitions_only_if_the_failed_member_can_restart_or_another_is_silent()
+ {
+    for (leaves_on_term, is_other_silent) in [(false, false), (true, false), (true, true)] {
         let mut harness = Harness::new(3);
         let failing = Joiner {
             leaves_on_term,
@@ -277,13 +278,17 @@ fn a_replacement_waits_for_its_partitions_only_if_the_failed_member_can_restart(
         harness.now = harness.now.plus(DOWN_MS);
         harness.renew(&[1, 2, 3, 5]);
         let failover = harness.tick();
-        let next = harness.commit(&failover[0]);
+        if is_other_silent {
+            harness.standing.progress[1].silent_ticks = Some(25);
+        }
+        assert_eq!(harness.commit(&failover[0]), []);
+        let next = harness.tick();
         assert!(!harness.state.is_up(NodeId(4)));
         let moves = matches!(
             next[..],
             [Effect::Take(_, Step::Propose(Command::PrepareMoves(_)))]
         );
-        assert_eq!(moves, leaves_on_term, "{next:?}");
+        assert_eq!(moves, leaves_on_term && !is_other_silent, "{next:?}");
     }
 }
 
