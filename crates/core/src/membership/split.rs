@@ -163,6 +163,13 @@ impl SeedClusters {
         self.seeds.get(address).map(|seed| &seed.report)
     }
 
+    /// Whether the seed at `address` reported a cluster when it was last queried.
+    pub fn has_responded(&self, address: &str) -> bool {
+        self.seeds
+            .get(address)
+            .is_some_and(|seed| seed.failing_since.is_none())
+    }
+
     /// The cluster that the seed at `address` last reported.
     pub fn cluster_of(&self, address: &str) -> Option<ClusterId> {
         self.report(address).map(|report| report.cluster)

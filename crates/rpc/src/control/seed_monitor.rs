@@ -193,7 +193,7 @@ fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
     let (mut confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
     let mut due = window(unconfirmed, number, MAX_UNCONFIRMED);
     if number.is_multiple_of(CONFIRMED_ROUND_INTERVAL) {
-        confirmed.retain(|seed| !live.contains(seed) || known.report(&seed.to_string()).is_none());
+        confirmed.retain(|seed| !live.contains(seed) || !known.has_responded(&seed.to_string()));
         due.extend(window(confirmed, number / CONFIRMED_ROUND_INTERVAL, 1));
     }
     due
@@ -250,7 +250,7 @@ mod tests {
             };
             known.record(&seed.to_string(), Response::Member(report), Millis(0));
         }
-        let counts = |live: &[Target]| -> Vec<usize> {
+        let counts = |known: &SeedClusters, live: &[Target]| -> Vec<usize> {
             let mut queried = Vec::new();
             for number in 7..27 {
                 let round = Round {
@@ -259,14 +259,16 @@ mod tests {
                     view: Arc::new(state.view().unwrap()),
                     live: live.into(),
                 };
-                let due = due(&known, round, number);
+                let due = due(known, round, number);
                 assert!(due.len() <= MAX_UNCONFIRMED + 1, "{due:?}");
                 queried.extend(due);
             }
             let count = |seed: &Target| queried.iter().filter(|target| *target == seed).count();
             seeds.iter().map(count).collect()
         };
-        assert_eq!(counts(&[]), [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
-        assert_eq!(counts(&seeds[..3]), [0, 0, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
+        assert_eq!(counts(&known, &[]), [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
+        assert_eq!(counts(&known, &seeds[..3])[..3], [0, 0, 6]);
+        known.record(&seeds[0].to_string(), Response::Failed, Millis(0));
+        assert_eq!(counts(&known, &seeds[..3])[..3], [10, 0, 6]);
     }
 }
