@@ -269,7 +269,10 @@ pub struct Direct {
     pub control_us: Option<f64>,
     /// Half the interquartile range of the windows' relative costs, as a fraction of their median.
     #[serde(default)]
-    pub spread: f64,
+    pub cost_spread: f64,
+    /// The same for their throughput, relative to the control's.
+    #[serde(default)]
+    pub rate_spread: f64,
 }
 
 impl Direct {

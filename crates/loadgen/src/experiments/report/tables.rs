@@ -108,7 +108,11 @@ fn direct(record: &Record) -> Section {
             direct
                 .control_us
                 .map_or_else(|| NONE.into(), |us| format!("{us:.2}")),
-            format!("{:.1}", 100.0 * direct.spread),
+            format!(
+                "{:.1}, {:.1}",
+                100.0 * direct.rate_spread,
+                100.0 * direct.cost_spread
+            ),
         ])
     };
     let section = Section {
@@ -126,7 +130,7 @@ fn direct(record: &Record) -> Section {
             "Background CPU per node (cores)",
             "CPU per lookup, less background (µs)",
             "Control's CPU per lookup (µs)",
-            "Spread (%)",
+            "Spread of lookups/s, CPU (%)",
         ],
         rows: record.stages.iter().filter_map(row).collect(),
     };

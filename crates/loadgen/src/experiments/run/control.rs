@@ -1,8 +1,8 @@
-//! The control of a throughput measurement: fixed work that runs beside the nodes, and does not depend on the cluster.
+//! The control of a throughput measurement: fixed work that runs beside the nodes.
 //!
-//! The same work takes more CPU time when other processes or virtual machines use the same cores and caches. The
-//! control measures that, so that it is not taken for a cost of the cluster's size. Like a capped node, it works in
-//! short bursts: it receives keys over TCP, looks them up, and sends the values.
+//! The same work takes more CPU time when other processes, including the other nodes, use the same cores and
+//! caches. The control measures that, so that it is not taken for a cost of the cluster's size. Like a capped node, it
+//! works in short bursts: it receives keys over TCP, looks them up, and sends the values.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};

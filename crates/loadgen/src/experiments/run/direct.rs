@@ -142,17 +142,30 @@ async fn measure(
         });
         first = last;
     }
-    Ok(median(results))
+    Ok(medians(&results))
 }
 
-/// Returns the window with the median cost, and the spread of all.
-fn median(mut windows: Vec<Direct>) -> Direct {
-    windows.sort_by(|a, b| a.relative_cost().total_cmp(&b.relative_cost()));
-    let (quarter, count) = (windows.len() / 4, windows.len());
-    let [low, middle, high] = [quarter, count / 2, count - 1 - quarter].map(|at| windows[at]);
+/// Returns the median of each figure. Those that depend on the host's speed are ranked relative to the control.
+fn medians(windows: &[Direct]) -> Direct {
+    let median_and_spread = |figure: fn(Direct) -> f64| {
+        let mut values: Vec<f64> = windows.iter().copied().map(figure).collect();
+        values.sort_by(f64::total_cmp);
+        let (quarter, count) = (values.len() / 4, values.len());
+        let [low, median, high] = [quarter, count / 2, count - 1 - quarter].map(|at| values[at]);
+        (median, (high - low) / 2.0 / median)
+    };
+    let (control_us, _) = median_and_spread(|it| it.control_us.unwrap_or(1.0));
+    let (cost, cost_spread) = median_and_spread(Direct::relative_cost);
+    let (rate, rate_spread) =
+        median_and_spread(|it| it.lookups_per_second * it.control_us.unwrap_or(1.0));
     Direct {
-        spread: (high.relative_cost() - low.relative_cost()) / 2.0 / middle.relative_cost(),
-        ..middle
+        lookups_per_second: (rate / control_us).round(),
+        cpu_us: cost * control_us,
+        cores_per_node: median_and_spread(|it| it.cores_per_node).0,
+        rest_cores: median_and_spread(|it| it.rest_cores).0,
+        control_us: windows[0].control_us.map(|_| control_us),
+        cost_spread,
+        rate_spread,
     }
 }
 
@@ -223,15 +236,20 @@ mod tests {
     use crate::experiments::analysis::sample::tests::sample;
 
     #[test]
-    fn the_median_window_is_chosen_by_its_cost_relative_to_the_control() {
+    fn windows_are_ranked_relative_to_the_control() {
         let costs = [(9.0, 1.0), (4.0, 2.0), (1.0, 1.0), (7.5, 3.0), (1.5, 1.0)];
         let windows = costs.map(|(cpu_us, control_us)| Direct {
+            lookups_per_second: 900.0 / cpu_us,
             cpu_us,
             control_us: Some(control_us),
             ..Direct::default()
         });
-        let median = median(windows.into());
-        assert_eq!((median.cpu_us, median.spread), (4.0, 0.25));
+        let median = medians(&windows);
+        assert_eq!((median.relative_cost(), median.cost_spread), (2.0, 0.25));
+        assert_eq!(
+            (median.lookups_per_second, median.control_us),
+            (450.0, Some(1.0))
+        );
     }
 
     #[test]

@@ -7,6 +7,9 @@ use crate::experiments::scenario::measure::Measure;
 /// Nodes are saturated if they use at least this share of the CPU time per vCPU that they used in the first stage.
 const MIN_SATURATION: f64 = 0.85;
 
+/// The largest share by which noise excuses a violation. An intermittent fault widens its own spread.
+const MAX_EXCUSED: f64 = 0.1;
+
 /// Whether a value violates the hypothesis.
 type Violates<'a> = &'a dyn Fn(f64) -> bool;
 
@@ -73,28 +76,29 @@ fn failed_percent(stage: &Stage) -> impl Iterator<Item = (f64, String)> {
     })
 }
 
-/// The case of `other`, whose `value` compares it with `first`. It is missing if their spread includes the bound.
+/// The case of `stage`, whose `value` compares two measurements with these spreads. It is missing if they could put
+/// the value on the other side of the bound.
 fn comparison(
     measure: Measure,
-    value: f64,
-    [first, other]: [Throughput<'_>; 2],
+    (stage, value): (&Stage, f64),
+    [first, other]: [f64; 2],
     violates: Violates<'_>,
 ) -> Findings {
-    let (name, spread) = (
-        &other.stage.what,
-        first.direct.spread.hypot(other.direct.spread),
-    );
-    let mut findings = Findings::default();
-    if violates(value * (1.0 - spread)) == violates(value * (1.0 + spread)) {
-        findings.cases.push((value, name.clone()));
+    let (spread, is_violated) = (first.hypot(other), violates(value));
+    let doubt = if is_violated {
+        spread.min(MAX_EXCUSED)
     } else {
-        let reason = format!(
-            "cannot decide, because the measurement varied by {:.1}%",
-            100.0 * spread
-        );
+        spread
+    };
+    let mut findings = Findings::default();
+    if violates(value * (1.0 - doubt)) == violates(value * (1.0 + doubt)) {
+        findings.cases.push((value, stage.what.clone()));
+    } else {
+        let percent = 100.0 * spread;
+        let reason = format!("cannot decide, because the measurement varied by {percent:.1}%");
         findings
             .missing
-            .push(excluded_case(measure, name, value, &reason));
+            .push(excluded_case(measure, &stage.what, value, &reason));
     }
     findings
 }
@@ -107,10 +111,11 @@ fn cost_growth(
     let mut findings = Findings::default();
     for other in others {
         let growth = other.direct.relative_cost() / first.direct.relative_cost();
+        let spreads = [first, *other].map(|it| it.direct.cost_spread);
         findings.add(comparison(
             Measure::CostGrowth,
-            growth,
-            [first, *other],
+            (other.stage, growth),
+            spreads,
             violates,
         ));
     }
@@ -126,10 +131,11 @@ fn linearity(first: Throughput<'_>, others: &[Throughput<'_>], violates: Violate
         let percent = 100.0 * other.per_available_core(cores) / first.per_available_core(cores);
         let name = &other.stage.what;
         if other.cores_used_per_vcpu() >= MIN_SATURATION * cores {
+            let spreads = [first, *other].map(|it| it.direct.rate_spread);
             findings.add(comparison(
                 Measure::LinearPercent,
-                percent,
-                [first, *other],
+                (other.stage, percent),
+                spreads,
                 violates,
             ));
         } else {
@@ -184,7 +190,7 @@ mod tests {
         let direct = stages[1].direct.as_mut().unwrap();
         direct.lookups_per_second /= nodes;
         direct.cpu_us *= nodes;
-        (direct.control_us, direct.spread) = (Some(0.5 * control), spread);
+        (direct.control_us, direct.cost_spread) = (Some(0.5 * control), spread);
         let record = Record {
             stages,
             ..Record::default()
@@ -208,6 +214,8 @@ mod tests {
             let counts = (findings.cases.len(), findings.missing.len());
             assert_eq!(counts, if is_decided { (1, 0) } else { (0, 1) }, "{growth}");
         }
+        let cases = |growth| slowed(Measure::CostGrowth, [growth, 1.0], 0.4).cases.len();
+        assert_eq!((cases(0.9), cases(1.5)), (0, 1), "noise excuses little");
     }
 
     #[test]
