@@ -11,17 +11,25 @@ const SEEDS: u64 = 400;
 /// Asserts that one of the seeds detects the bug. Another test shows that they pass without it.
 fn is_caught(mistake: InjectedBug, kind: Kind, promises: &[Promise]) {
     let flaw = Some(Flaw::Driver(mistake));
-    let batch = run::run_many_as(kind, 0, SEEDS, flaw);
-    let Some(seed) = batch.broken else {
-        panic!("{SEEDS} seeds do not detect {mistake:?}");
-    };
-    let violation = run::run_as(kind, seed, flaw)
-        .violation
-        .expect("the seed violated an invariant before");
-    assert!(
-        promises.contains(&violation.promise),
-        "{mistake:?} violates {violation}, with seed {seed}"
-    );
+    let mut first = 0;
+    loop {
+        let batch = run::run_many_as(kind, first, SEEDS - first, flaw);
+        let Some(seed) = batch.broken else {
+            panic!("{SEEDS} seeds do not detect {mistake:?} by {promises:?}");
+        };
+        let violation = run::run_as(kind, seed, flaw)
+            .violation
+            .expect("the seed violated an invariant before");
+        if promises.contains(&violation.promise) {
+            return;
+        }
+        // A turn that ends the driver is not checked further, so another seed must show the expected violation.
+        assert!(
+            violation.promise == Promise::DriversLive,
+            "{mistake:?} violates {violation}, with seed {seed}"
+        );
+        first = seed + 1;
+    }
 }
 
 /// Generates one test per injected bug.
