@@ -7,7 +7,6 @@
 //! invariants D1 to D21 with their tests.
 
 mod apply;
-mod heartbeats;
 pub mod injected_bug;
 mod open;
 pub(crate) mod orphan;
@@ -254,7 +253,6 @@ impl<D: Disk> Driver<D> {
         let checkpoint = checkpoint.map(|(index, hash)| (*index, *hash));
         for message in messages {
             let lane = match message.get_msg_type() {
-                MessageType::MsgHeartbeat if !self.admit_heartbeat(&message) => continue,
                 MessageType::MsgSnapshot => Lane::Snapshot,
                 MessageType::MsgAppend | MessageType::MsgAppendResponse => Lane::Append,
                 _ => Lane::Heartbeat,

@@ -5,10 +5,10 @@ use raft::{Config, ReadOnlyOption};
 use super::injected_bug::InjectedBug;
 use gcache_types::ids::NodeId;
 
-/// The leader's shortest heartbeat interval, in ticks. Idle peers get fewer: see `heartbeats`.
+/// The leader's heartbeat interval, in ticks.
 pub(crate) const HEARTBEAT_TICKS: usize = 1;
 /// The default election timeout `n`, in ticks. The effective timeout is drawn from `n..2n`, so heartbeats may be up to
-/// seven ticks late.
+/// nine ticks late.
 pub const ELECTION_TICKS: usize = 10;
 /// Maximum number of append messages in flight to one peer.
 pub(crate) const MAX_INFLIGHT_MESSAGES: usize = 256;

@@ -2,7 +2,6 @@
 //! `tests/sim`.
 
 mod cluster;
-mod heartbeats;
 mod order;
 mod orphan;
 mod quorum;

@@ -148,8 +148,7 @@ fn a_peer_with_a_different_state_at_the_same_index_is_detected() {
     }
     cluster.tick_all();
     assert_eq!(cluster.diverged, []);
-    // A read sends heartbeats at once.
-    cluster.request(1, Event::Read);
+    cluster.tick(1);
     let heartbeat = cluster
         .queue
         .iter_mut()
