@@ -3,7 +3,7 @@
 use gcache_core::topology::commands::Command;
 use gcache_core::topology::state::State;
 use gcache_raft::disk::{Batch, Column, Disk, DiskError, Row};
-use gcache_raft::driver::{Driver, Settings};
+use gcache_raft::driver::{Driver, QUIET_TICKS, Settings};
 use gcache_raft::log::OpenError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -37,7 +37,8 @@ impl Disk for Still {
 
 /// The rows of every node of a cluster that has run for a while.
 fn disks() -> Vec<Rows> {
-    let mut world = World::new(1, Kind::Plain, None, false).expect("a bootstrapped cluster");
+    let mut world =
+        World::new(1, Kind::Plain, None, QUIET_TICKS, false).expect("a bootstrapped cluster");
     while world.events < EVENTS {
         world.step().expect("a seed without violations");
     }

@@ -18,7 +18,7 @@ struct Expected {
     fault: Fault,
     promise: Promise,
     reason: Assumption,
-    /// A wild seed that reproduces it.
+    /// A wild seed that reproduces it in [`run::replay`].
     seed: u64,
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn accepts(run: &Run) -> bool {
 #[test]
 fn known_violations_still_reproduce() {
     for expected in &EXPECTED {
-        let shows = |seed: u64| expected.is_shown_by(&run::run_as(Kind::Wild, seed, None));
+        let shows = |seed: u64| expected.is_shown_by(&run::replay(Kind::Wild, seed));
         if shows(expected.seed) {
             continue;
         }

@@ -153,8 +153,8 @@ fn no_wild_seed_violates_a_guarantee_unexpectedly() {
 #[test]
 fn regression_seeds_pass() {
     for (kind, seed) in ONCE_FAILED {
-        if run::run_as(kind, seed, None).violation.is_some() {
-            panic!("{}", run::report(kind, seed, None));
+        if let Some(violation) = run::replay(kind, seed).violation {
+            panic!("{kind:?} seed {seed}: {violation}");
         }
     }
 }

@@ -165,10 +165,16 @@ impl Node {
     ///
     /// # Errors
     /// The driver rejects the disk.
-    pub(crate) fn start(&mut self, seed: u64, mistake: Option<InjectedBug>) -> Result<(), Refused> {
+    pub(crate) fn start(
+        &mut self,
+        seed: u64,
+        quiet_ticks: u64,
+        mistake: Option<InjectedBug>,
+    ) -> Result<(), Refused> {
         let settings = Settings {
             seed,
             election_ticks: ELECTION_TICKS,
+            quiet_ticks,
             snapshot_every: SNAPSHOT_EVERY,
             keep: KEEP,
             pending_max: PENDING_MAX,

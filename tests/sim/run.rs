@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
+use gcache_raft::driver::QUIET_TICKS;
 use gcache_raft::driver::injected_bug::InjectedBug;
 use parking_lot::Mutex;
 
@@ -78,11 +79,17 @@ pub(crate) struct Run {
 
 /// Runs `seed` as a run of this kind.
 pub(crate) fn run_as(kind: Kind, seed: u64, flaw: Option<Flaw>) -> Run {
-    watch(seed, kind, flaw, false)
+    watch(seed, kind, flaw, QUIET_TICKS, false)
 }
 
-fn watch(seed: u64, kind: Kind, flaw: Option<Flaw>, is_told: bool) -> Run {
-    let mut world = match World::new(seed, kind, flaw, is_told) {
+/// Runs a seed that is listed for its scenario. Each message takes random draws, so the leader omits no heartbeat here:
+/// otherwise any change to that rule would lose scenarios that take tens of thousands of seeds to find.
+pub(crate) fn replay(kind: Kind, seed: u64) -> Run {
+    watch(seed, kind, None, 0, false)
+}
+
+fn watch(seed: u64, kind: Kind, flaw: Option<Flaw>, quiet_ticks: u64, is_told: bool) -> Run {
+    let mut world = match World::new(seed, kind, flaw, quiet_ticks, is_told) {
         Ok(world) => world,
         Err(violation) => {
             return Run {
@@ -189,7 +196,7 @@ pub(crate) fn run_many_as(kind: Kind, first: u64, count: u64, flaw: Option<Flaw>
 
 /// The report for a failing seed: the violated invariant and the last lines of its history.
 pub(crate) fn report(kind: Kind, seed: u64, flaw: Option<Flaw>) -> impl fmt::Display {
-    let run = watch(seed, kind, flaw, true);
+    let run = watch(seed, kind, flaw, QUIET_TICKS, true);
     let told = run.violation.map_or_else(
         || "a second run has no violation: the simulation is not deterministic".to_owned(),
         |violation| violation.to_string(),

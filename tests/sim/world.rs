@@ -110,6 +110,8 @@ pub(crate) struct World {
     pub(crate) wild: Option<Wild>,
     /// The service of a rollout.
     pub(crate) rollout: Option<Rollout>,
+    /// The drivers' setting of this name.
+    quiet_ticks: u64,
     seed: u64,
 }
 
@@ -119,6 +121,7 @@ impl World {
         seed: u64,
         kind: Kind,
         flaw: Option<Flaw>,
+        quiet_ticks: u64,
         is_told: bool,
     ) -> Result<Self, Violation> {
         let mut dice = Dice::new(seed);
@@ -178,6 +181,7 @@ impl World {
             has_leases,
             wild,
             rollout,
+            quiet_ticks,
             seed,
             dice,
         };
@@ -223,7 +227,7 @@ impl World {
             return Ok(());
         }
         let before = node.incarnation;
-        if let Err(refused) = node.start(seed, mistake) {
+        if let Err(refused) = node.start(seed, self.quiet_ticks, mistake) {
             return self.refused(id, &refused);
         }
         if node.incarnation <= before {

@@ -7,6 +7,7 @@
 //! invariants D1 to D21 with their tests.
 
 mod apply;
+mod heartbeats;
 pub mod injected_bug;
 mod open;
 pub(crate) mod orphan;
@@ -40,7 +41,7 @@ pub(crate) use gcache_core::topology::model::quorum::Progress;
 
 pub(super) use self::open::decode_state;
 pub(crate) use self::settings::CHECKPOINT_EVERY;
-pub use self::settings::{ELECTION_TICKS, Settings};
+pub use self::settings::{ELECTION_TICKS, QUIET_TICKS, Settings};
 
 /// An error that stops the driver permanently. The node must send no further Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -253,6 +254,7 @@ impl<D: Disk> Driver<D> {
         let checkpoint = checkpoint.map(|(index, hash)| (*index, *hash));
         for message in messages {
             let lane = match message.get_msg_type() {
+                MessageType::MsgHeartbeat if !self.admit_heartbeat(&message) => continue,
                 MessageType::MsgSnapshot => Lane::Snapshot,
                 MessageType::MsgAppend | MessageType::MsgAppendResponse => Lane::Append,
                 _ => Lane::Heartbeat,

@@ -4,6 +4,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{GetEntriesContext, Storage as _};
 
 use super::Driver;
+use super::heartbeats::SentHeartbeat;
 use crate::disk::Disk;
 use crate::log::OpenError;
 use gcache_core::membership::rollback::{AckedState, ImpliedState, LocalLog};
@@ -15,6 +16,7 @@ pub(super) struct PeerActivity {
     /// The tick at which the last message arrived.
     pub(super) tick: u64,
     pub(super) promised: AckedState,
+    pub(super) heartbeat: SentHeartbeat,
 }
 
 impl PeerActivity {

@@ -5,10 +5,12 @@ use raft::{Config, ReadOnlyOption};
 use super::injected_bug::InjectedBug;
 use gcache_types::ids::NodeId;
 
-/// The leader's heartbeat interval, in ticks.
+/// The leader's shortest heartbeat interval, in ticks. Idle peers get fewer: see `heartbeats`.
 pub(crate) const HEARTBEAT_TICKS: usize = 1;
+/// The default for [`Settings::quiet_ticks`].
+pub const QUIET_TICKS: u64 = 3;
 /// The default election timeout `n`, in ticks. The effective timeout is drawn from `n..2n`, so heartbeats may be up to
-/// nine ticks late.
+/// seven ticks late.
 pub const ELECTION_TICKS: usize = 10;
 /// Maximum number of append messages in flight to one peer.
 pub(crate) const MAX_INFLIGHT_MESSAGES: usize = 256;
@@ -28,6 +30,8 @@ pub struct Settings {
     pub seed: u64,
     /// Minimum election timeout, and the interval of the leader's quorum check. At least [`ELECTION_TICKS`].
     pub election_ticks: usize,
+    /// The most ticks between two heartbeats to a peer that is up to date and responds. With 0, none is omitted.
+    pub quiet_ticks: u64,
     /// Entries after which a snapshot is taken and older entries are dropped.
     pub snapshot_every: u64,
     /// Entries before the snapshot that are kept for peers that lag, unless they are too large.
@@ -46,6 +50,7 @@ impl Default for Settings {
         Self {
             seed: 0,
             election_ticks: ELECTION_TICKS,
+            quiet_ticks: QUIET_TICKS,
             snapshot_every: 1000,
             keep: 500,
             log_bytes: 8 << 20,

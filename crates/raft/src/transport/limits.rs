@@ -37,7 +37,7 @@ pub(super) const RECONNECT_MIN: Duration = Duration::from_millis(50);
 pub(super) const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// Timeout for a snapshot transfer, including the connection and the acknowledgment.
 pub(super) const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30);
-/// Minimum interval between reports of one kind about one peer. Equal to the heartbeat interval.
+/// Minimum interval between reports of one kind about one peer. Equal to the shortest heartbeat interval.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the maximum message size of `lane`.

@@ -2,6 +2,7 @@
 //! `tests/sim`.
 
 mod cluster;
+mod heartbeats;
 mod order;
 mod orphan;
 mod quorum;

@@ -148,7 +148,8 @@ fn a_peer_with_a_different_state_at_the_same_index_is_detected() {
     }
     cluster.tick_all();
     assert_eq!(cluster.diverged, []);
-    cluster.tick(1);
+    // A read sends heartbeats at once.
+    cluster.request(1, Event::Read);
     let heartbeat = cluster
         .queue
         .iter_mut()
