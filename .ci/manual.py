@@ -27,7 +27,7 @@ REQUIRED = {
     "README.md",
     *(f"docs/{page}.md" for page in ("quickstart", "one-machine", "production", "security", "aws", "statements")),
     "docs/proxy.md",
-    "docs/reference/deployment.md",
+    "docs/internals/cluster.md",
     "docs/internals/local-ecs.md",
 }
 
