@@ -107,7 +107,7 @@ def costs():
 
 
 # The page, what a table is made from, and how.
-TABLES = [("docs/reference/aws.md", PRICES, costs), ("docs/reference/aws.md", "ecs/*.yaml", parameters)]
+TABLES = [("docs/aws.md", PRICES, costs), ("docs/reference/aws-parameters.md", "ecs/*.yaml", parameters)]
 
 
 def check(blesses):

@@ -161,7 +161,7 @@ def as_text(name: str, value: Any) -> str | None:
 def unknown(name: str, known: Iterable[str]) -> str:
     by_case = {each.lower(): each for each in known}
     similar = difflib.get_close_matches(name.lower(), by_case, n=1)
-    remedy = f"did you mean {by_case[similar[0]]}?" if similar else "docs/reference/aws.md lists the parameters"
+    remedy = f"did you mean {by_case[similar[0]]}?" if similar else "docs/reference/aws-parameters.md lists them all"
     return f"unknown parameter {name!r}; {remedy}"
 
 
