@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parent.parent
 # Every page with a directive is run. These must have one.
 REQUIRED = {
     "README.md",
-    *(f"docs/{page}.md" for page in ("quickstart", "one-machine", "production", "security", "aws", "statements")),
+    *(f"docs/{page}.md" for page in ("quickstart", "one-machine", "production", "security", "aws", "hooks")),
     "docs/proxy.md",
     "docs/internals/cluster.md",
     "docs/internals/local-ecs.md",

@@ -52,9 +52,9 @@ class Manual(unittest.TestCase):
             if page != "README.md":
                 both_started.wait()
             finished.append(page)
-            return page == "docs/reference/redis.md"
+            return page == "docs/reference/clients.md"
 
-        failed = failing_pages(["README.md", "docs/reference/redis.md", "docs/follow.md"], run_fake)
+        failed = failing_pages(["README.md", "docs/reference/clients.md", "docs/follow.md"], run_fake)
         self.assertEqual(failed, ["docs/follow.md", "README.md"])
         self.assertEqual(finished[2:], ["README.md"])
 

@@ -25,7 +25,7 @@ Resources:
             Version: "2012-10-17"
             Statement: [{Effect: Allow, Action: "secretsmanager:GetSecretValue", Resource: {"Fn::ImportValue": !Sub "gcache-${Env}-OperatorBundle"}}]
 
-  # Snapshots of the cluster state (groups, settings, members) and experiment reports. See docs/operations.md.
+  # Snapshots of the cluster state (groups, settings, members) and experiment reports. See docs/aws.md.
   Snapshots:
     Type: AWS::S3::Bucket
     DeletionPolicy: RetainExceptOnCreate

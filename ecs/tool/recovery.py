@@ -1,4 +1,4 @@
-"""Recovers a cluster that has lost its quorum or its Raft logs; see docs/operations.md.
+"""Recovers a cluster that has lost its quorum or its Raft logs; see docs/aws.md.
 
 A recovery task bootstraps a new cluster, serves until the node services have joined it, and is then stopped. An
 unfinished recovery shows in ECS itself: the recovery task is running, or the nodes' desired count is 0.

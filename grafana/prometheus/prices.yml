@@ -1,5 +1,5 @@
 # AWS list prices in US dollars (us-east-1, December 2026, without discounts), and the cost rules that use them. Edit the
-# prices here: the Cost dashboard, `gcache sizing --prices` and the table in docs/reference/aws.md (`just infra-check --bless`) read them.
+# prices here: the Cost dashboard, `gcache sizing --prices` and the table in docs/aws.md (`just infra-check --bless`) read them.
 groups:
   - name: gcache.prices
     interval: 1m
@@ -23,7 +23,7 @@ groups:
       - { record: gcache_price_usd, expr: vector(0.30), labels: { item: efs_gib_month } }
       # One NAT gateway, without data processing.
       - { record: gcache_price_usd, expr: vector(0.045), labels: { item: nat_hour } }
-      # Used only by docs/reference/aws.md: the presets' RDS classes, RDS storage, public IPv4 addresses and secrets.
+      # Used only by docs/aws.md: the presets' RDS classes, RDS storage, public IPv4 addresses and secrets.
       - { record: gcache_price_usd, expr: vector(0.065), labels: { item: instance_hour, class: db.t4g.medium } }
       - { record: gcache_price_usd, expr: vector(0.956), labels: { item: instance_hour, class: db.r7g.2xlarge } }
       - { record: gcache_price_usd, expr: vector(0.115), labels: { item: database_gib_month } }

@@ -1,4 +1,4 @@
-"""Checks that a server knows the token, before it is sent without TLS. See docs/security.md."""
+"""Checks that a server knows the token, before it is sent without TLS. See docs/internals/cluster.md."""
 
 import hashlib
 import hmac
