@@ -16,7 +16,9 @@ pub(crate) struct Availability {
     expected_id: u64,
     /// The name of gcache's database, once a check has identified a connection.
     pub(crate) database: Option<Box<[u8]>>,
+    /// When the pauses after DDL and after a failure end.
     paused_until: Duration,
+    retry_at: Duration,
     /// The length of a pause that DDL has started, until it is logged.
     pub(crate) ddl_pause: Option<Duration>,
     /// The last pause after a failure, until the next hit.
@@ -26,7 +28,11 @@ pub(crate) struct Availability {
 impl Availability {
     /// gcache's session, unless all reads go to the database.
     pub(super) fn expected(&self, now: Duration) -> Option<Arc<Expected>> {
-        self.expected.clone().filter(|_| now >= self.paused_until)
+        self.expected.clone().filter(|_| !self.is_paused(now))
+    }
+
+    fn is_paused(&self, now: Duration) -> bool {
+        now < self.paused_until.max(self.retry_at)
     }
 
     pub(super) fn is_new(&self, expected: &Expected) -> bool {
@@ -62,9 +68,52 @@ impl Availability {
     /// Relays all reads for a while, because gcache is unreachable or lagging.
     pub(crate) fn note_failure(&mut self, now: Duration) {
         // Concurrent failures count once.
-        if now >= self.paused_until {
+        if !self.is_paused(now) {
             self.backoff = (2 * self.backoff).clamp(FIRST_BACKOFF, MAX_BACKOFF);
-            self.paused_until = now + self.backoff;
+            self.retry_at = now + self.backoff;
         }
+    }
+
+    /// Ends the pause after a failure, because the feed has resumed. Otherwise the backoff could double the time for
+    /// which the database has all reads after the loss of the change reader.
+    pub(crate) fn note_recovery(&mut self) {
+        (self.retry_at, self.backoff) = (Duration::ZERO, Duration::ZERO);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Lookups have failed at 0, 1 and 3 s.
+    fn after_three_failures() -> Availability {
+        let mut availability = Availability::default();
+        availability.set_expected(Some(Arc::new(Expected::example())));
+        for seconds in [0, 1, 3] {
+            availability.note_failure(seconds * SECOND);
+        }
+        availability
+    }
+
+    #[test]
+    fn a_recovery_ends_the_pause_and_the_backoff() {
+        let mut availability = after_three_failures();
+        assert!(availability.expected(6 * SECOND).is_none());
+        availability.note_recovery();
+        assert!(availability.expected(3 * SECOND).is_some());
+        availability.note_failure(4 * SECOND);
+        assert!(availability.expected(4 * SECOND + FIRST_BACKOFF).is_some());
+    }
+
+    #[test]
+    fn a_recovery_keeps_the_pause_after_ddl() {
+        let (mut availability, ddl_at) = (after_three_failures(), 4 * SECOND);
+        let end = ddl_at + Expected::example().max_staleness;
+        availability.note_ddl(None, ddl_at);
+        availability.note_recovery();
+        assert!(availability.expected(ddl_at).is_none());
+        assert!(availability.expected(end).is_some());
     }
 }

@@ -54,6 +54,9 @@ pub(super) async fn follow(worker: Arc<Worker>) {
             sleep(RETRY_INTERVAL).await;
             continue;
         };
+        if !store.is_following() {
+            state.shared.availability.update(|it| it.note_recovery());
+        }
         cursor.clone_from(&update.cursor);
         let now = state.started_at.elapsed();
         state.feed.moments.send_replace(store.apply(update, now));
