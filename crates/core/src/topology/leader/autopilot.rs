@@ -18,7 +18,7 @@ const REMOVE_AFTER_TICKS: u64 = 1_200;
 
 /// The delay between a failover and rebalancing, which lets a restarted process rejoin first. Including the down
 /// timeout, rebalancing starts less than 10 s after the crash.
-const REBALANCE_DELAY_MS: u64 = 5_500;
+pub(super) const REBALANCE_DELAY_MS: u64 = 5_500;
 
 /// An action that the leader submits to Raft.
 #[derive(Clone, Debug, PartialEq)]

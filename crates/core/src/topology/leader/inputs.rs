@@ -124,11 +124,10 @@ impl AutopilotInputs<'_> {
         unresponsive > responsive
     }
 
-    /// Whether a member is up without partitions, and no other is about to be failed over, as after a zone's loss.
-    pub(super) fn has_waiting_replacement(&self) -> bool {
-        let members = || self.state.members().map(|member| member.id);
-        let up = || members().filter(|id| self.state.is_up(*id));
-        up().all(|id| self.is_responsive(id)) && up().any(|id| self.state.table().owned_by(id) == 0)
+    /// False if a member is about to be failed over, as after a zone's loss.
+    pub(super) fn are_up_members_responsive(&self) -> bool {
+        let mut members = self.state.members().map(|member| member.id);
+        members.all(|id| !self.state.is_up(id) || self.is_responsive(id))
     }
 
     /// Whether the responsive voters form a quorum both before and after `change`.

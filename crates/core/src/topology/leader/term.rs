@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TICK_MS;
-use super::autopilot::{Decision, Step, decide};
+use super::autopilot::{Decision, REBALANCE_DELAY_MS, Step, decide};
 use super::injected_bug::InjectedBug;
 use super::inputs::{AutopilotInputs, LastRenewals, MemberTimes, TermObservations};
 use super::interface::{
@@ -14,9 +14,10 @@ use super::reader;
 use super::slow_member::SlowMembers;
 use super::successor::heir;
 use super::voters::STABLE_MS;
-use crate::topology::commands::{AbortRun, Command, FailOver};
+use crate::topology::commands::{AbortRun, Command, FailOver, SetStatus};
 use crate::topology::connections;
 use crate::topology::lease::{LeaseTable, Renewal, Round};
+use crate::topology::model::member::MemberStatus;
 use crate::topology::moves::{MOVE_MAX_MS, MoveTracker};
 use crate::topology::state::State;
 use gcache_types::ids::{Epoch, Millis, NodeId};
@@ -50,8 +51,10 @@ pub(super) struct Term {
     step: Option<(Step, Option<RemovalStep>)>,
     /// The time of the last aborted move, or failover of a member that may restart.
     failed_over: Option<Millis>,
-    /// The time of the last failover of a `leaves_on_term` member, until a replacement waits for its partitions.
+    /// The time of the last failover of a `leaves_on_term` member, until it is replaced.
     unreplaced_since: Option<Millis>,
+    /// The time at which a member last entered the ring. A replacement can do so before the failover.
+    entered_at: Option<Millis>,
     /// The last epoch in which the partitions were found to be balanced.
     balanced_epoch: Option<Epoch>,
     /// The time since which each caught-up member has been continuously caught up.
@@ -296,8 +299,9 @@ impl Term {
                 is_shared_out: self.balanced_epoch == Some(state.epoch()),
             },
         };
+        let is_replaced = (self.entered_at).is_some_and(|at| now.since(at) < REBALANCE_DELAY_MS);
         self.unreplaced_since
-            .take_if(|_| inputs.has_waiting_replacement());
+            .take_if(|_| is_replaced && inputs.are_up_members_responsive());
         let members = state.members().map(|member| member.id);
         let caught_up: BTreeSet<_> = members.filter(|id| inputs.has_caught_up(*id)).collect();
         // A member that may hold a lease may still act as an owner, so even a removal must not fail it over.
@@ -454,6 +458,11 @@ impl Term {
         } else if let Step::HandOver(successor) = &step {
             // The transfer failed. Restart the target's stabilization period before retrying.
             self.caught_up.remove(successor);
+        } else if let Step::Propose(Command::SetStatus(SetStatus { status, .. })) = &step
+            && *status == MemberStatus::Up
+            && outcome == Outcome::Applied
+        {
+            self.entered_at = Some(now);
         }
         effects.push(Effect::Report(Report::Ended(step, outcome)));
     }

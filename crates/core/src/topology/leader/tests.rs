@@ -252,44 +252,61 @@ fn a_silent_member_is_failed_over_and_each_step_waits_for_the_previous_one() {
     assert!(!harness.state.is_up(NodeId(3)));
 }
 
-#[test]
-fn a_replacement_waits_for_its_partitions_only_if_the_failed_member_can_restart_or_another_is_silent()
- {
-    for (leaves_on_term, is_other_silent) in [(false, false), (true, false), (true, true)] {
-        let mut harness = Harness::new(3);
-        let failing = Joiner {
-            leaves_on_term,
-            ..joiner(4)
-        };
-        let commands = [Command::Join(failing), status(4, MemberStatus::Up)];
-        let replacement = [Command::Join(joiner(5)), status(5, MemberStatus::Up)];
-        for command in commands.iter().chain(&replacement) {
-            harness.state.apply(command).unwrap();
-        }
-        harness.state.set_quorum(Quorum {
-            learners: [4, 5].map(NodeId).into(),
-            ..harness.state.quorum().clone()
-        });
-        harness.standing.progress.push(Progress {
-            node: NodeId(5),
-            ..harness.standing.progress[0]
-        });
-        harness.renew(&[1, 2, 3, 4, 5]);
-        harness.now = harness.now.plus(DOWN_MS);
-        harness.renew(&[1, 2, 3, 5]);
-        let failover = harness.tick();
-        if is_other_silent {
-            harness.standing.progress[1].silent_ticks = Some(25);
-        }
-        assert_eq!(harness.commit(&failover[0]), []);
-        let next = harness.tick();
-        assert!(!harness.state.is_up(NodeId(4)));
-        let moves = matches!(
-            next[..],
-            [Effect::Take(_, Step::Propose(Command::PrepareMoves(_)))]
-        );
-        assert_eq!(moves, leaves_on_term && !is_other_silent, "{next:?}");
+/// Member 4 fails. Member 5 has entered the ring `entered_ms` before the failover, and already owns partitions.
+fn rebalances_at_once(leaves_on_term: bool, entered_ms: u64, is_other_silent: bool) -> bool {
+    let mut harness = Harness::new(3);
+    let failing = Joiner {
+        leaves_on_term,
+        ..joiner(4)
+    };
+    let commands = [Command::Join(failing), status(4, MemberStatus::Up)];
+    for command in commands.iter().chain(&[Command::Join(joiner(5))]) {
+        harness.state.apply(command).unwrap();
     }
+    harness.state.set_quorum(Quorum {
+        learners: [4, 5].map(NodeId).into(),
+        ..harness.state.quorum().clone()
+    });
+    let progress = [4, 5].map(|id| Progress {
+        node: NodeId(id),
+        ..harness.standing.progress[0]
+    });
+    harness.standing.progress.extend(progress);
+    let entry = harness.tick();
+    harness.state.apply(&status(5, MemberStatus::Up)).unwrap();
+    assert_eq!(
+        entry,
+        [Effect::Take(5, Step::Propose(status(5, MemberStatus::Up)))]
+    );
+    let assignment = harness.state.plan_assign().unwrap();
+    harness.state.apply(&assignment).unwrap();
+    assert_eq!(harness.end(Outcome::Applied), []);
+    assert!(harness.state.table().owned_by(NodeId(5)) > 0);
+    harness.now = harness.now.plus(entered_ms - DOWN_MS);
+    harness.renew(&[1, 2, 3, 4, 5]);
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2, 3, 5]);
+    let failover = harness.tick();
+    if is_other_silent {
+        harness.standing.progress[1].silent_ticks = Some(25);
+    }
+    assert_eq!(harness.commit(&failover[0]), []);
+    assert!(!harness.state.is_up(NodeId(4)));
+    !harness.tick().is_empty()
+}
+
+#[test]
+fn only_a_replacement_of_a_member_that_cannot_restart_ends_the_rebalancing_delay() {
+    assert!(rebalances_at_once(true, DOWN_MS, false));
+    assert!(!rebalances_at_once(false, DOWN_MS, false), "it can restart");
+    assert!(
+        !rebalances_at_once(true, 2 * DOWN_MS, false),
+        "no new member"
+    );
+    assert!(
+        !rebalances_at_once(true, DOWN_MS, true),
+        "another is silent"
+    );
 }
 
 #[test]
