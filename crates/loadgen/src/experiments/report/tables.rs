@@ -119,7 +119,8 @@ fn direct(record: &Record) -> Section {
         title: "Node throughput",
         note: "Nodes are queried directly for cached keys, as fast as they answer, without frontends or a load \
                balancer. These figures compare cluster sizes; they are not the capacity of a deployment. \
-               A control does fixed work on the same host at the same time, and sizes are compared relative to it."
+               Nodes that share a host take turns, three at a time, and their throughputs are added. A control does \
+               fixed work on that host meanwhile, and sizes are compared relative to it."
             .into(),
         headers: vec![
             "Cluster",

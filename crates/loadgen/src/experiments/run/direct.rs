@@ -36,10 +36,14 @@ const DEPTH: usize = 512;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The median of this many measurements counts.
-const WINDOWS: usize = 7;
+const WINDOWS: usize = 12;
 
-/// How long the load runs before measurement starts.
-const WARM_UP: Duration = Duration::from_secs(1);
+/// Nodes that share a host take turns, so that it has the same load at each cluster size. Twelve busy nodes would also
+/// make the load generator send smaller batches, and evict each other from the CPU's caches.
+const NODES_PER_TURN: usize = 3;
+
+/// How long the load runs before each window.
+const WARM_UP: Duration = Duration::from_millis(300);
 
 /// A sample of the cluster, and the CPU seconds of each process's worker threads at the same moment.
 pub type WorkerSample = (ClusterSample, BTreeMap<String, f64>);
@@ -51,7 +55,7 @@ pub trait WorkerSampler: Sync {
 }
 
 /// Sends lookups for `keys` of `group` to their owners, in windows of `seconds`. The keys must already be cached. A
-/// `control` must run on the nodes' host.
+/// `control` must run on the nodes' host, and makes them take turns.
 ///
 /// # Errors
 /// A member is unreachable, a lookup fails, or the nodes' metrics are unavailable.
@@ -73,76 +77,101 @@ pub(super) async fn drive(
     // A saturated node with a CPU cap is throttled for longer than the default ping timeout.
     config.pipeline.ping_timeout = TIMEOUT;
     let shutdown = Shutdown::new();
-    let mut pipelines = Vec::new();
-    for (member, keys) in view.members().iter().zip(&keys_by_owner) {
-        // Members that are down own no keys.
-        for _ in 0..if keys.is_empty() {
-            0
-        } else {
-            PIPELINES_PER_NODE
-        } {
+    let call = Call {
+        group: group.0,
+        epoch: view.epoch().0,
+        ..Call::default()
+    };
+    let members = view.members().iter().zip(keys_by_owner);
+    // Members that are down own no keys.
+    let owners = members.filter(|(_, keys)| !keys.is_empty());
+    let owners = owners.map(|(member, keys)| Owner {
+        name: member.name.to_string(),
+        pipelines: [(); PIPELINES_PER_NODE].map(|()| {
             let metrics = Metrics::register(&Registry::new(), &member.name, true);
             let peer = (Target::of(member, &from), Arc::from(view.cluster()));
-            let pipeline = Pipeline::open(peer, (&config.pipeline).into(), metrics, &shutdown);
-            pipelines.push((pipeline, Arc::clone(keys)));
-        }
-    }
+            Pipeline::open(peer, (&config.pipeline).into(), metrics, &shutdown)
+        }),
+        keys,
+    });
+    let owners: Vec<Owner> = owners.collect();
     let opened = timeout(TIMEOUT, async {
-        while !pipelines
-            .iter()
-            .all(|(pipeline, _)| pipeline.is_reachable())
-        {
+        let pipelines = || owners.iter().flat_map(|it| &it.pipelines);
+        while !pipelines().all(Pipeline::is_reachable) {
             sleep(Duration::from_millis(10)).await;
         }
     });
     opened.await.context(
         "failed to connect to a node; with mTLS, direct lookups require --frontend-tls-bundle",
     )?;
-    let call = Call {
-        group: group.0,
-        epoch: view.epoch().0,
-        ..Call::default()
-    };
-    let mut tasks = JoinSet::new();
-    for (pipeline, keys) in pipelines {
-        tasks.spawn(send_lookups(pipeline, keys, call));
-    }
-    sleep(WARM_UP).await;
-    let measured = measure(cluster, workers, control, Duration::from_secs(seconds)).await;
-    let early_exit = tasks.try_join_next();
-    shutdown.begin();
-    drop(tasks);
-    if let Some(reason) = early_exit {
-        anyhow::bail!("a lookup failed: {}", reason?);
-    }
-    measured
-}
-
-async fn measure(
-    cluster: &impl Cluster,
-    workers: Option<&dyn WorkerSampler>,
-    control: Option<&Control>,
-    window: Duration,
-) -> anyhow::Result<Direct> {
     let sample = async || match workers {
         Some(workers) => workers.sample_workers().await,
         None => Ok((cluster.look().await?, BTreeMap::new())),
     };
-    let mut first = sample().await.map_err(anyhow::Error::msg)?;
-    let mut results = Vec::new();
+    let length = Duration::from_secs(seconds);
+    let measured = measure(&owners, call, sample, control, length).await;
+    shutdown.begin();
+    measured
+}
+
+/// A node, with the keys that it owns.
+struct Owner {
+    name: String,
+    pipelines: [Pipeline; PIPELINES_PER_NODE],
+    keys: Arc<[Bytes]>,
+}
+
+async fn measure(
+    owners: &[Owner],
+    call: Call,
+    sample: impl AsyncFn() -> Result<WorkerSample, String>,
+    control: Option<&Control>,
+    length: Duration,
+) -> anyhow::Result<Direct> {
+    let count = control.map_or(owners.len(), |_| owners.len().min(NODES_PER_TURN));
+    let (mut turns, mut results) = (owners.iter().cycle(), Vec::new());
     for _ in 0..WINDOWS {
+        let loaded: Vec<&Owner> = turns.by_ref().take(count).collect();
+        let mut tasks = JoinSet::new();
+        for owner in &loaded {
+            for pipeline in owner.pipelines.clone() {
+                tasks.spawn(send_lookups(pipeline, Arc::clone(&owner.keys), call));
+            }
+        }
+        sleep(WARM_UP).await;
+        let first = sample().await.map_err(anyhow::Error::msg)?;
         let before = control.map(Control::totals);
-        sleep(window).await;
+        sleep(length).await;
         let last = sample().await.map_err(anyhow::Error::msg)?;
         let totals = control.map(Control::totals).zip(before);
+        if let Some(reason) = tasks.try_join_next() {
+            anyhow::bail!("a lookup failed: {}", reason?);
+        }
+        let names: Vec<&str> = loaded.iter().map(|it| it.name.as_str()).collect();
         let control_us = totals.map(|(now, before)| now.cpu_us_since(before));
         results.push(Direct {
             control_us: control_us.transpose()?,
-            ..summarize(&first, &last)?
+            ..summarize_turn(&first, last, &names, owners.len())?
         });
-        first = last;
     }
     Ok(medians(&results))
+}
+
+/// The figures of a cluster of `members` nodes, of which these had the load.
+fn summarize_turn(
+    first: &WorkerSample,
+    mut last: WorkerSample,
+    loaded: &[&str],
+    members: usize,
+) -> anyhow::Result<Direct> {
+    // The nodes of `dev`, which never take turns, report their workers under one name.
+    if loaded.len() < members {
+        last.0.nodes.retain(|it| loaded.contains(&it.name.as_str()));
+        last.1.retain(|name, _| loaded.contains(&name.as_str()));
+    }
+    let mut direct = summarize(first, &last)?;
+    direct.lookups_per_second *= members as f64 / loaded.len() as f64;
+    Ok(direct)
 }
 
 /// Returns the median of each figure. Those that depend on the host's speed are ranked relative to the control.
@@ -273,5 +302,25 @@ mod tests {
         assert!((direct.cpu_us - 8.0).abs() < 1e-9);
         assert!((direct.cores_per_node - 0.05).abs() < 1e-9);
         assert!(summarize(&at(1.0), &at(1.0)).is_err());
+    }
+
+    #[test]
+    fn a_turn_counts_only_the_loaded_nodes_and_stands_for_all() {
+        let at = |seconds: f64| {
+            let (mut sample, mut workers) = (sample(&[1, 1, 1]), BTreeMap::new());
+            sample.unix_ms = seconds * 1e3;
+            for (node, busy) in sample.nodes.iter_mut().zip([0.0, seconds, 0.0]) {
+                node.figures = Some(NodeMetrics {
+                    cpu_seconds: seconds + busy,
+                    lookups: busy * 1e6,
+                    ..NodeMetrics::default()
+                });
+                workers.insert(node.name.clone(), seconds / 2.0 + busy);
+            }
+            (sample, workers)
+        };
+        let direct = summarize_turn(&at(1.0), at(3.0), &["n2"], 3).unwrap();
+        assert_eq!((direct.lookups_per_second, direct.cpu_us), (3e6, 1.5));
+        assert_eq!((direct.cores_per_node, direct.rest_cores), (2.0, 0.5));
     }
 }
