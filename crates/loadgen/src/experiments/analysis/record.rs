@@ -267,7 +267,7 @@ pub struct Direct {
     pub rest_cores: f64,
     /// CPU time per lookup of the control that ran beside the nodes, in microseconds.
     pub control_us: Option<f64>,
-    /// Half the interquartile range of the windows' relative costs, as a fraction of their median.
+    /// Half the interquartile range of the windows' relative costs, as a fraction of their mean.
     #[serde(default)]
     pub cost_spread: f64,
     /// The same for their throughput, relative to the control's.

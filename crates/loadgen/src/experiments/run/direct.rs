@@ -35,7 +35,7 @@ const DEPTH: usize = 512;
 /// The timeout for opening all pipelines, and for each lookup.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The median of this many measurements counts.
+/// The mean of this many measurements counts. Each of 3, 6 or 12 nodes has the same number of turns.
 const WINDOWS: usize = 12;
 
 /// Nodes that share a host take turns, so that it has the same load at each cluster size. Twelve busy nodes would also
@@ -154,7 +154,7 @@ async fn measure(
             ..summarize_turn(&first, last, &names, owners.len())?
         });
     }
-    Ok(medians(&results))
+    Ok(means(&results))
 }
 
 /// The figures of a cluster of `members` nodes, of which these had the load.
@@ -174,24 +174,26 @@ fn summarize_turn(
     Ok(direct)
 }
 
-/// Returns the median of each figure. Those that depend on the host's speed are ranked relative to the control.
-fn medians(windows: &[Direct]) -> Direct {
-    let median_and_spread = |figure: fn(Direct) -> f64| {
+/// Returns the mean of each figure, since a median would hide the leader's turns. Those that depend on the host's speed
+/// are averaged relative to the control.
+fn means(windows: &[Direct]) -> Direct {
+    let mean_and_spread = |figure: fn(Direct) -> f64| {
         let mut values: Vec<f64> = windows.iter().copied().map(figure).collect();
         values.sort_by(f64::total_cmp);
         let (quarter, count) = (values.len() / 4, values.len());
-        let [low, median, high] = [quarter, count / 2, count - 1 - quarter].map(|at| values[at]);
-        (median, (high - low) / 2.0 / median)
+        let [low, high] = [quarter, count - 1 - quarter].map(|at| values[at]);
+        let mean = values.iter().sum::<f64>() / count as f64;
+        (mean, (high - low) / 2.0 / mean)
     };
-    let (control_us, _) = median_and_spread(|it| it.control_us.unwrap_or(1.0));
-    let (cost, cost_spread) = median_and_spread(Direct::relative_cost);
+    let (control_us, _) = mean_and_spread(|it| it.control_us.unwrap_or(1.0));
+    let (cost, cost_spread) = mean_and_spread(Direct::relative_cost);
     let (rate, rate_spread) =
-        median_and_spread(|it| it.lookups_per_second * it.control_us.unwrap_or(1.0));
+        mean_and_spread(|it| it.lookups_per_second * it.control_us.unwrap_or(1.0));
     Direct {
         lookups_per_second: (rate / control_us).round(),
         cpu_us: cost * control_us,
-        cores_per_node: median_and_spread(|it| it.cores_per_node).0,
-        rest_cores: median_and_spread(|it| it.rest_cores).0,
+        cores_per_node: mean_and_spread(|it| it.cores_per_node).0,
+        rest_cores: mean_and_spread(|it| it.rest_cores).0,
         control_us: windows[0].control_us.map(|_| control_us),
         cost_spread,
         rate_spread,
@@ -265,19 +267,19 @@ mod tests {
     use crate::experiments::analysis::sample::tests::sample;
 
     #[test]
-    fn windows_are_ranked_relative_to_the_control() {
-        let costs = [(9.0, 1.0), (4.0, 2.0), (1.0, 1.0), (7.5, 3.0), (1.5, 1.0)];
+    fn windows_are_averaged_relative_to_the_control() {
+        let costs = [(9.0, 1.0), (8.0, 2.0), (1.0, 1.0), (9.0, 3.0), (9.0, 3.0)];
         let windows = costs.map(|(cpu_us, control_us)| Direct {
             lookups_per_second: 900.0 / cpu_us,
             cpu_us,
             control_us: Some(control_us),
             ..Direct::default()
         });
-        let median = medians(&windows);
-        assert_eq!((median.relative_cost(), median.cost_spread), (2.0, 0.25));
+        let mean = means(&windows);
+        assert_eq!((mean.relative_cost(), mean.cost_spread), (4.0, 0.125));
         assert_eq!(
-            (median.lookups_per_second, median.control_us),
-            (450.0, Some(1.0))
+            (mean.lookups_per_second, mean.control_us),
+            (183.0, Some(2.0))
         );
     }
 
