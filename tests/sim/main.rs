@@ -153,8 +153,12 @@ fn no_wild_seed_violates_a_guarantee_unexpectedly() {
 #[test]
 fn regression_seeds_pass() {
     for (kind, seed) in ONCE_FAILED {
-        if let Some(violation) = run::replay(kind, seed).violation {
-            panic!("{kind:?} seed {seed}: {violation}");
+        let run = run::replay(kind, seed);
+        if let Some(violation) = run.violation {
+            panic!(
+                "{kind:?} seed {seed}: {violation}\n{}",
+                run.lines.join("\n")
+            );
         }
     }
 }

@@ -74,7 +74,8 @@ pub(crate) struct Run {
     pub(crate) events: u64,
     pub(crate) seen: Seen,
     pub(crate) hash: u64,
-    lines: Vec<String>,
+    /// The last lines of its history, if they were kept.
+    pub(crate) lines: Vec<String>,
 }
 
 /// Runs `seed` as a run of this kind.
@@ -85,7 +86,7 @@ pub(crate) fn run_as(kind: Kind, seed: u64, flaw: Option<Flaw>) -> Run {
 /// Runs a seed that is listed for its scenario. Each message takes random draws, so the leader omits no heartbeat here:
 /// otherwise any change to that rule would lose scenarios that take tens of thousands of seeds to find.
 pub(crate) fn replay(kind: Kind, seed: u64) -> Run {
-    watch(seed, kind, None, 0, false)
+    watch(seed, kind, None, 0, true)
 }
 
 fn watch(seed: u64, kind: Kind, flaw: Option<Flaw>, quiet_ticks: u64, is_told: bool) -> Run {

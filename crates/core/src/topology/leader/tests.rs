@@ -292,7 +292,10 @@ fn rebalances_at_once(leaves_on_term: bool, entered_ms: u64, is_other_silent: bo
     }
     assert_eq!(harness.commit(&failover[0]), []);
     assert!(!harness.state.is_up(NodeId(4)));
-    !harness.tick().is_empty()
+    matches!(
+        harness.tick()[..],
+        [Effect::Take(_, Step::Propose(Command::PrepareMoves(_)))]
+    )
 }
 
 #[test]
