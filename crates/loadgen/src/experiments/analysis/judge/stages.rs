@@ -56,7 +56,7 @@ pub(super) fn findings(measure: Measure, record: &Record, violates: Violates<'_>
             })
         })
         .collect();
-    match (measure, &throughputs[..]) {
+    let mut findings = match (measure, &throughputs[..]) {
         (Measure::CostGrowth, [first, others @ ..]) => cost_growth(*first, others, violates),
         (Measure::LinearPercent, [first, others @ ..]) => linearity(*first, others, violates),
         (Measure::RingOffPartitions, _) => rings(|ring| ring.off_partitions),
@@ -65,7 +65,13 @@ pub(super) fn findings(measure: Measure, record: &Record, violates: Violates<'_>
         }
         (Measure::FailedPercent, _) => record.stages.iter().flat_map(failed_percent).collect(),
         _ => Findings::default(),
+    };
+    if matches!(measure, Measure::CostGrowth | Measure::LinearPercent) && !throughputs.is_empty() {
+        let failed = record.stages.iter().filter(|it| it.direct.is_none());
+        let failed = failed.map(|it| format!("{}: its direct lookups failed", it.what));
+        findings.missing.extend(failed);
     }
+    findings
 }
 
 /// The failure rate of each workload. A workload without requests yields NaN, which is later listed as excluded.
@@ -216,6 +222,22 @@ mod tests {
         }
         let cases = |growth| slowed(Measure::CostGrowth, [growth, 1.0], 0.4).cases.len();
         assert_eq!((cases(0.9), cases(1.5)), (0, 1), "noise excuses little");
+    }
+
+    #[test]
+    fn a_stage_whose_lookups_failed_is_missing() {
+        let failed = Stage {
+            direct: None,
+            ..stage(12.0, 0.2)
+        };
+        let record = Record {
+            stages: vec![stage(3.0, 0.05), stage(6.0, 0.1), failed],
+            ..Record::default()
+        };
+        for measure in [Measure::CostGrowth, Measure::LinearPercent] {
+            let missing = findings(measure, &record, &|_| false).missing;
+            assert_eq!(missing, ["12 vCPUs: its direct lookups failed"]);
+        }
     }
 
     #[test]
