@@ -1,7 +1,8 @@
 //! Chooses between the database and gcache for the reads of one shape. Pure.
 //!
 //! A read is looked up if its execution takes longer than a hit, unless gcache has declined it. Both times are measured,
-//! and an occasional trial of the other route keeps them current. No decision here affects a result.
+//! and an occasional trial of the other route keeps them current. A *heavy* read costs the database much more than a
+//! hit, so it accepts a somewhat slower one. No decision here affects a result.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -30,6 +31,13 @@ const MAX_MEAN_RATIO: u32 = 4;
 
 /// A trial of gcache has this many reads, because the first are slowed by cold caches.
 const TRIAL_LOOKUPS: u32 = 4;
+
+/// The misses that do not count toward the trial of a heavy read. Its results expire while it is not looked up, and a
+/// miss shows nothing about a hit's time.
+const TRIAL_MISSES: u32 = 16;
+
+/// How long a heavy read's hit may take, in percent of an execution.
+const HEAVY_HIT_PERCENT: u32 = 150;
 
 /// More consecutive declines than these skip the statement, whatever its arguments.
 const TOLERATED_DECLINES: u32 = 3;
@@ -117,10 +125,27 @@ impl Samples {
 /// What a lookup has to beat.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Price {
-    /// The time of other statements' hits, and what this connection needs in addition.
-    Measured { typical: Duration, setup: Duration },
+    Measured {
+        /// The time of other statements' hits.
+        typical: Duration,
+        /// What this connection needs in addition.
+        setup: Duration,
+        /// The execution time from which a read is heavy.
+        heavy: Duration,
+    },
     /// The operator's threshold.
     Fixed(Duration),
+}
+
+/// The latest trial of gcache.
+#[derive(Debug, Default)]
+struct Trial {
+    remaining_lookups: u32,
+    remaining_misses: u32,
+    /// A faster hit extends the trial, until such hits have replaced the earlier samples.
+    extends_below: Duration,
+    /// A slower hit ends a trial that can be extended.
+    ends_from: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -131,9 +156,7 @@ pub(super) struct Route {
     paid: bool,
     trials: u32,
     reads_since_trial: u32,
-    remaining_trial_lookups: u32,
-    /// Whether the trial is expected to lose. A fast hit then extends it, and a very slow one ends it.
-    is_unlikely_trial: bool,
+    trial: Trial,
     /// When the skip of each declined set of arguments ends, and its doublings.
     declined: HashMap<u64, (Duration, u32)>,
     /// Arguments that are sent during a skip, until this many declines. gcache could not see any reuse otherwise.
@@ -172,8 +195,13 @@ impl Route {
         let execution = self.execution_time();
         match price {
             Price::Fixed(threshold) => execution >= threshold,
-            Price::Measured { typical, setup } => {
-                execution >= setup && execution > self.hits.estimate(3).unwrap_or(typical)
+            Price::Measured {
+                typical,
+                setup,
+                heavy,
+            } => {
+                execution >= setup
+                    && hit_limit(execution, heavy) > self.hits.estimate(3).unwrap_or(typical)
             }
         }
     }
@@ -181,17 +209,23 @@ impl Route {
     /// Whether this read is worth a lookup.
     pub(super) fn pays(&mut self, price: Price) -> bool {
         let (execution, pays) = (self.execution_time(), self.usually_pays(price));
-        let hit = match price {
-            Price::Measured { typical, setup } if execution >= setup => {
-                self.hits.estimate(3).unwrap_or(typical)
-            }
+        let (hit, heavy) = match price {
+            Price::Measured {
+                typical,
+                setup,
+                heavy,
+            } if execution >= setup => (self.hits.estimate(3).unwrap_or(typical), heavy),
             _ => return pays,
         };
         if pays != std::mem::replace(&mut self.paid, pays) {
-            (self.trials, self.reads_since_trial, self.is_unlikely_trial) = (0, 0, false);
+            (self.trials, self.reads_since_trial) = (0, 0);
+            self.trial = Trial {
+                remaining_lookups: self.trial.remaining_lookups,
+                ..Trial::default()
+            };
         }
-        if self.remaining_trial_lookups > 0 {
-            self.remaining_trial_lookups -= 1;
+        if self.trial.remaining_lookups > 0 {
+            self.trial.remaining_lookups -= 1;
             return true;
         }
         self.reads_since_trial += 1;
@@ -203,9 +237,15 @@ impl Route {
         if pays {
             return execution >= SLOW;
         }
-        self.is_unlikely_trial = execution * MAX_TRIAL_RATIO <= hit;
-        let is_tried = !self.is_unlikely_trial || execution > FIRST_HIT_TIME;
-        self.remaining_trial_lookups = (TRIAL_LOOKUPS - 1) * u32::from(is_tried);
+        let (is_unlikely, is_heavy) = (execution * MAX_TRIAL_RATIO <= hit, execution >= heavy);
+        let is_tried = !is_unlikely || execution > FIRST_HIT_TIME;
+        let is_open_ended = is_unlikely || is_heavy;
+        self.trial = Trial {
+            remaining_lookups: (TRIAL_LOOKUPS - 1) * u32::from(is_tried),
+            remaining_misses: TRIAL_MISSES * u32::from(is_heavy),
+            extends_below: hit_limit(execution, heavy) * u32::from(is_open_ended),
+            ends_from: is_open_ended.then_some(execution * MAX_TRIAL_RATIO),
+        };
         is_tried
     }
 
@@ -228,10 +268,10 @@ impl Route {
 
     pub(super) fn record_hit_time(&mut self, time: Duration) {
         self.hits.add(time);
-        if self.is_unlikely_trial && time < self.execution_time() {
-            self.remaining_trial_lookups = TRIAL_LOOKUPS;
-        } else if self.is_unlikely_trial && time >= self.execution_time() * MAX_TRIAL_RATIO {
-            self.remaining_trial_lookups = 0;
+        if time < self.trial.extends_below {
+            self.trial.remaining_lookups = TRIAL_LOOKUPS;
+        } else if self.trial.ends_from.is_some_and(|it| time >= it) {
+            self.trial = Trial::default();
         }
     }
 
@@ -239,6 +279,10 @@ impl Route {
     pub(super) fn record(&mut self, key: u64, outcome: Outcome, skip: Option<Skip>, now: Duration) {
         let is_served = matches!(outcome, Outcome::Hit | Outcome::Miss | Outcome::Invalidated);
         self.cause = (!is_served).then_some(outcome);
+        if is_served && outcome != Outcome::Hit && self.trial.remaining_misses > 0 {
+            self.trial.remaining_misses -= 1;
+            self.trial.remaining_lookups += 1;
+        }
         let (declined, chances) = (self.declined.remove(&key), self.sampled.remove(&key));
         match skip {
             None => return (self.declines, self.skipped_reads) = (0, 0),
@@ -278,6 +322,15 @@ impl Route {
     }
 }
 
+/// The time that a hit has to beat.
+fn hit_limit(execution: Duration, heavy: Duration) -> Duration {
+    if execution >= heavy {
+        execution * HEAVY_HIT_PERCENT / 100
+    } else {
+        execution
+    }
+}
+
 fn insert<T>(table: &mut HashMap<u64, T>, key: u64, value: T) {
     if table.len() == MAX_KEYS {
         table.clear();
@@ -291,11 +344,19 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    fn price(typical: Duration) -> Price {
+        Price::Measured {
+            typical,
+            setup: Duration::ZERO,
+            heavy: 4 * MS,
+        }
+    }
+
     /// The lookups among 2,000 reads, whose executions take `execution(index)`.
     fn lookups(hit: Duration, execution: impl Fn(u32) -> Duration) -> usize {
-        let (mut route, setup) = (Route::default(), Duration::ZERO);
+        let mut route = Route::default();
         let is_looked_up = |index: &u32| {
-            let pays = route.pays(Price::Measured { typical: MS, setup });
+            let pays = route.pays(price(MS));
             if pays {
                 route.record_hit_time(hit);
             } else {
@@ -312,6 +373,43 @@ mod tests {
         assert_eq!(lookups(MS, |_| SLOW), 1_999);
         assert!(lookups(MS, |_| 3 * MS) > 1_980);
         assert!(lookups(5 * MS, |_| 2 * MS) < 15, "a large result");
+    }
+
+    #[test]
+    fn only_a_heavy_read_accepts_a_somewhat_slower_hit() {
+        assert!(lookups(8 * MS, |_| 7 * MS) > 1_980);
+        assert!(lookups(12 * MS, |_| 7 * MS) < 40);
+        assert!(lookups(3 * MS, |_| 5 * MS / 2) < 40);
+    }
+
+    #[test]
+    fn a_heavy_read_returns_to_gcache_although_its_results_have_expired() {
+        // The reads for which a fault lasts, and the time of its hits. One of 20 results expires with every tenth read.
+        for (fault, slow_hit) in [(20, 12 * MS), (60, 12 * MS), (20, 40 * MS), (60, 40 * MS)] {
+            for seed in 0..50 {
+                let (mut route, mut rng) = (Route::default(), fastrand::Rng::with_seed(seed));
+                let mut is_cached = [false; 20];
+                let is_looked_up = |index: &u32| {
+                    is_cached[rng.usize(..20)] &= !index.is_multiple_of(10);
+                    if *index == 100 + fault {
+                        is_cached.fill(false);
+                    }
+                    let (key, pays) = (rng.usize(..20), route.pays(price(MS)));
+                    if !pays {
+                        route.record_execution(7 * MS);
+                    } else if std::mem::replace(&mut is_cached[key], true) {
+                        route.record(key as u64, Outcome::Hit, None, Duration::ZERO);
+                        let is_slow = (100..100 + fault).contains(index);
+                        route.record_hit_time(if is_slow { slow_hit } else { 4 * MS });
+                    } else {
+                        route.record(key as u64, Outcome::Miss, None, Duration::ZERO);
+                    }
+                    pays
+                };
+                let later = (0..400).filter(is_looked_up).filter(|it| *it >= 300);
+                assert!(later.count() > 95, "{fault}, {slow_hit:?}, {seed}");
+            }
+        }
     }
 
     #[test]
@@ -333,8 +431,7 @@ mod tests {
                 let (mut route, mut all_hits) = (Route::default(), Samples::default());
                 let mut consecutive = 0;
                 let is_looked_up = |index: &u32| {
-                    let (typical, setup) = (all_hits.estimate(3).unwrap_or(MS), Duration::ZERO);
-                    let pays = route.pays(Price::Measured { typical, setup });
+                    let pays = route.pays(price(all_hits.estimate(3).unwrap_or(MS)));
                     consecutive = if pays { consecutive + 1 } else { 0 };
                     if !pays {
                         route.record_execution(4 * MS);
@@ -359,10 +456,10 @@ mod tests {
 
     #[test]
     fn a_new_statement_is_tried_although_the_last_hits_of_others_were_slow() {
-        let (mut route, typical, setup) = (Route::default(), 200 * MS, Duration::ZERO);
+        let mut route = Route::default();
         assert!((0..FIRST_TRIAL_INTERVAL).any(|_| {
             route.record_execution(4 * MS);
-            route.pays(Price::Measured { typical, setup })
+            route.pays(price(200 * MS))
         }));
     }
 

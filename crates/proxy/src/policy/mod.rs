@@ -34,6 +34,9 @@ use gcache_sql::usage::{Outcome, Tally};
 /// is also left to the store, if that can serve it.
 const SETUP_TIME: Duration = Duration::from_millis(2);
 
+/// A read is heavy if it costs the database this many hits, and at least [`SETUP_TIME`].
+const HEAVY_RATIO: u32 = 4;
+
 /// What the workers of one proxy share.
 #[derive(Default)]
 pub(crate) struct Shared {
@@ -120,6 +123,7 @@ impl Context<'_> {
         let measured = || Price::Measured {
             typical: self.hit_time(),
             setup: SETUP_TIME * u32::from(is_new_connection || is_storable),
+            heavy: (HEAVY_RATIO * self.hit_cost()).max(SETUP_TIME),
         };
         let floor = SETUP_TIME * u32::from(is_storable);
         (self.shared.threshold).map_or_else(measured, |it| Price::Fixed(it.max(floor)))
