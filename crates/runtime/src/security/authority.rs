@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
@@ -55,6 +55,12 @@ fn params(subject: DistinguishedName, now: SystemTime, until: SystemTime) -> Cer
     params
 }
 
+/// P-256 is as strong as a connection's X25519 and AES-128. A handshake with rcgen's default, P-384, takes so much CPU
+/// that a starved node misses its lease while it reconnects.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 fn uri(text: &str) -> Result<SanType, rcgen::Error> {
     Ok(SanType::URI(text.try_into()?))
 }
@@ -70,7 +76,7 @@ impl Authority {
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<Self, rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut params = params(subject(&scope), now, now + lifetime);
         if let Some(predecessor_start) = predecessor {
             let earliest = OffsetDateTime::from(predecessor_start + Duration::from_secs(1));
@@ -96,7 +102,7 @@ impl Authority {
         now: SystemTime,
         until: SystemTime,
     ) -> Result<IssuedCertificate, rcgen::Error> {
-        let key_pair = KeyPair::generate()?;
+        let key_pair = generate_key()?;
         let mut params = params(DistinguishedName::new(), now, until);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -116,5 +122,26 @@ impl Authority {
             certificate,
             key: PrivatePkcs8KeyDer::from(key_pair.serialize_der()).into(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::security::identity::Role;
+
+    #[test]
+    fn authorities_and_their_certificates_have_p256_keys() {
+        let (now, lifetime) = (SystemTime::now(), Duration::from_hours(1));
+        let scope = Scope {
+            cluster: "east".into(),
+            role: Role::Node,
+        };
+        let authority = Authority::new(scope, None, now, lifetime).unwrap();
+        let identity = Identity::new("east", Role::Node, "a");
+        let issued = authority.issue(&identity, now, now + lifetime).unwrap();
+        for key in [authority.key, KeyPair::try_from(&issued.key).unwrap()] {
+            assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256);
+        }
     }
 }
