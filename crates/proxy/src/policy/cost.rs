@@ -32,8 +32,9 @@ const MAX_MEAN_RATIO: u32 = 4;
 /// A trial of gcache has this many reads, because the first are slowed by cold caches.
 const TRIAL_LOOKUPS: u32 = 4;
 
-/// The misses that do not count toward the trial of a heavy read. Its results expire while it is not looked up, and a
-/// miss shows nothing about a hit's time.
+/// From this execution time on, so many misses do not count toward a trial. Results expire while they are not looked up,
+/// and a miss shows nothing about a hit's time.
+const THOROUGH_TRIAL_TIME: Duration = Duration::from_millis(2);
 const TRIAL_MISSES: u32 = 16;
 
 /// How long a heavy read's hit may take, in percent of an execution.
@@ -237,12 +238,13 @@ impl Route {
         if pays {
             return execution >= SLOW;
         }
-        let (is_unlikely, is_heavy) = (execution * MAX_TRIAL_RATIO <= hit, execution >= heavy);
+        let is_unlikely = execution * MAX_TRIAL_RATIO <= hit;
+        let is_thorough = execution >= THOROUGH_TRIAL_TIME;
         let is_tried = !is_unlikely || execution > FIRST_HIT_TIME;
-        let is_open_ended = is_unlikely || is_heavy;
+        let is_open_ended = is_unlikely || is_thorough;
         self.trial = Trial {
             remaining_lookups: (TRIAL_LOOKUPS - 1) * u32::from(is_tried),
-            remaining_misses: TRIAL_MISSES * u32::from(is_heavy),
+            remaining_misses: TRIAL_MISSES * u32::from(is_thorough),
             extends_below: hit_limit(execution, heavy) * u32::from(is_open_ended),
             ends_from: is_open_ended.then_some(execution * MAX_TRIAL_RATIO),
         };

@@ -35,7 +35,7 @@ use gcache_sql::usage::{Outcome, Tally};
 const SETUP_TIME: Duration = Duration::from_millis(2);
 
 /// A read is heavy if it costs the database this many hits, and at least [`SETUP_TIME`].
-const HEAVY_RATIO: u32 = 4;
+const HEAVY_RATIO: u32 = 2;
 
 /// What the workers of one proxy share.
 #[derive(Default)]
