@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn authorities_and_their_certificates_have_p256_keys() {
-        let (now, lifetime) = (SystemTime::now(), Duration::from_hours(1));
+        let (now, lifetime) = (crate::clock::calendar(), Duration::from_hours(1));
         let scope = Scope {
             cluster: "east".into(),
             role: Role::Node,
