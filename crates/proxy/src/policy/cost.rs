@@ -37,6 +37,9 @@ const TRIAL_LOOKUPS: u32 = 4;
 const THOROUGH_TRIAL_TIME: Duration = Duration::from_millis(2);
 const TRIAL_MISSES: u32 = 16;
 
+/// The fast hits that extend a trial: enough to replace the earlier samples.
+const TRIAL_EXTENSIONS: u32 = 2 * RECENT_SAMPLES as u32;
+
 /// How long a heavy read's hit may take, in percent of an execution.
 const HEAVY_HIT_PERCENT: u32 = 150;
 
@@ -143,9 +146,10 @@ pub(super) enum Price {
 struct Trial {
     remaining_lookups: u32,
     remaining_misses: u32,
-    /// A faster hit extends the trial, until such hits have replaced the earlier samples.
+    remaining_extensions: u32,
+    /// A faster hit extends the trial.
     extends_below: Duration,
-    /// A slower hit ends a trial that can be extended.
+    /// A slower hit ends a trial that is expected to lose.
     ends_from: Option<Duration>,
 }
 
@@ -192,7 +196,7 @@ impl Route {
     }
 
     /// Like [`Self::pays`], without a trial of the other path.
-    pub(super) fn usually_pays(&self, price: Price) -> bool {
+    fn usually_pays(&self, price: Price) -> bool {
         let execution = self.execution_time();
         match price {
             Price::Fixed(threshold) => execution >= threshold,
@@ -207,6 +211,29 @@ impl Route {
         }
     }
 
+    fn note_choice(&mut self, pays: bool) {
+        if pays != std::mem::replace(&mut self.paid, pays) {
+            (self.trials, self.reads_since_trial) = (0, 0);
+            self.trial = Trial {
+                remaining_lookups: self.trial.remaining_lookups,
+                ..Trial::default()
+            };
+        }
+    }
+
+    /// Whether a read that could be prepared is left for [`Self::pays`]. Otherwise, it counts toward the next trial.
+    pub(super) fn prefers_lookup(&mut self, price: Price) -> bool {
+        let pays = self.usually_pays(price);
+        if pays || matches!(price, Price::Fixed(_)) || self.execution_time() < THOROUGH_TRIAL_TIME {
+            return pays;
+        }
+        self.note_choice(false);
+        let is_due = self.trial.remaining_lookups > 0
+            || self.reads_since_trial + 1 >= FIRST_TRIAL_INTERVAL << self.trials;
+        self.reads_since_trial += u32::from(!is_due);
+        is_due
+    }
+
     /// Whether this read is worth a lookup.
     pub(super) fn pays(&mut self, price: Price) -> bool {
         let (execution, pays) = (self.execution_time(), self.usually_pays(price));
@@ -218,13 +245,7 @@ impl Route {
             } if execution >= setup => (self.hits.estimate(3).unwrap_or(typical), heavy),
             _ => return pays,
         };
-        if pays != std::mem::replace(&mut self.paid, pays) {
-            (self.trials, self.reads_since_trial) = (0, 0);
-            self.trial = Trial {
-                remaining_lookups: self.trial.remaining_lookups,
-                ..Trial::default()
-            };
-        }
+        self.note_choice(pays);
         if self.trial.remaining_lookups > 0 {
             self.trial.remaining_lookups -= 1;
             return true;
@@ -241,12 +262,12 @@ impl Route {
         let is_unlikely = execution * MAX_TRIAL_RATIO <= hit;
         let is_thorough = execution >= THOROUGH_TRIAL_TIME;
         let is_tried = !is_unlikely || execution > FIRST_HIT_TIME;
-        let is_open_ended = is_unlikely || is_thorough;
         self.trial = Trial {
             remaining_lookups: (TRIAL_LOOKUPS - 1) * u32::from(is_tried),
             remaining_misses: TRIAL_MISSES * u32::from(is_thorough),
-            extends_below: hit_limit(execution, heavy) * u32::from(is_open_ended),
-            ends_from: is_open_ended.then_some(execution * MAX_TRIAL_RATIO),
+            remaining_extensions: TRIAL_EXTENSIONS * u32::from(is_unlikely || is_thorough),
+            extends_below: hit_limit(execution, heavy),
+            ends_from: is_unlikely.then_some(execution * MAX_TRIAL_RATIO),
         };
         is_tried
     }
@@ -270,7 +291,8 @@ impl Route {
 
     pub(super) fn record_hit_time(&mut self, time: Duration) {
         self.hits.add(time);
-        if time < self.trial.extends_below {
+        if time < self.trial.extends_below && self.trial.remaining_extensions > 0 {
+            self.trial.remaining_extensions -= 1;
             self.trial.remaining_lookups = TRIAL_LOOKUPS;
         } else if self.trial.ends_from.is_some_and(|it| time >= it) {
             self.trial = Trial::default();
@@ -396,7 +418,10 @@ mod tests {
                     if *index == 100 + fault {
                         is_cached.fill(false);
                     }
-                    let (key, pays) = (rng.usize(..20), route.pays(price(MS)));
+                    let (key, pays) = (
+                        rng.usize(..20),
+                        route.prefers_lookup(price(MS)) && route.pays(price(MS)),
+                    );
                     if !pays {
                         route.record_execution(7 * MS);
                     } else if std::mem::replace(&mut is_cached[key], true) {
@@ -412,6 +437,21 @@ mod tests {
                 assert!(later.count() > 95, "{fault}, {slow_hit:?}, {seed}");
             }
         }
+    }
+
+    #[test]
+    fn a_trial_ends_although_some_of_its_hits_are_fast() {
+        let mut route = Route::default();
+        let is_looked_up = |index: &u32| {
+            let pays = route.pays(price(5 * MS));
+            if pays {
+                route.record_hit_time(MS * if index.is_multiple_of(2) { 28 } else { 58 } / 10);
+            } else {
+                route.record_execution(3 * MS);
+            }
+            pays
+        };
+        assert!((0..10_000).filter(is_looked_up).count() < 500);
     }
 
     #[test]

@@ -157,7 +157,7 @@ impl Context<'_> {
     /// Whether a read is left for a lookup or an offer, instead of being prepared.
     pub(crate) fn prefers_lookup(&mut self, read: &Read, precedent: Option<Precedent>) -> bool {
         let price = self.price(false, precedent);
-        self.seeded_route(read).usually_pays(price)
+        self.seeded_route(read).prefers_lookup(price)
             && self.has_credit(read, precedent)
             && self.shared.availability.load().expected(self.now).is_some()
             && (self.shared.shapes.status(&read.shape)).is_none_or(|it| it.needs_gcache(self.now))
