@@ -27,12 +27,11 @@ fn collect_findings(hypothesis: &Hypothesis, spec: &Scenario, results: &Results)
         findings.add(whole_run_findings(measure, spec, results));
     }
     if let Metric::Basic(measure) = hypothesis.measure {
-        findings.add(waves::findings(measure, results));
+        let violates = |it| hypothesis.is_violated_by(it);
+        findings.add(waves::findings(measure, results, &violates));
         // Stage workloads do not follow an action, so a failure hypothesis with `after` does not cover them.
         if measure != Measure::FailedPercent || hypothesis.after.is_empty() {
-            findings.add(stages::findings(measure, results, &|it| {
-                hypothesis.is_violated_by(it)
-            }));
+            findings.add(stages::findings(measure, results, &violates));
         }
     }
     for (_, name) in findings.cases.extract_if(.., |(value, _)| value.is_nan()) {

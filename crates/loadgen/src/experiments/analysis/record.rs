@@ -129,6 +129,8 @@ pub struct Wave {
     pub max_connections: f64,
     /// The longest wait for a connection, rounded up to a histogram bucket boundary.
     pub connection_wait_ms: f64,
+    /// The same wait, rounded down.
+    pub min_connection_wait_ms: f64,
 }
 
 /// The cluster's state after the last wave.

@@ -147,20 +147,21 @@ impl ClusterSample {
     }
 }
 
-/// The longest connection wait between two samples, as a histogram bucket boundary; 0 if none was recorded.
+/// The longest connection wait between two samples, as the bounds of its histogram bucket; 0 if none was recorded.
 #[must_use]
-pub(crate) fn longest_wait(before: &NodeMetrics, after: &NodeMetrics) -> f64 {
+pub(crate) fn longest_wait(before: &NodeMetrics, after: &NodeMetrics) -> (f64, f64) {
     let earlier = |bound: f64| {
         let found = before.waits.iter().find(|(other, _)| *other == bound);
         found.map_or(0.0, |(_, count)| *count)
     };
-    let mut below = 0.0;
-    let mut max_wait = 0.0;
+    let (mut below, mut lower_bound) = (0.0, 0.0);
+    let mut max_wait = (0.0, 0.0);
     for (bound, count) in &after.waits {
         let increase = count - earlier(*bound);
         if increase > below {
-            (below, max_wait) = (increase, *bound);
+            (below, max_wait) = (increase, (lower_bound, *bound));
         }
+        lower_bound = *bound;
     }
     max_wait
 }
@@ -216,8 +217,8 @@ pub(crate) mod tests {
         };
         let before = metrics(&[(0.001, 5.0), (0.1, 9.0), (1.0, 9.0)]);
         let after = metrics(&[(0.001, 6.0), (0.1, 12.0), (1.0, 12.0)]);
-        assert_eq!(longest_wait(&before, &after), 0.1);
-        assert_eq!(longest_wait(&after, &after), 0.0);
-        assert_eq!(longest_wait(&NodeMetrics::default(), &before), 0.1);
+        assert_eq!(longest_wait(&before, &after), (0.001, 0.1));
+        assert_eq!(longest_wait(&after, &after), (0.0, 0.0));
+        assert_eq!(longest_wait(&NodeMetrics::default(), &before), (0.001, 0.1));
     }
 }

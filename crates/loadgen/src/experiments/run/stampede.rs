@@ -284,9 +284,11 @@ fn summarize(
     let loaded = |metrics: &NodeMetrics| metrics.loaded_keys.get(group).copied().unwrap_or(0.0);
     let calls = increase(&|metrics| metrics.counters.calls);
     let call_seconds = increase(&|metrics| metrics.counters.call_seconds);
-    let waits = pairs
+    let (min_wait, max_wait) = pairs
         .iter()
-        .map(|(before, after)| longest_wait(before, after));
+        .map(|(before, after)| longest_wait(before, after))
+        .max_by(|a, b| a.1.total_cmp(&b.1))
+        .unwrap_or_default();
     Wave {
         what: wave.what.clone(),
         callers: wave.callers,
@@ -307,6 +309,7 @@ fn summarize(
         warm_p99_ms: warm.quantile_ms(0.99),
         connections: after.sum(|metrics| metrics.connections),
         max_connections: after.sum(|metrics| metrics.max_connections),
-        connection_wait_ms: 1e3 * waits.fold(0.0, f64::max),
+        connection_wait_ms: 1e3 * max_wait,
+        min_connection_wait_ms: 1e3 * min_wait,
     }
 }

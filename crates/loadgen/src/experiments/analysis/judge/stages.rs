@@ -11,7 +11,7 @@ const MIN_SATURATION: f64 = 0.85;
 const MAX_EXCUSED: f64 = 0.1;
 
 /// Whether a value violates the hypothesis.
-type Violates<'a> = &'a dyn Fn(f64) -> bool;
+pub(super) type Violates<'a> = &'a dyn Fn(f64) -> bool;
 
 /// A stage whose nodes were queried directly.
 #[derive(Clone, Copy, Debug)]

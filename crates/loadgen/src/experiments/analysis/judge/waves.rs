@@ -1,5 +1,6 @@
 //! Per-wave measures. An excluded wave is listed with the reason. Pure.
 
+use super::stages::Violates;
 use super::{Findings, excluded_case};
 use crate::experiments::analysis::record::{Record, Wave};
 use crate::experiments::scenario::measure::Measure;
@@ -13,7 +14,7 @@ const MAX_QUERY_TIME_RATIO: f64 = 2.0;
 const DEBUG_BUILD: &str = "latency needs a release build (./justw release)";
 
 /// The values of `measure` in the waves of `record`.
-pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
+pub(super) fn findings(measure: Measure, record: &Record, violates: Violates<'_>) -> Findings {
     let final_state = record.afterwards.iter();
     match measure {
         Measure::Unfinished => final_state
@@ -23,11 +24,11 @@ pub(super) fn findings(measure: Measure, record: &Record) -> Findings {
             .filter(|state| state.memory_unmeasured.is_none())
             .map(|state| (state.memory_growth_percent, "sum of all nodes".into()))
             .collect(),
-        _ => per_wave(measure, record),
+        _ => per_wave(measure, record, violates),
     }
 }
 
-fn per_wave(measure: Measure, record: &Record) -> Findings {
+fn per_wave(measure: Measure, record: &Record, violates: Violates<'_>) -> Findings {
     let single = single_caller(record);
     let mut findings = Findings::default();
     for wave in &record.waves {
@@ -43,6 +44,16 @@ fn per_wave(measure: Measure, record: &Record) -> Findings {
             Some(reason) => findings
                 .excluded
                 .push(excluded_case(measure, &wave.what, value, reason)),
+            None if measure == Measure::ConnectionWait
+                && violates(value)
+                && !violates(wave.min_connection_wait_ms / wave.load_ms.max(f64::MIN_POSITIVE)) =>
+            {
+                let reason =
+                    "cannot decide, because the limit is inside the wait's histogram bucket";
+                findings
+                    .missing
+                    .push(excluded_case(measure, &wave.what, value, reason));
+            }
             None => findings.cases.push((value, wave.what.clone())),
         }
         if measure == Measure::FailedPercent && wave.is_answered && wave.refused > 0 {
@@ -236,7 +247,7 @@ mod tests {
             (Measure::Connections, 6),
             (Measure::ConnectionWait, 4),
         ] {
-            let actual = findings(measure, &record);
+            let actual = findings(measure, &record, &|_| false);
             assert_eq!(actual.cases.len(), expected_cases, "{measure:?}");
             for wave in &record.waves[1..] {
                 let counts = actual.cases.iter().any(|(_, name)| *name == wave.what);
@@ -250,6 +261,27 @@ mod tests {
     }
 
     #[test]
+    fn a_wait_counts_only_if_its_whole_bucket_is_on_one_side_of_the_limit() {
+        let buckets = [
+            ("short", 25.0, 50.0),
+            ("either", 50.0, 250.0),
+            ("long", 250.0, 500.0),
+        ];
+        let record = record(
+            buckets.map(|(what, min_connection_wait_ms, connection_wait_ms)| Wave {
+                connection_wait_ms,
+                min_connection_wait_ms,
+                ..wave(what, 1000)
+            }),
+        );
+        let actual = findings(Measure::ConnectionWait, &record, &|it| it > 1.0);
+        let names: Vec<_> = actual.cases.iter().map(|(_, name)| name.as_str()).collect();
+        assert_eq!(names, ["single", "short", "long"]);
+        assert_eq!(actual.missing.len(), 1);
+        assert!(actual.missing[0].starts_with("either"));
+    }
+
+    #[test]
     fn an_excluded_wave_is_listed_with_its_value() {
         let record = record([Wave {
             warm_p99_ms: 500.0,
@@ -257,12 +289,12 @@ mod tests {
             refused: 250,
             ..wave("busy", 1000)
         }]);
-        let excluded = findings(Measure::TimesDirect, &record).excluded;
+        let excluded = findings(Measure::TimesDirect, &record, &|_| false).excluded;
         assert!(
             excluded[0].starts_with("busy (8.49×): the wave was CPU-bound"),
             "{excluded:?}"
         );
-        let excluded = findings(Measure::FailedPercent, &record).excluded;
+        let excluded = findings(Measure::FailedPercent, &record, &|_| false).excluded;
         assert!(
             excluded[0].starts_with("rejected requests of busy (25%): "),
             "{excluded:?}"
