@@ -471,6 +471,39 @@ groups:
           summary: "{{ $labels.node }} is running but not ready: run gcache doctor"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachenotready'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-overview?var-cluster={{ urlquery $labels.cluster }}'
+  # For the job gcache-proxy of docs/proxy.md. If a proxy's series go missing, the first alert replaces the others.
+  - name: gcache.proxies
+    rules:
+      - alert: GcacheProxyDown
+        expr: up{job="gcache-proxy"} == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "Proxy {{ $labels.instance }} cannot be scraped: its application may have no database"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxydown'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheProxyPoolFull
+        expr: sum by (cluster, instance) (increase(gcache_proxy_pool_clients_total{outcome="timeout"}[5m])) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "Clients of proxy {{ $labels.instance }} time out waiting for a database connection"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxypoolfull'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheProxyNotCaching
+        expr: max by (cluster, instance) (gcache_proxy_cache_available_info) == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Proxy {{ $labels.instance }} sends all reads to the database"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxynotcaching'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheProxyMismatch
+        expr: sum by (cluster, instance) (increase(gcache_proxy_compared_reads_total{result="mismatch"}[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "Proxy {{ $labels.instance }} found cached results that differ from the database"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxymismatch'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
   # Multiwindow burn-rate alerts (Google's Site Reliability Workbook, chapter 5). The long window shows that the budget
   # consumed is significant, and the short one that it is still being consumed.
   - name: gcache.objectives.alerts

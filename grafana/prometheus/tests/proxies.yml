@@ -1,0 +1,68 @@
+# Each proxy alert fires for proxy a, and not for proxy b, whose trouble is brief or harmless.
+rule_files: [../recording.yml, ../alerts.yml]
+evaluation_interval: 15s
+tests:
+  - name: GcacheProxyDown
+    interval: 30s
+    input_series:
+      - { series: 'up{job="gcache-proxy",cluster="c",instance="a"}', values: 1x9 0x9 1x10 }
+      - { series: 'up{job="gcache-proxy",cluster="c",instance="b"}', values: 1x9 0 1x20 }
+    alert_rule_test:
+      - { eval_time: 5m45s, alertname: GcacheProxyDown }
+      - eval_time: 6m
+        alertname: GcacheProxyDown
+        exp_alerts:
+          - exp_labels: { severity: page, cluster: c, instance: a, job: gcache-proxy }
+            exp_annotations:
+              summary: "Proxy a cannot be scraped: its application may have no database"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcacheproxydown
+              dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
+      - { eval_time: 11m, alertname: GcacheProxyDown }
+  - name: GcacheProxyPoolFull
+    interval: 30s
+    input_series:
+      - { series: 'gcache_proxy_pool_clients_total{cluster="c",instance="a",outcome="timeout"}', values: 0x9 3x30 }
+      - { series: 'gcache_proxy_pool_clients_total{cluster="c",instance="b",outcome="reused"}', values: 0+9x40 }
+    alert_rule_test:
+      - { eval_time: 4m45s, alertname: GcacheProxyPoolFull }
+      - eval_time: 5m
+        alertname: GcacheProxyPoolFull
+        exp_alerts:
+          - exp_labels: { severity: page, cluster: c, instance: a }
+            exp_annotations:
+              summary: "Clients of proxy a time out waiting for a database connection"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcacheproxypoolfull
+              dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
+      - { eval_time: 11m, alertname: GcacheProxyPoolFull }
+  - name: GcacheProxyNotCaching
+    interval: 30s
+    input_series:
+      - { series: 'gcache_proxy_cache_available_info{cluster="c",instance="a"}', values: 1x9 0x14 1x10 }
+      - { series: 'gcache_proxy_cache_available_info{cluster="c",instance="b"}', values: 1x9 0x3 1x20 }
+    alert_rule_test:
+      - { eval_time: 9m45s, alertname: GcacheProxyNotCaching }
+      - eval_time: 10m
+        alertname: GcacheProxyNotCaching
+        exp_alerts:
+          - exp_labels: { severity: ticket, cluster: c, instance: a }
+            exp_annotations:
+              summary: "Proxy a sends all reads to the database"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcacheproxynotcaching
+              dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
+      - { eval_time: 13m, alertname: GcacheProxyNotCaching }
+  - name: GcacheProxyMismatch
+    interval: 30s
+    input_series:
+      - { series: 'gcache_proxy_compared_reads_total{cluster="c",instance="a",result="mismatch"}', values: 0x9 1x40 }
+      - { series: 'gcache_proxy_compared_reads_total{cluster="c",instance="b",result="raced"}', values: 0+1x50 }
+    alert_rule_test:
+      - { eval_time: 4m45s, alertname: GcacheProxyMismatch }
+      - eval_time: 5m
+        alertname: GcacheProxyMismatch
+        exp_alerts:
+          - exp_labels: { severity: ticket, cluster: c, instance: a }
+            exp_annotations:
+              summary: "Proxy a found cached results that differ from the database"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcacheproxymismatch
+              dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
+      - { eval_time: 21m, alertname: GcacheProxyMismatch }
