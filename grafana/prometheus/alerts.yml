@@ -490,11 +490,14 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxypoolfull'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheProxyNotCaching
-        expr: max by (cluster, instance) (gcache_proxy_cache_available_info) == 0
+        expr: |
+          max by (cluster, instance) (gcache_proxy_cache_available_info) == 0
+          or sum by (cluster, instance) (rate(gcache_proxy_statements_total{outcome="unavailable"}[2m]))
+            > sum by (cluster, instance) (rate(gcache_proxy_statements_total{outcome="hit"}[2m]))
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "Proxy {{ $labels.instance }} sends all reads to the database"
+          summary: "Proxy {{ $labels.instance }} cannot use gcache, so its reads go to the database"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxynotcaching'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheProxyMismatch

@@ -46,10 +46,21 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, cluster: c, instance: a }
             exp_annotations:
-              summary: "Proxy a sends all reads to the database"
+              summary: "Proxy a cannot use gcache, so its reads go to the database"
               runbook_url: https://gcache.example/docs/runbooks.md#gcacheproxynotcaching
               dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
       - { eval_time: 13m, alertname: GcacheProxyNotCaching }
+  - name: GcacheProxyNotCaching while its lookups fail
+    interval: 30s
+    input_series:
+      - { series: 'gcache_proxy_statements_total{cluster="c",instance="a",outcome="hit"}', values: 0x20 }
+      - { series: 'gcache_proxy_statements_total{cluster="c",instance="a",outcome="unavailable"}', values: 0+9x20 }
+      - { series: 'gcache_proxy_statements_total{cluster="c",instance="b",outcome="hit"}', values: 0+99x20 }
+      - { series: 'gcache_proxy_statements_total{cluster="c",instance="b",outcome="unavailable"}', values: 0+9x20 }
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (instance) (ALERTS{alertname="GcacheProxyNotCaching",alertstate="firing"})
+        exp_samples: [{ labels: '{instance="a"}', value: 1 }]
   - name: GcacheProxyMismatch
     interval: 30s
     input_series:
