@@ -26,6 +26,11 @@ dist_executable := target_directory / dist_profile / "gcache"
 default:
     @just --list --unsorted
 
+# Measure a small shop directly, through the proxy and with caching, on a temporary PostgreSQL
+[group("everyday")]
+demo: release
+    @exec "${CARGO_TARGET_DIR:-target}/release/gcache" demo
+
 # Run a three-node cluster in one process, on http://127.0.0.1:9999
 [group("everyday")]
 dev *ARGS: dev-binary
@@ -305,6 +310,11 @@ dashboards-check:
     promtool check config --lint=none grafana/prometheus/prometheus.yml
     promtool test rules grafana/prometheus/tests/*.yml
     PYTHONPATH=grafana python3 -m unittest discover --quiet --start-directory grafana/drills/tests
+
+# Regenerate every picture in docs/images/ but processes.svg, which is drawn by hand
+[group("monitoring")]
+pictures: dashboards-preview profile
+    python3 bench/statements/chart.py
 
 # Regenerate the screenshots in docs/images/dashboards/; takes six minutes
 [group("monitoring")]

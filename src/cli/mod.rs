@@ -14,6 +14,7 @@ mod command;
 mod completions;
 mod database_role;
 mod demand;
+mod demo;
 mod doctor;
 mod failure;
 mod group;
@@ -156,6 +157,7 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
             Some(command) => loadgen::experiment::reports(command),
             None => run(0, loadgen::loadgen(*args)),
         },
+        Command::Demo => run(1, demo::demo()),
         Command::Get(args) => run(1, key::get(args)),
         Command::Del(args) => run(1, key::del(args)),
         Command::Cluster(command) => run(1, cluster::cluster(command)),

@@ -35,7 +35,7 @@ use crate::version;
 /// A distributed read-through cache for PostgreSQL
 #[derive(Debug, Parser)]
 #[command(name = "gcache", version = version::WITH_COMMIT, arg_required_else_help = true)]
-#[command(after_help = examples(&["gcache dev", "gcache get scores Tom", "gcache node --help"]))]
+#[command(after_help = examples(&["gcache demo", "gcache dev", "gcache get scores Tom", "gcache node --help"]))]
 pub(super) struct Args {
     #[command(subcommand)]
     pub(super) command: Command,
@@ -43,6 +43,16 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
+    /// Measure the proxy's gain on a temporary PostgreSQL
+    ///
+    /// Runs the same pages of a small shop directly, through the proxy alone, and with caching. It checks that all
+    /// results are equal, and prints the database's CPU time and the latency of each. That takes under a minute. The
+    /// servers then stay up for psql, until Ctrl-C deletes them.
+    ///
+    /// It needs the programs of a PostgreSQL 15 or later server, in PATH or in /usr/lib/postgresql. It uses free
+    /// loopback ports and a directory in TMPDIR, and leaves any existing database alone.
+    #[command(after_help = examples(&["gcache demo"]))]
+    Demo,
     /// Run a development cluster in one process
     ///
     /// Starts a frontend and several nodes, spread over three simulated zones. The nodes run the same code as

@@ -3,6 +3,7 @@
 mod bad_address;
 mod bad_input;
 mod client_commands;
+mod demo;
 mod dev;
 mod escaping;
 mod file_origin;
