@@ -2,24 +2,34 @@
 
 import re
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "bench/results"
 CHART = ROOT / "docs/images/database-load.svg"
 
-# The columns of the reports' tables, each with its label and style in the chart.
+# The reports, each with what the chart says about its applications.
+REPORTS = {"preparation.md": "", "pool.md": "connects for each request"}
+# By the start of a column's title: its label and style in the chart.
 SIDES = {
-    ("statements.md", "No cache"): ("No cache", "other"),
-    ("statements.md", "django-cachalot"): ("django-cachalot", "other"),
-    ("statements.md", "Prepared"): ("Prepared statements", "other"),
-    ("statements-default.md", "`serve`, learning"): ("gcache, by default", "cached"),
-    ("statements.md", "`serve`, learning"): ("gcache, with scopes", "cached"),
+    "No cache": ("Direct", "other"),
+    "PgBouncer": ("PgBouncer", "other"),
+    "Pgpool-II": ("Pgpool-II's query cache", "other"),
+    "Proxy alone, `--pool`": ("gcache proxy --pool", "cached"),
+    "Proxy alone": ("gcache proxy", "cached"),
 }
-# The median and any range, by report and column.
-Shares = dict[tuple[str, str], list[float]]
 
-WIDTH, MARGIN, TOP, ROW_HEIGHT = 720, 16, 44, 20
-LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT = 156, 316, 230, 16
+
+class Bar(NamedTuple):
+    label: str
+    style: str
+    # Relative to a direct connection: the database's CPU as the median and any range, and the time of a page.
+    shares: list[float]
+    page_time: float
+
+
+WIDTH, MARGIN, TOP, ROW_HEIGHT = 800, 16, 64, 20
+LABEL_X, BAR_X, BAR_WIDTH, BAR_HEIGHT, TIME_X = 186, 360, 170, 16, 724
 
 # The chart has its own background, so it is legible whatever the theme of the page around it.
 STYLE = """\
@@ -40,48 +50,51 @@ def text(x: float, y: int, content: str, style: str = "label") -> str:
     return f'<text class="{style}" x="{x:.0f}" y="{y}">{content}</text>'
 
 
-def shares(section: str) -> dict[str, list[float]]:
-    """Each side's CPU relative to no cache: the median, and any range. Only the first table counts."""
-    pairs = zip(cells("Per request", section), cells("Saved", section), strict=True)
-    return {side: [1 - int(it) / 100 for it in re.findall(r"-?\d+", cell)] or [1] for side, cell in pairs}
+def bars(section: str) -> list[Bar]:
+    found = []
+    rows = [cells(title, section) for title in ("Per request", "Saved", "Median ratio of paired requests")]
+    for column, saved, ratio in zip(*rows, strict=True):
+        label, style = next(it for start, it in SIDES.items() if column.startswith(start))
+        shares = [1 - int(it) / 100 for it in re.findall(r"-?\d+", saved)] or [1]
+        found.append(Bar(label, style, shares, float(ratio.partition("×")[0] or 1)))
+    return found
 
 
-def read_applications() -> dict[str, Shares]:
-    applications: dict[str, Shares] = {}
-    for report in sorted(RESULTS.glob("statements*.md")):
-        for section in report.read_text().split("\n## ")[1:]:
-            if "| Per request |" in section:
-                measured = applications.setdefault(section.split()[0], {})
-                measured |= {(report.name, side): it for side, it in shares(section).items()}
-    return applications
+def read_applications() -> dict[tuple[str, str], list[Bar]]:
+    """By each application's name and note."""
+    return {
+        (section.split()[0], note): bars(section)
+        for report, note in REPORTS.items()
+        for section in (RESULTS / report).read_text().split("\n## ")[1:]
+        if "| Per request |" in section
+    }
 
 
-def draw_application(measured: Shares, y: int, longest: float) -> list[str]:
-    """One line of SVG for each side. Bars start at zero, and the share `longest` has the full width."""
-    rows: list[str] = []
-    for side in filter(measured.__contains__, SIDES):
-        (label, style), (share, *ends), top = SIDES[side], measured[side], y + len(rows) * ROW_HEIGHT
-        width = BAR_WIDTH * share / longest
-        figure = f"{share:.0%}" + (f" ({min(ends):.0%} to {max(ends):.0%})" if ends else "")
-        bar = f'<rect class="{style}" x="{BAR_X}" y="{top}" width="{width:.1f}" height="{BAR_HEIGHT}"/>'
-        rows.append(text(LABEL_X, top + 13, label) + bar + text(BAR_X + width + 6, top + 13, figure))
-    return rows
+def draw_bar(bar: Bar, y: int, longest: float) -> str:
+    """Bars start at zero, and the share `longest` has the full width."""
+    share, *ends = bar.shares
+    width = BAR_WIDTH * share / longest
+    figure = f"{share:.0%}" + (f" ({min(ends):.0%} to {max(ends):.0%})" if ends else "")
+    return (
+        text(LABEL_X, y + 13, bar.label)
+        + f'<rect class="{bar.style}" x="{BAR_X}" y="{y}" width="{width:.1f}" height="{BAR_HEIGHT}"/>'
+        + text(BAR_X + width + 6, y + 13, figure)
+        + text(TIME_X, y + 13, f"{bar.page_time:.2f}×")
+    )
 
 
-def draw(applications: dict[str, Shares]) -> str:
-    title = "PostgreSQL's CPU per request of unmodified applications, relative to no cache"
+def draw(applications: dict[tuple[str, str], list[Bar]]) -> str:
+    title = "Unmodified applications, relative to a direct connection (lower is better)"
     parts, y = [text(MARGIN, 26, title, "head")], TOP
-    longest = max(measured[side][0] for measured in applications.values() for side in SIDES.keys() & measured)
-    for name, measured in applications.items():
-        rows = draw_application(measured, y, longest)
-        parts += [text(MARGIN, y + 13, name, "head"), *rows]
-        y += len(rows) * ROW_HEIGHT + MARGIN
+    parts += [text(BAR_X, TOP - 10, "PostgreSQL's CPU per page", "note"), text(TIME_X, TOP - 10, "Page time", "note")]
+    longest = max(bar.shares[0] for it in applications.values() for bar in it)
+    for (name, note), measured in applications.items():
+        parts += [text(MARGIN, y + 13, name, "head"), text(MARGIN, y + 13 + ROW_HEIGHT, note, "note")]
+        parts += [draw_bar(bar, y + number * ROW_HEIGHT, longest) for number, bar in enumerate(measured)]
+        y += len(measured) * ROW_HEIGHT + MARGIN
     notes = [
-        "gcache is a driver hook and gcache serve, with a learning group and a TTL of 8 h.",
-        "With scopes, which are optional, a GET or GraphQL query can miss a concurrent commit for 250 ms.",
-        "One client sends the requests, of which 5% write, beside a background writer.",
-        "All processes share one machine, without TLS or fsync. Shorter is better.",
-        "Each bar has the median and the range of three runs, relative to no cache in the same runs.",
+        "gcache runs as the proxy alone, without caching. One client sends the requests, of which 5% write.",
+        "Medians and ranges of three runs on two cores, with one reserved for PostgreSQL, and without fsync.",
     ]
     parts += [text(MARGIN, y + 6 + MARGIN * number, note, "note") for number, note in enumerate(notes)]
     height = y + 4 + MARGIN * len(notes)
