@@ -76,7 +76,8 @@ pub(crate) fn metrics_use_every_component(files: &[File]) -> Vec<String> {
 const CATALOGUE: &str = "crates/runtime/src/metrics/catalogue/";
 
 /// The code that reads other processes' metrics, by their names in the Prometheus text format.
-const READERS: [&str; 4] = [
+const READERS: [&str; 5] = [
+    "src/cli/demo/",
     "src/cli/doctor/",
     "src/cli/top/",
     "src/cli/loadgen/experiment/",
