@@ -103,10 +103,9 @@ fn wants_json(matches: &ArgMatches) -> bool {
         || subcommand.is_some_and(|(_, subcommand)| wants_json(subcommand))
 }
 
-/// Reads the configuration of long-running commands, and runs the command.
-fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
-    // For commands that load settings, `configure` prints the warnings about environment variables.
-    let has_settings = matches!(
+/// Whether the command loads settings. `configure` then prints the warnings about environment variables.
+fn has_settings(command: &Command) -> bool {
+    matches!(
         command,
         Command::Serve(_)
             | Command::Node(_)
@@ -116,9 +115,13 @@ fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
             | Command::Setup(_)
             | Command::Group(group::GroupCommand::Init(_))
             | Command::Changes(changes::ChangesCommand::Sql(_))
-    );
+    )
+}
+
+/// Reads the configuration of long-running commands, and runs the command.
+fn dispatch(command: Command, as_json: bool) -> Result<(), Failure> {
     // With --json, scripts parse stderr as one JSON error.
-    if !has_settings && !as_json {
+    if !has_settings(&command) && !as_json {
         warnings::print_misspelled_variables();
     }
     match command {
