@@ -51,6 +51,15 @@ groups:
           summary: "Prometheus cannot reach the service discovery endpoint of {{ $labels.cluster }}, so its target list may be outdated"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachediscoverydown'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-overview?var-cluster={{ urlquery $labels.cluster }}'
+      # The job is that of docs/proxy.md.
+      - alert: GcacheProxyDown
+        expr: up{job="gcache-proxy"} == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "Proxy {{ $labels.instance }} cannot be scraped: its application may have no database"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxydown'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
   - name: gcache.alerts
     rules:
       # Firing alerts whose source can no longer be scraped: their process, all nodes, or for the error budgets all
@@ -63,7 +72,7 @@ groups:
             ALERTS{alertname=~"Gcache.+",alertstate="firing"} and on (cluster) gcache:clusters:known
               unless on (cluster) (up{job="gcache",role="node"} == 1 or gcache_process_info{role="node"})
             or ALERTS{alertname=~"Gcache.+",alertstate="firing",instance!=""}
-              and on (cluster, instance) up{job="gcache"} == 0
+              and on (cluster, instance) up{job=~"gcache|gcache-proxy"} == 0
             or ALERTS{alertname=~"Gcache.+",alertstate="firing",instance="",node!=""}
               and on (cluster, node) up{job="gcache",role="node"} == 0
             or ALERTS{alertname=~"Gcache.+Budget",alertstate="firing"}
@@ -471,19 +480,10 @@ groups:
           summary: "{{ $labels.node }} is running but not ready: run gcache doctor"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachenotready'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-overview?var-cluster={{ urlquery $labels.cluster }}'
-  # For the job gcache-proxy of docs/proxy.md. If a proxy's series go missing, the first alert replaces the others.
-  - name: gcache.proxies
-    rules:
-      - alert: GcacheProxyDown
-        expr: up{job="gcache-proxy"} == 0
-        for: 1m
-        labels: { severity: page }
-        annotations:
-          summary: "Proxy {{ $labels.instance }} cannot be scraped: its application may have no database"
-          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxydown'
-          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheProxyPoolFull
-        expr: sum by (cluster, instance) (increase(gcache_proxy_pool_clients_total{outcome="timeout"}[5m])) > 0
+        expr: |
+          sum by (cluster, instance) (increase(gcache_proxy_pool_clients_total{outcome="timeout"}[5m])) > 0
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheProxyPoolFull"}
         labels: { severity: page }
         annotations:
           summary: "Clients of proxy {{ $labels.instance }} time out waiting for a database connection"
@@ -494,6 +494,7 @@ groups:
           max by (cluster, instance) (gcache_proxy_cache_available_info) == 0
           or sum by (cluster, instance) (rate(gcache_proxy_statements_total{outcome="unavailable"}[2m]))
             > sum by (cluster, instance) (rate(gcache_proxy_statements_total{outcome="hit"}[2m]))
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheProxyNotCaching"}
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -501,7 +502,9 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcacheproxynotcaching'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheProxyMismatch
-        expr: sum by (cluster, instance) (increase(gcache_proxy_compared_reads_total{result="mismatch"}[15m])) > 0
+        expr: |
+          sum by (cluster, instance) (increase(gcache_proxy_compared_reads_total{result="mismatch"}[15m])) > 0
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheProxyMismatch"}
         labels: { severity: ticket }
         annotations:
           summary: "Proxy {{ $labels.instance }} found cached results that differ from the database"

@@ -21,7 +21,7 @@ TITLES = {
 
 # These fire on missing data, or report it.
 OUTAGE_ALERTS = {
-    f"Gcache{name}" for name in ("NoTargets", "NoFrontends", "MajorityDown", "TargetDown", "DiscoveryDown")
+    f"Gcache{name}" for name in ("NoTargets", "NoFrontends", "MajorityDown", "TargetDown", "DiscoveryDown", "ProxyDown")
 }
 
 

@@ -77,3 +77,12 @@ tests:
               runbook_url: https://gcache.example/docs/runbooks.md#gcacheproxymismatch
               dashboard_url: http://localhost:3000/d/gcache-changes?var-cluster=c
       - { eval_time: 21m, alertname: GcacheProxyMismatch }
+  - name: A proxy that cannot be scraped keeps its alerts
+    interval: 30s
+    input_series:
+      - { series: 'up{job="gcache-proxy",cluster="c",instance="a"}', values: 1x15 0x20 }
+      - { series: 'gcache_proxy_cache_available_info{cluster="c",instance="a"}', values: 0x15 stale }
+    promql_expr_test:
+      - eval_time: 16m
+        expr: count by (instance) (ALERTS{alertname="GcacheProxyNotCaching",alertstate="firing"})
+        exp_samples: [{ labels: '{instance="a"}', value: 1 }]
