@@ -311,7 +311,7 @@ dashboards-check:
     promtool test rules grafana/prometheus/tests/*.yml
     PYTHONPATH=grafana python3 -m unittest discover --quiet --start-directory grafana/drills/tests
 
-# Regenerate every picture in docs/images/ but processes.svg, which is drawn by hand
+# Regenerate every picture in docs/images/ but processes.svg, which is its own source
 [group("monitoring")]
 pictures: dashboards-preview profile
     python3 bench/statements/chart.py
