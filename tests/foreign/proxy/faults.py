@@ -57,7 +57,8 @@ def a_write_does_not_wait_behind_a_lookup(site):
 @scenario
 def a_load_may_outlast_the_timeout(site):
     with site.own_proxy(*LOOKUPS) as proxy, Wire(proxy.port) as wire:
-        until("a read is a hit", lambda: is_hit(proxy, wire, SLOW.format(1)))
+        # After a fast execution, the proxy would race each load, and a lost race pauses the statement for a minute.
+        until("a read is a hit", lambda: is_hit(proxy, wire, SLOW.format(499)))
         counts = iter(range(500, 600))
 
         def is_loaded():
