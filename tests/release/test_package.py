@@ -109,6 +109,7 @@ class Deb(unittest.TestCase):
         output(PACKAGE / "build", "--quick", GCACHE, directory)
         output("sha256sum", "--check", "SHA256SUMS", cwd=directory)
         (deb,), (wheel,), (tarball,) = map(directory.glob, ["*.deb", "*.whl", "*.tgz"])
+        self.assertEqual({it.stat().st_mode & 0o777 for it in directory.iterdir()}, {0o644})
         self.assertRegex(output("dpkg-deb", "--field", deb, "Depends"), r"libc6 \(>= .*libstdc\+\+6 \(>= ")
         conffiles = output("dpkg-deb", "--info", deb, "conffiles").split()
         self.assertLessEqual({"/etc/gcache/node.toml", "/etc/gcache/frontend.toml"}, set(conffiles))
