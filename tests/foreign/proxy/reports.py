@@ -2,7 +2,8 @@
 
 from testkit import until
 
-from .site import NAME, Site, is_hit, scenario
+from .site import NAME, SLOW, Site, is_hit, scenario
+from .wire import Wire, error_code
 
 
 def bypasses(site):
@@ -52,3 +53,18 @@ def the_report_says_to_repeat_the_setup_after_a_table_is_replaced(site):
         own.warm(read)
         wire.run("CREATE TABLE new AS TABLE migrated; DROP TABLE migrated; ALTER TABLE new RENAME TO migrated")
         until("it has the remedy", lambda: wire.run(read) and "repeat `gcache setup`" in remedies(own, "migrated"))
+
+
+@scenario
+def a_slow_read_that_cannot_be_cached_is_not_reported_as_fast(site):
+    def direct_reads(read):
+        before = proxy.outcomes()
+        assert not any(error_code(wire.run(read)) for _ in range(40))
+        return (proxy.outcomes() - before)["direct"]
+
+    with Site(site.executable) as own, own.prepare().serve().own_proxy() as proxy, Wire(proxy.port) as wire:
+        own.sql("CREATE TABLE later AS TABLE large; GRANT SELECT ON later TO app")
+        # A few executions are needed to measure it.
+        assert direct_reads(SLOW.format(20).replace("large", "later")) < 10
+        own.kill(own.gcache.name)
+        assert direct_reads(SLOW.format(20)) < 10

@@ -196,7 +196,7 @@ impl Route {
     }
 
     /// Like [`Self::pays`], without a trial of the other path.
-    fn usually_pays(&self, price: Price) -> bool {
+    pub(super) fn usually_pays(&self, price: Price) -> bool {
         let execution = self.execution_time();
         match price {
             Price::Fixed(threshold) => execution >= threshold,

@@ -163,6 +163,30 @@ impl Context<'_> {
             && (self.shared.shapes.status(&read.shape)).is_none_or(|it| it.needs_gcache(self.now))
     }
 
+    /// Why a read has not been looked up, for the report. `otherwise` is the cause if its shape has none.
+    pub(crate) fn cause_of_relay(
+        &mut self,
+        read: &Read,
+        precedent: Option<Precedent>,
+        otherwise: Outcome,
+    ) -> Outcome {
+        let (price, now) = (self.price(false, precedent), self.now);
+        let status = self.shared.shapes.status(&read.shape).unwrap_or_default();
+        if !self.seeded_route(read).usually_pays(price) {
+            Outcome::Direct
+        } else if now < status.paused_until
+            || self.shared.availability.load().expected(now).is_none()
+        {
+            Outcome::Unavailable
+        } else if !status.is_matched {
+            Outcome::Unmatched
+        } else if !self.has_credit(read, precedent) {
+            Outcome::Declined
+        } else {
+            otherwise
+        }
+    }
+
     /// Takes the execution of a read that gcache could have kept, and the store has not.
     pub(crate) fn record_recurrence(&mut self, read: &Read) {
         let (hit, route) = (self.hit_cost(), self.seeded_route(read));

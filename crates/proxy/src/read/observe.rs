@@ -135,13 +135,27 @@ impl Machine {
             };
             let sampled = read.as_deref().filter(|_| timer.is_sample);
             let is_new = sampled.is_some_and(|it| cx.record_execution(it, elapsed));
-            let outcome = match timer.outcome {
-                Outcome::Direct if is_new => Outcome::Unmatched,
-                outcome => outcome,
+            let outcome = match (timer.outcome, &read) {
+                (Outcome::Direct, _) if is_new => Outcome::Unmatched,
+                (Outcome::Direct, Some(read)) if elapsed >= CONFIRMED_TIME => {
+                    cx.cause_of_relay(read, self.precedent, self.session_outcome(cx))
+                }
+                (outcome, _) => outcome,
             };
             cx.count(read.as_deref(), outcome, elapsed);
         }
         self.comparison.take()
+    }
+
+    /// The outcome of a slow read that only this session has kept from a lookup.
+    fn session_outcome(&self, cx: &Context<'_>) -> Outcome {
+        if self.session.is_transaction_relayed {
+            Outcome::Transaction
+        } else if self.session.is_bypassing(cx.now) {
+            Outcome::Session
+        } else {
+            Outcome::Direct
+        }
     }
 
     /// `relay` must not yet reflect the statement's first message.
