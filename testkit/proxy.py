@@ -49,8 +49,11 @@ class Proxy:
 
     def report(self) -> Any:
         """The JSON output of `gcache proxy report`."""
-        done = self.supervisor.run(self.executable, "proxy", "report", f"--port={self.port}", "--json")
-        return json.loads(done.stdout)
+        return json.loads(self.report_text("--json"))
+
+    def report_text(self, *flags: str) -> str:
+        """The output of `gcache proxy report`."""
+        return self.supervisor.run(self.executable, "proxy", "report", f"--port={self.port}", *flags).stdout
 
     def url_of(self, role: str) -> str:
         """The URL for a role whose password is `gcache`."""

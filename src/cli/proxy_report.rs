@@ -46,18 +46,16 @@ pub(super) async fn report(args: ProxyReport) -> Result<(), Failure> {
 
 fn text(report: &FullReport) -> String {
     let store = report.store.as_ref().map(|it| store_text(it) + "\n\n");
-    store.unwrap_or_default() + &preparation_text(&report.preparation)
+    let warnings = (report.warnings.iter()).map(|it| format!("warning: {}\n\n", plain(&json!(it))));
+    String::from_iter(warnings.chain(store)) + &preparation_text(&report.preparation)
 }
 
 fn store_text(report: &StoreReport) -> String {
-    let mut summary = format!(
+    let summary = format!(
         "{} of {} repeated reads that take longer than a hit were answered from the store.",
         report.hits,
         report.hits + report.misses
     );
-    if !report.is_following {
-        summary += " It has no hits now, because gcache reports no commits; run `gcache doctor`.";
-    }
     let statements = report.statements.iter().take(MAX_SHOWN_STATEMENTS);
     statements.fold(summary, |text, it| {
         let reason = (it.reason.as_ref()).map(|it| format!("; last miss: {}", plain(&json!(it))));

@@ -101,7 +101,9 @@ def short_connections_get_one_recommendation(site):
                 Wire(lab.proxy.port).__exit__()
             return site.log(lab.proxy.name).read_text().count("add --pool")
 
+        assert "--pool" not in lab.proxy.report_text()
         assert until("the proxy recommends the pool", recommendations) == recommendations() == 1
+        assert "add --pool" in lab.proxy.report_text()
 
 
 @scenario

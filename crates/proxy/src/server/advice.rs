@@ -7,6 +7,9 @@ const SESSIONS: u32 = 50;
 const PERIOD: Duration = Duration::from_mins(1);
 const SHORT: Duration = Duration::from_secs(2);
 
+pub(super) const USE_POOL: &str = "clients connect for a short time, so PostgreSQL starts a backend for each and keeps \
+    no prepared statement; add --pool to reuse server connections";
+
 #[derive(Default)]
 pub(super) struct Advice {
     period_end: Duration,
@@ -16,12 +19,16 @@ pub(super) struct Advice {
 impl Advice {
     /// Takes the length of a session that has ended. True at most once.
     pub(super) fn is_due(&mut self, length: Duration, now: Duration) -> bool {
-        if length >= SHORT || self.short_sessions == SESSIONS {
+        if length >= SHORT || self.applies() {
             return false;
         } else if now >= self.period_end {
             (self.period_end, self.short_sessions) = (now + PERIOD, 0);
         }
         self.short_sessions += 1;
+        self.applies()
+    }
+
+    pub(super) fn applies(&self) -> bool {
         self.short_sessions == SESSIONS
     }
 }

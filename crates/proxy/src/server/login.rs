@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::advice::USE_POOL;
 use super::authentication::Credentials;
 use super::client::{Client, Owner};
 use super::failure::{Failure, INVALID_AUTHORIZATION, PROTOCOL_VIOLATION, TOO_MANY_CONNECTIONS};
@@ -43,9 +44,6 @@ const NEEDS_TLS: &str = "gcache proxy accepts a client on another machine only w
 
 const CANNOT_BIND: &str = "gcache proxy cannot relay this SCRAM login over TLS, because the client \
     announces channel binding, as Npgsql does; start the proxy with --pool, or connect to it with TLS";
-
-const USE_POOL: &str = "clients connect for a short time, so PostgreSQL starts a backend for each and keeps \
-    no prepared statement; add --pool to reuse server connections";
 
 /// Serves a client until either side closes the connection.
 pub(super) async fn serve(mut client: Client, worker: Arc<Worker>, is_crowded: bool) {

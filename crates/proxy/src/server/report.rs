@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::State;
+use super::advice::USE_POOL;
 use super::client::Client;
 use crate::preparation::report::Report;
 use crate::preparation::shapes::Shapes;
@@ -28,6 +29,21 @@ pub struct FullReport {
     pub preparation: Report,
     /// `None` without a store.
     pub store: Option<StoreReport>,
+    /// What keeps the proxy from saving more at present, each with its cause or remedy.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+fn warnings(state: &State) -> Vec<String> {
+    let (shared, problem) = (&state.shared, state.cache_problem.lock().clone());
+    let cache = match problem.filter(|_| !shared.is_alone) {
+        Some(it) => Some(format!("gcache is unavailable, so nothing is cached: {it}")),
+        None => (shared.store.as_ref().is_some_and(|it| !it.is_following())).then(|| {
+            "gcache does not deliver the database's commits, so the store has no hits; run `gcache doctor`".to_owned()
+        }),
+    };
+    let pool = state.advice.lock().applies().then(|| USE_POOL.to_owned());
+    cache.into_iter().chain(pool).collect()
 }
 
 /// Sends a JSON value and closes the connection.
@@ -37,6 +53,7 @@ pub(super) async fn send(client: &mut Client, state: &State) -> io::Result<()> {
         Ok(FullReport {
             preparation: (shared.preparation.as_ref().map(Shapes::report)).unwrap_or_default(),
             store: shared.store.as_ref().map(Store::report),
+            warnings: warnings(state),
         })
     } else {
         Err("only root and the proxy's own user may read its report")

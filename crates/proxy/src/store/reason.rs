@@ -52,7 +52,7 @@ impl Reason {
                 "it reads a materialized view, or an unlogged, foreign or system table"
             }
             Self::Unpublished => {
-                "a table is not set up; repeat `gcache setup`, unless that omits it on purpose"
+                "a table is not set up; to cache it, repeat `gcache setup` with the table's name"
             }
             Self::RowSecurity => "it reads a table with row-level security",
             Self::Label => "a table has a security label, so an extension may mask its rows",
