@@ -45,6 +45,7 @@ class Challenge {
    */
   failure(reply, { localAddress, localPort, remoteAddress, remotePort }) {
     const words = ERROR.exec(reply)?.[1].trim();
+    if (words?.startsWith("LOADING")) return "gcache is not ready yet";
     if (words !== undefined) return words.startsWith("WRONGPASS") ? "WRONGPASS unknown token" : unproved(words);
     const fields = PROOF.exec(reply)?.slice(1) ?? [];
     const [proof, addresses] = [fields.pop(), fields.join(" ")];

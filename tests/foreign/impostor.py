@@ -11,6 +11,7 @@ REPLIES = {
     "ok": b"+OK\r\n",
     "old server": b"-ERR unknown command 'GCACHE.PROVE'\r\n",
     "unknown token": b"-WRONGPASS bad-token\r\n",
+    "starting": b"-LOADING no-groups: wait\r\n",
     "forged proof": b"*5\r\n" + b"$9\r\n127.0.0.1\r\n$4\r\n9379\r\n" * 2 + b"$64\r\n" + b"0" * 64 + b"\r\n",
     "endless": b"*5\r\n$1000000\r\n" + b"0" * 4096,
 }

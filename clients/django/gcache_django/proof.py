@@ -13,6 +13,7 @@ ADDRESS = rb"\$\d+\r\n([0-9a-f.:]+)\r\n\$\d+\r\n(\d{1,5})\r\n"
 PROOF = re.compile(rb"\*5\r\n" + ADDRESS * 2 + rb"\$64\r\n([0-9a-f]{64})\r\n")
 # Only this much of an unproved server's error is logged.
 ERROR = re.compile(rb"-([A-Za-z ]{0,60})")
+REFUSALS = {"WRONGPASS": "WRONGPASS unknown token", "LOADING": "gcache is not ready yet"}
 UNPROVED = "the server has not proved that it knows the token ({}); check the address in url, and upgrade gcache first"
 FORWARDED = (
     "the server on this host has proved another connection than the hook's; "
@@ -35,7 +36,7 @@ class Challenge:
         """Empty if the server may get the token. `local` and `peer` are the socket's addresses."""
         if error := ERROR.match(reply):
             words = error[1].decode().strip()
-            return "WRONGPASS unknown token" if words.startswith("WRONGPASS") else UNPROVED.format(words)
+            return REFUSALS.get(words.partition(" ")[0]) or UNPROVED.format(words)
         if not (match := PROOF.fullmatch(reply)):
             return UNPROVED.format("invalid reply")
         *fields, proof = (it.decode() for it in match.groups())

@@ -39,7 +39,8 @@ def an_impostor_gets_only_challenges(first: Application) -> None:
     for kind, reply in REPLIES.items():
         with Impostor(reply) as impostor:
             line = log_of_refusal(first, impostor)
-        assert ("rejects the token" if kind == "unknown token" else "has not proved") in line, line
+        causes = {"unknown token": "rejects the token", "starting": "not ready"}
+        assert causes.get(kind, "has not proved") in line, line
 
 
 @scenario(warm=False)

@@ -101,12 +101,23 @@ impl Cache {
         let socket = open_within(&options.host, options.port, from, options.timeout).await?;
         let mut stream = credentials
             .connect(socket, &options.host, options.is_tls)
-            .await?;
+            .await
+            .map_err(|error| {
+                io::Error::other(format!(
+                    "TLS has failed: {error}; check --ca, and use redis:// for a port without TLS"
+                ))
+            })?;
         if let Some(proof) = credentials.proof_request(&stream)? {
             let result = proof.exchange_resp(&mut stream).await;
             result.map_err(|error| match error {
                 // As the reply to `AUTH` with TLS.
                 ProofError::UnknownToken => io::Error::other(format!("WRONGPASS {error}")),
+                ProofError::Unproved(reply) if reply.starts_with("LOADING") => {
+                    io::Error::other("gcache is not ready yet")
+                }
+                ProofError::Exchange(_) => {
+                    io::Error::other(format!("{error}; use rediss:// for a port with TLS"))
+                }
                 error => io::Error::other(error),
             })?;
         }

@@ -37,7 +37,7 @@ const MAX_LOGGED_CAUSES: usize = 256;
 pub(super) async fn watch(worker: Arc<Worker>, options: Arc<CacheOptions>) {
     let (mut logged, mut polls_until_report) = (BTreeSet::new(), 0);
     loop {
-        let expected = session(&worker).await;
+        let expected = session(&worker).await.map_err(with_remedy);
         set_problem(&worker.state, &options, expected.as_ref().err());
         let is_available = expected.is_ok();
         let shared = &worker.state.shared;
@@ -76,6 +76,14 @@ async fn session(worker: &Worker) -> Result<Expected, String> {
             .unwrap_or_else(|| "the group has not started".into()),
     )?;
     Ok(Expected::parse(&json)?)
+}
+
+/// gcache gives one reply to a wrong token and to an unknown group.
+fn with_remedy(problem: String) -> String {
+    match problem.split(' ').next() {
+        Some("WRONGPASS" | "NOAUTH" | "NOPERM") => problem + "; check --group and --token-file",
+        _ => problem,
+    }
 }
 
 fn set_problem(state: &State, options: &CacheOptions, problem: Option<&String>) {
