@@ -125,7 +125,7 @@ pub(super) enum Command {
     /// With --group, it also answers reads from gcache if that is faster. A hit has the rows that READ COMMITTED would
     /// return, and only for a role that may read them. If gcache is unavailable, all reads go to the database.
     ///
-    /// SIGTERM closes each connection between transactions. SIGHUP reloads the token file.
+    /// SIGTERM closes each connection between transactions. A changed token file is reloaded, also on SIGHUP.
     #[command(after_help = examples(&[
         "gcache proxy --upstream postgres://localhost:5432",
         "gcache proxy --upstream postgres://localhost:5432 --group app --token-file app.token",

@@ -1,6 +1,8 @@
 //! `gcache proxy`: runs a proxy beside an application.
 
+use std::fs::Metadata;
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +11,7 @@ use bytesize::ByteSize;
 use clap::{Args as ClapArgs, Subcommand};
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 use super::reload;
 use crate::cli::args::help::{CONFIGURATION, NETWORK, examples};
@@ -36,6 +39,8 @@ const DEFAULT_ADMIN_PORT: u16 = 2114;
 
 /// One thread relays tens of thousands of statements a second.
 const MAX_WORKERS: usize = 4;
+
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time for the admin port and the watcher to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -202,7 +207,7 @@ impl Proxy {
             ));
         }
         let target = resp_target(&self.cache).ok_or_else(|| {
-            usage("--cache: expected redis://HOST:PORT or rediss://HOST:PORT; the token belongs in --token-file or GCACHE_TOKEN")
+            usage("--cache: expected one address, redis://HOST:PORT or rediss://HOST:PORT; the token belongs in --token-file or GCACHE_TOKEN")
         })?;
         Ok(Some(Arc::new(CacheOptions {
             host: target.host,
@@ -271,7 +276,7 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let cores = Cores::start(workers.min(MAX_WORKERS))
         .map_err(|it| Failure::Failed(format!("failed to start threads: {it}")))?;
-    tracing::info!(%address, upstream = upstream.describe(), pool = args.pool, verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
+    tracing::info!(%address, upstream = upstream.describe(), pool = args.pool, caching = cache.is_some(), verify = args.verify, version = %env!("CARGO_PKG_VERSION"), "proxy started");
     let running = gcache_proxy::spawn(ProxyContext {
         listener,
         socket,
@@ -321,7 +326,15 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
     failure.map_or(Ok(()), Err)
 }
 
-/// Reads the token and the certificate again at each SIGHUP.
+/// Changes whenever the token's or the CA's file does. It omits a pipe, which can be read only once.
+fn file_versions(client: &ClientArgs) -> [Option<(u64, i64, i64)>; 2] {
+    [&client.token_file, &client.ca].map(|path| {
+        let file = path.as_ref()?.metadata().ok().filter(Metadata::is_file)?;
+        Some((file.ino(), file.ctime(), file.ctime_nsec()))
+    })
+}
+
+/// Reads the token, the CA and the certificate again at each SIGHUP, and when they have changed.
 fn reload_files(
     args: &Proxy,
     cache: Option<Arc<CacheOptions>>,
@@ -331,14 +344,25 @@ fn reload_files(
     let (mut hangups, client) = (reload::catch()?, Arc::new(args.client()));
     tls.inspect(|it| it.keep(shutdown));
     let reloads = shutdown.clone();
+    let mut versions = file_versions(&client);
     shutdown.spawn_critical_loop("token reloader", async move {
-        while hangups.recv().await.is_some() {
-            tracing::info!(signal = "SIGHUP", "reloading");
-            reloads.request_reload();
+        loop {
+            let has_signal = timeout(FILE_CHECK_INTERVAL, hangups.recv()).await.is_ok();
+            if has_signal {
+                tracing::info!(signal = "SIGHUP", "reloading");
+                reloads.request_reload();
+            }
             let Some(cache) = &cache else {
                 continue;
             };
-            let client = Arc::clone(&client);
+            let (client, checked) = (Arc::clone(&client), Arc::clone(&client));
+            let current = spawn_blocking(move || file_versions(&checked)).await;
+            let current = current.unwrap_or(versions);
+            if std::mem::replace(&mut versions, current) != current {
+                tracing::info!("reloading the changed --token-file or --ca");
+            } else if !has_signal {
+                continue;
+            }
             match spawn_blocking(move || security::for_client(&client)).await {
                 Ok(Ok(credentials)) => *cache.credentials.write() = credentials,
                 Ok(Err(failure)) => {

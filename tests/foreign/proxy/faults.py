@@ -74,11 +74,25 @@ def a_wrong_token_is_logged_until_it_is_reloaded(site):
     (file := site.directory / "rotated.token").write_text("a-token-that-the-group-does-not-have")
     proxy = Proxy(site, site.gcache, site.upstream, f"--token-file={file}", *EAGER, name="proxy-rotated")
     site.wait_for_log(proxy.name, "gcache is unavailable.*WRONGPASS")
+    assert "WRONGPASS" in proxy.report_text()
     with Wire(proxy.port) as wire:
         write_and_read(wire, 3)
         file.write_text((site.directory / "app.token").read_text())
         proxy.process.send_signal(signal.SIGHUP)
         until("a read is a hit", lambda: is_hit(proxy, wire, COUNTER))
+    assert "unavailable" not in proxy.report_text()
+    site.stop(proxy.name)
+
+
+@scenario
+def a_replaced_token_needs_no_signal(site):
+    (file := site.directory / "replaced.token").write_text("a-token-that-the-group-does-not-have")
+    proxy = Proxy(site, site.gcache, site.upstream, f"--token-file={file}", *EAGER, name="proxy-replaced")
+    site.wait_for_log(proxy.name, "gcache is unavailable.*check --group and --token-file")
+    (new := file.with_suffix(".new")).write_text((site.directory / "app.token").read_text())
+    new.rename(file)
+    site.warm(NAME, proxy=proxy)
+    assert site.log(proxy.name).read_text().count("reloading") == 1
     site.stop(proxy.name)
 
 
@@ -99,7 +113,8 @@ def only_a_server_with_a_proof_gets_the_token(site):
 
     for kind, reply in REPLIES.items():
         with Impostor(reply) as impostor:
-            assert_refused(impostor, "WRONGPASS" if kind == "unknown token" else "has not proved")
+            causes = {"unknown token": "WRONGPASS", "starting": "not ready"}
+            assert_refused(impostor, causes.get(kind, "has not proved"))
     with Relay((HOST, site.gcache.resp_port), "redis") as relay:
         assert_refused(relay, "--forwarded")
         proxy = start(relay, "--forwarded").wait_ready()
