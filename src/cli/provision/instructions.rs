@@ -10,21 +10,28 @@ use gcache_postgres::catalog::Catalog;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
-/// The proxy's command, and the application's URL.
-fn proxy_lines(context: &Context<'_>, role: &str, token_flag: &str) -> String {
+/// The proxy's commands, and the application's URL. `token` is the path of the token's file, if there is one.
+fn proxy_lines(context: &Context<'_>, role: &str, token: Option<&str>) -> String {
     let (upstream, database) = Catalog::proxy_upstream(context.url).unwrap_or_default();
     let [role, database] = [role, &database].map(|it| utf8_percent_encode(it, ESCAPED).to_string());
-    let is_plain = !upstream.contains(['?', '[']);
-    let (upstream, group) = (
-        if is_plain {
-            upstream
-        } else {
-            shell_word(&upstream)
-        },
-        &context.args.group,
-    );
+    let flags = |upstream: &str| format!("--upstream {upstream} --group {}", context.args.group);
+    let command = if upstream.contains(['?', '[']) {
+        format!("gcache proxy {}", flags(&shell_word(&upstream)))
+    } else {
+        format!("gcache proxy {}", flags(&upstream))
+    };
+    let start = match token {
+        None => command,
+        Some(token) if !context.args.service => format!("{command} --token-file {token}"),
+        Some(token) => format!(
+            "sudo install -m 640 {token} /etc/gcache/proxy/token
+  echo {} | sudo tee /etc/gcache/proxy/environment
+  sudo systemctl enable gcache-proxy && sudo systemctl restart gcache-proxy",
+            shell_word(&format!("OPTIONS={}", flags(&upstream)))
+        ),
+    };
     format!(
-        "  gcache proxy --upstream {upstream} --group {group}{token_flag}
+        "  {start}
   export DATABASE_URL=postgres://{role}:PASSWORD@127.0.0.1:{DEFAULT_PORT}/{database}"
     )
 }
@@ -50,16 +57,14 @@ pub(super) fn text(context: &Context<'_>, roles: &[String], has_new_url: bool) -
             "cat",
         )
     };
-    let value = if files.token_path.exists() {
+    let has_token = files.token_path.exists();
+    let value = if has_token {
         format!("\"$({cat} {token})\"")
     } else {
         "THE_EXISTING_TOKEN".to_owned()
     };
-    // Otherwise the proxy needs the variable.
-    let is_readable = files.token_path.exists() && !context.args.service;
-    let token_flag = is_readable.then(|| format!(" --token-file {token}"));
-    let proxy = proxy_lines(context, role, &token_flag.unwrap_or_default());
-    let needs_token = if is_readable {
+    let proxy = proxy_lines(context, role, has_token.then_some(&token));
+    let needs_token = if has_token {
         ""
     } else {
         ", with GCACHE_TOKEN as below"
@@ -68,7 +73,8 @@ pub(super) fn text(context: &Context<'_>, roles: &[String], has_new_url: bool) -
         r#"
 The database is ready.
 {start}
-Start the proxy beside the application{needs_token}, and give the application its URL:
+Start the proxy beside the application{needs_token}, and give the application its URL.
+Add --pool if the application connects for each request, and --cache if gcache is on another machine:
 
 {proxy}
 
