@@ -113,7 +113,8 @@ async fn run(postgres: &Installation, workspace: &mut Workspace) -> Result<(), F
          There is one client, and fsync is off. Database CPU includes gcache's queries, but not gcache's own processes.\n\n\
          With caching:  psql {cached_url}\n\
          Directly:      psql {direct_url}\n\
-         The slow read: {slow};\n\n\
+         The slow read: {slow};\n\
+         The hits:      gcache proxy report --port {cached_port}\n\n\
          Ctrl-C stops the servers and deletes their data.",
         table = comparison::table(measurements),
         pages = comparison.pages,

@@ -78,7 +78,8 @@ pub(super) const REMEDIES: &[(&str, &str)] = &[
     ),
     (
         "member",
-        "start the node; if it is permanently lost, run `gcache cluster remove NAME`",
+        "start the node, with an empty data directory if that is lost; to retire it, run `gcache cluster remove NAME`, \
+         which needs three other voters",
     ),
     (
         "memory",

@@ -93,8 +93,8 @@ pub(super) async fn choose_login(
         // Resetting the password would break the role's existing clients.
         (None, None) if exists => {
             return Err(context.failed(&format!(
-                "the role {name} exists, but {path} does not; run this where you ran the setup, choose another --role, \
-                 or pass this one's --role-url"
+                "the role {name} exists, but {path} does not; run this where you ran the setup, or remove that setup \
+                 there with --undo; otherwise choose another --role, or pass this one's --role-url"
             )));
         }
         (None, given) => {

@@ -12,7 +12,8 @@ use gcache_types::sql_names::quote_identifier;
 fn stored_login(files: &Files, administrator: &Administrator) -> Result<Login, Failure> {
     let login = files.login(administrator)?.ok_or_else(|| {
         Failure::Failed(format!(
-            "{} does not exist; run this where you ran the setup, or see `gcache changes sql --undo`",
+            "{} does not exist; run this where you ran the setup, and with `gcache-setup --learn` if you used that, or \
+             see `gcache changes sql --undo`",
             files.config_path.display()
         ))
     })?;
