@@ -57,14 +57,15 @@ def the_report_says_to_repeat_the_setup_after_a_table_is_replaced(site):
 
 @scenario
 def a_slow_read_that_cannot_be_cached_is_not_reported_as_fast(site):
-    def direct_reads(read):
+    def is_counted_as(outcome, read):
         before = proxy.outcomes()
-        assert not any(error_code(wire.run(read)) for _ in range(40))
-        return (proxy.outcomes() - before)["direct"]
+        assert not any(error_code(wire.run(read)) for _ in range(20))
+        outcomes = proxy.outcomes() - before
+        assert outcomes["direct"] < 5, outcomes
+        return outcomes[outcome] > 15
 
     with Site(site.executable) as own, own.prepare().serve().own_proxy() as proxy, Wire(proxy.port) as wire:
         own.sql("CREATE TABLE later AS TABLE large; GRANT SELECT ON later TO app")
-        # A few executions are needed to measure it.
-        assert direct_reads(SLOW.format(20).replace("large", "later")) < 10
+        until("it is unmatched", lambda: is_counted_as("unmatched", SLOW.format(40).replace("large", "later")))
         own.kill(own.gcache.name)
-        assert direct_reads(SLOW.format(20)) < 10
+        until("gcache is unavailable", lambda: is_counted_as("unavailable", SLOW.format(40)))

@@ -178,10 +178,10 @@ impl Context<'_> {
             || self.shared.availability.load().expected(now).is_none()
         {
             Outcome::Unavailable
-        } else if !status.is_matched {
-            Outcome::Unmatched
         } else if !self.has_credit(read, precedent) {
             Outcome::Declined
+        } else if !status.is_matched {
+            Outcome::Unmatched
         } else {
             otherwise
         }
