@@ -8,5 +8,6 @@ mod groups_file;
 pub(super) mod node;
 mod process;
 pub(super) mod proxy;
+mod proxy_files;
 pub(super) mod reload;
 mod repair;

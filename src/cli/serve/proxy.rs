@@ -1,8 +1,6 @@
 //! `gcache proxy`: runs a proxy beside an application.
 
-use std::fs::Metadata;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +9,8 @@ use bytesize::ByteSize;
 use clap::{Args as ClapArgs, Subcommand};
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 
-use super::reload;
+use super::proxy_files;
 use crate::cli::args::help::{CONFIGURATION, NETWORK, examples};
 use crate::cli::args::{ClientArgs, duration};
 use crate::cli::failure::Failure;
@@ -29,7 +26,6 @@ use gcache_runtime::metrics::Registry;
 use gcache_runtime::net::{BACKLOG, Cores, raise_open_files};
 use gcache_runtime::security::{FrontendTls, TlsService};
 use gcache_runtime::shutdown::{Shutdown, Signals};
-use gcache_runtime::task::spawn_blocking;
 use gcache_runtime::{identity, machine, telemetry};
 
 pub(in crate::cli) const DEFAULT_PORT: u16 = 9432;
@@ -39,8 +35,6 @@ const DEFAULT_ADMIN_PORT: u16 = 2114;
 
 /// One thread relays tens of thousands of statements a second.
 const MAX_WORKERS: usize = 4;
-
-const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time for the admin port and the watcher to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -265,7 +259,7 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
         Signals::catch().map_err(anyhow::Error::from)?,
         Shutdown::new(),
     );
-    reload_files(&args, cache.clone(), tls.as_ref(), &shutdown)?;
+    proxy_files::keep(args.client(), cache.clone(), tls.as_ref(), &shutdown)?;
     raise_open_files();
     let listener = bind(args.host, args.port, "PostgreSQL clients (--port)", BACKLOG)?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
@@ -324,53 +318,4 @@ pub(in crate::cli) async fn proxy(args: Proxy) -> Result<(), Failure> {
         .failure()
         .map(|it| Failure::Failed(format!("stopped after a fatal error: {it}")));
     failure.map_or(Ok(()), Err)
-}
-
-/// Changes whenever the token's or the CA's file does. It omits a pipe, which can be read only once.
-fn file_versions(client: &ClientArgs) -> [Option<(u64, i64, i64)>; 2] {
-    [&client.token_file, &client.ca].map(|path| {
-        let file = path.as_ref()?.metadata().ok().filter(Metadata::is_file)?;
-        Some((file.ino(), file.ctime(), file.ctime_nsec()))
-    })
-}
-
-/// Reads the token, the CA and the certificate again at each SIGHUP, and when they have changed.
-fn reload_files(
-    args: &Proxy,
-    cache: Option<Arc<CacheOptions>>,
-    tls: Option<&FrontendTls>,
-    shutdown: &Shutdown,
-) -> Result<(), Failure> {
-    let (mut hangups, client) = (reload::catch()?, Arc::new(args.client()));
-    tls.inspect(|it| it.keep(shutdown));
-    let reloads = shutdown.clone();
-    let mut versions = file_versions(&client);
-    shutdown.spawn_critical_loop("token reloader", async move {
-        loop {
-            let has_signal = timeout(FILE_CHECK_INTERVAL, hangups.recv()).await.is_ok();
-            if has_signal {
-                tracing::info!(signal = "SIGHUP", "reloading");
-                reloads.request_reload();
-            }
-            let Some(cache) = &cache else {
-                continue;
-            };
-            let (client, checked) = (Arc::clone(&client), Arc::clone(&client));
-            let current = spawn_blocking(move || file_versions(&checked)).await;
-            let current = current.unwrap_or(versions);
-            if std::mem::replace(&mut versions, current) != current {
-                tracing::info!("reloading the changed --token-file or --ca");
-            } else if !has_signal {
-                continue;
-            }
-            match spawn_blocking(move || security::for_client(&client)).await {
-                Ok(Ok(credentials)) => *cache.credentials.write() = credentials,
-                Ok(Err(failure)) => {
-                    tracing::warn!(reason = failure.text(), "keeping the previous token")
-                }
-                Err(error) => tracing::warn!(%error, "keeping the previous token"),
-            }
-        }
-    });
-    Ok(())
 }

@@ -93,6 +93,8 @@ def a_replaced_token_needs_no_signal(site):
     new.rename(file)
     site.warm(NAME, proxy=proxy)
     assert site.log(proxy.name).read_text().count("reloading") == 1
+    file.write_text("")
+    site.wait_for_log(proxy.name, "keeping the previous token")
     site.stop(proxy.name)
 
 
