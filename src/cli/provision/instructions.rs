@@ -1,6 +1,6 @@
 //! The steps that remain after `gcache setup`.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::json;
 
 use super::Context;
@@ -10,25 +10,51 @@ use gcache_postgres::catalog::Catalog;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 
+/// The only directory with secrets that gcache-proxy.service can read.
+const UNIT_DIRECTORY: &str = "/etc/gcache/proxy";
+
+/// The commands that give gcache-proxy.service the group. They keep its `environment` file, if it has one.
+fn unit_commands(upstream: &str, group: &str, token: &str, environment: Option<&str>) -> String {
+    let install = |file: &str, name| format!("sudo install -m 640 {file} {UNIT_DIRECTORY}/{name}");
+    let mut commands = vec![install(token, "token")];
+    let path = format!("{UNIT_DIRECTORY}/environment");
+    match environment {
+        // The running proxy reloads the token.
+        Some(it) if it.contains("--group") => return commands.concat(),
+        Some(_) => commands.push(format!(
+            "sudoedit {path}   # add --group {group} to OPTIONS"
+        )),
+        None => {
+            let mut upstream = upstream.to_owned();
+            if let Some((start, ca)) = upstream.split_once("sslrootcert=") {
+                let ca = shell_word(&percent_decode_str(ca).decode_utf8_lossy());
+                commands.push(install(&ca, "db-ca.pem"));
+                upstream = format!("{start}sslrootcert={UNIT_DIRECTORY}/db-ca.pem");
+            }
+            let options = shell_word(&format!("OPTIONS=--upstream {upstream} --group {group}"));
+            commands.push(format!("echo {options} | sudo tee {path}"));
+        }
+    }
+    commands
+        .push("sudo systemctl enable gcache-proxy && sudo systemctl restart gcache-proxy".into());
+    commands.join("\n  ")
+}
+
 /// The proxy's commands, and the application's URL. `token` is the path of the token's file, if there is one.
 fn proxy_lines(context: &Context<'_>, role: &str, token: Option<&str>) -> String {
     let (upstream, database) = Catalog::proxy_upstream(context.url).unwrap_or_default();
     let [role, database] = [role, &database].map(|it| utf8_percent_encode(it, ESCAPED).to_string());
-    let flags = |upstream: &str| format!("--upstream {upstream} --group {}", context.args.group);
-    let command = if upstream.contains(['?', '[']) {
-        format!("gcache proxy {}", flags(&shell_word(&upstream)))
-    } else {
-        format!("gcache proxy {}", flags(&upstream))
-    };
+    let group = &context.args.group;
+    let quoted = upstream.contains(['?', '[']).then(|| shell_word(&upstream));
+    let word = quoted.as_ref().unwrap_or(&upstream);
+    let command = format!("gcache proxy --upstream {word} --group {group}");
     let start = match token {
         None => command,
         Some(token) if !context.args.service => format!("{command} --token-file {token}"),
-        Some(token) => format!(
-            "sudo install -m 640 {token} /etc/gcache/proxy/token
-  echo {} | sudo tee /etc/gcache/proxy/environment
-  sudo systemctl enable gcache-proxy && sudo systemctl restart gcache-proxy",
-            shell_word(&format!("OPTIONS={}", flags(&upstream)))
-        ),
+        Some(token) => {
+            let environment = std::fs::read_to_string(format!("{UNIT_DIRECTORY}/environment"));
+            unit_commands(&upstream, group, token, environment.ok().as_deref())
+        }
     };
     format!(
         "  {start}
@@ -98,4 +124,21 @@ app.use(gcache.middleware);
 {config}, {token} and {groups} have secrets that give access to the tables. Keep them out of version control.
 "#
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_unit_gets_its_own_copy_of_the_ca_and_keeps_its_options() {
+        let upstream = "postgres://db:5432?sslmode=verify-full&sslrootcert=/etc/a%20b.pem";
+        let commands = |environment| unit_commands(upstream, "app", "app.token", environment);
+        let new = commands(None);
+        assert!(new.contains("640 '/etc/a b.pem' /etc/gcache/proxy/db-ca.pem\n"));
+        assert!(new.contains("&sslrootcert=/etc/gcache/proxy/db-ca.pem --group app' | sudo tee"));
+        let alone = commands(Some("OPTIONS=--pool"));
+        assert!(alone.contains("add --group app") && !alone.contains("tee"));
+        assert!(!commands(Some("OPTIONS=--pool --group app")).contains("restart"));
+    }
 }
