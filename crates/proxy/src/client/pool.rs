@@ -104,7 +104,7 @@ impl Cache {
             .await
             .map_err(|error| {
                 io::Error::other(format!(
-                    "TLS has failed: {error}; check --ca, and use redis:// for a port without TLS"
+                    "TLS has failed: {error}; a private certificate needs --ca, and a port without TLS redis://"
                 ))
             })?;
         if let Some(proof) = credentials.proof_request(&stream)? {
@@ -116,7 +116,7 @@ impl Cache {
                     io::Error::other("gcache is not ready yet")
                 }
                 ProofError::Exchange(_) => {
-                    io::Error::other(format!("{error}; use rediss:// for a port with TLS"))
+                    io::Error::other(format!("{error}; if the port has TLS, use rediss://"))
                 }
                 error => io::Error::other(error),
             })?;

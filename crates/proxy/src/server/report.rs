@@ -29,7 +29,7 @@ pub struct FullReport {
     pub preparation: Report,
     /// `None` without a store.
     pub store: Option<StoreReport>,
-    /// What keeps the proxy from saving more at present, each with its cause or remedy.
+    /// Why gcache cannot be used now, and whether clients have ever been in need of the pool.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

@@ -141,7 +141,7 @@ pub(super) fn not_learned(
         let remedy = if refusal.reason.contains("permission denied for view") {
             "repeat `gcache setup`, which lets gcache read the views over the group's tables"
         } else if refusal.reason.contains("permission denied for table") {
-            "repeat `gcache setup`, as after any migration that has created or replaced a table"
+            "repeat `gcache setup`, as after any migration that has replaced a table"
         } else if refusal.missing_tables.is_empty() {
             "rewrite the statement, or leave it uncached; if the cause is a secret column or an immutable \
              function, you can add it to the group's statements"
