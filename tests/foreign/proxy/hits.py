@@ -1,5 +1,6 @@
 """Which reads are served, and that they have the rows and errors of a direct connection."""
 
+import itertools
 import re
 import shlex
 
@@ -150,6 +151,23 @@ def errors_and_notices_come_from_the_database(site):
     site.compare(
         [extended(BY_ID, 40000, types=[21]), extended(BY_ID, b"\0", formats=[1]), BY_ID, [bind(name="x"), SYNC]]
     )
+
+
+@scenario
+def a_slow_read_is_declined_if_its_values_never_repeat(site):
+    """Most loads take longer than their mean, as if the application's own executions were slower."""
+    numbers = itertools.count(10_000)
+
+    def is_declined():
+        before = proxy.outcomes()
+        for size in 24, 24, 12, 24, 24, 12:
+            assert wire.value(f"{SLOW.format(size)} AND b.id <> {next(numbers)}")
+        return (proxy.outcomes() - before)["declined"] == 6
+
+    with site.own_proxy("--timeout=20s") as proxy, Wire(proxy.port) as wire:
+        until("it has been loaded", lambda: not is_declined() and proxy.outcomes()["miss"])
+        # A cost that was measured during a busy period lasts a minute.
+        until("it is declined", is_declined, timeout_seconds=150)
 
 
 @scenario

@@ -39,6 +39,10 @@ const COSTLY_SECONDS: f64 = 1e-3;
 /// A costly statement is declined only if it has practically no hit to lose, and its loads save no time either.
 const COSTLY_BREAK_EVEN: f64 = 0.01;
 
+/// A load saves time only if the statement costs this many times as much. The cost is a median of other executions, up to a
+/// minute old, so it can exceed the mean load although neither is prepared.
+const MIN_SPEEDUP: f64 = 1.6;
+
 /// A window that may not pay asks for the statement's cost after this many loads, well before it ends.
 const COST_REQUEST_LOADS: u32 = WINDOW_READS / 2;
 
@@ -184,7 +188,7 @@ impl Reuse {
         let cost = self.cost.map_or(load - overhead, |it| it.as_secs_f64());
         if cost < COSTLY_SECONDS.max(2.0 * (overhead - OVERHEAD_SECONDS)) {
             (overhead / (overhead + load)).min(MAX_BREAK_EVEN)
-        } else if cost < load + overhead {
+        } else if cost < MIN_SPEEDUP * load + overhead {
             COSTLY_BREAK_EVEN
         } else {
             // A prepared load is faster than the application's own query, which is planned each time.

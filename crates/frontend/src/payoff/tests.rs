@@ -186,6 +186,17 @@ fn a_load_that_is_faster_than_the_applications_query_needs_no_hit() {
 }
 
 #[test]
+fn a_slow_statement_needs_hits_although_its_cost_was_measured_somewhat_higher() {
+    for millis in [21, 25, 30] {
+        let mut trace = Trace::new(1);
+        trace.load = |_| loaded(Duration::from_millis(20));
+        trace.cost = Some(Duration::from_millis(millis));
+        trace.run(30, Trace::unique);
+        assert!(trace.run(10, Trace::unique).declined > 99.9, "{millis}");
+    }
+}
+
+#[test]
 fn round_trips_do_not_make_a_statement_costly() {
     let mut trace = Trace::new(1);
     trace.load = |_| loaded(5 * CHEAP);
