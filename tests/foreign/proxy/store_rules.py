@@ -8,7 +8,7 @@ from testkit import until
 
 from .relaying import memory_bytes
 from .site import COUNTER, NAME, STORING, is_hit, scenario
-from .wire import SYNC, Wire, bind, error_code, execute, extended, parse, query, rows
+from .wire import SYNC, Wire, bind, describe, error_code, execute, extended, parse, query, rows
 
 DENIED = "42501"
 # Enough for a read to be stored, if it can be.
@@ -248,6 +248,21 @@ def a_round_that_the_server_has_skipped_leaves_no_other_probe(site):
                 assert [error_code(wire.run(extended(COUNTER))) for _ in range(REPEATS)] == [DENIED] * REPEATS
             finally:
                 site.sql("GRANT guest TO visitor; REVOKE ALL ON prices, counters FROM visitor, guest")
+
+
+@scenario
+def a_batch_that_has_failed_after_a_restored_statement_executes_nothing(site):
+    """A hit leaves the server without the unnamed statement, which the proxy parses again for the `Describe`."""
+    text = "SELECT name FROM items WHERE id = $1"
+    site.warm(extended(text, 1))
+    with site.storing(), site.connect() as wire, site.direct() as direct:
+        for each in wire, direct:
+            each.run([parse("SELECT $1::int", "taken"), SYNC])
+        for number in range(100, 100 + REPEATS):
+            until("the read is a hit", lambda: is_hit(site.proxy, wire, extended(COUNTER)))
+            direct.run(extended(COUNTER))
+            batch = [describe("S"), parse(text, "taken"), bind(number, name="taken"), describe(), execute(), SYNC]
+            assert wire.run(batch) == direct.run(batch)
 
 
 @scenario

@@ -275,11 +275,7 @@ impl Machine {
 
     /// Takes a reply to one of the proxy's own requests.
     pub(crate) fn keep(&mut self, purpose: Purpose, kind: u8, body: &[u8]) {
-        if let Some((_, held)) = self
-            .held
-            .as_deref_mut()
-            .filter(|_| purpose != Purpose::Restore)
-        {
+        if let Some((_, held)) = self.held.as_deref_mut() {
             held.replies.add(purpose, kind, body);
         }
     }

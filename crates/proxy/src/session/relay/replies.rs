@@ -109,7 +109,7 @@ impl Relay {
 
     /// Takes the start of too long a reply to one of the proxy's own requests.
     fn discard(&mut self, purpose: Purpose, kind: u8, cx: &Context<'_>) {
-        if let Some(replies) = self.reads.replies() {
+        if let Some(replies) = self.reads.replies().filter(|_| purpose != Purpose::Restore) {
             replies.oversized = Some(purpose);
         }
         let mut error = Vec::new();
@@ -129,11 +129,14 @@ impl Relay {
             // The server is closing the connection.
             return wire::write(&mut self.to_client, kind, &[body]);
         }
-        if let Some(replies) = self.reads.replies() {
-            replies.add(purpose, kind, body);
+        // A restoration precedes the round of a held read, which the server may still skip.
+        if purpose != Purpose::Restore {
+            if let Some(replies) = self.reads.replies() {
+                replies.add(purpose, kind, body);
+            }
+            self.preparer.keep(purpose, kind, body);
+            self.store.keep(purpose, kind, body);
         }
-        self.preparer.keep(purpose, kind, body);
-        self.store.keep(purpose, kind, body);
         // The client's unnamed statement outlasts an error, so it is restored only with its description.
         let lent = self
             .reads
