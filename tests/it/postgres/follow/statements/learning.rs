@@ -338,5 +338,7 @@ async fn a_batch_reads_the_catalog_once_and_without_a_transaction_for_each_query
         "SET LOCAL jit",
     ]
     .map(|it| log.matches(it).count());
-    assert_eq!(counts, [1, 1, 0, 0], "{log}");
+    // The periodic search for unwritable tables has a transaction of its own.
+    let searches = log.matches("'cause', u.cause").count();
+    assert_eq!(counts, [1, 1, 0, searches], "{log}");
 }
