@@ -1,5 +1,6 @@
 """Which reads are served, and that they have the rows and errors of a direct connection."""
 
+import functools
 import itertools
 import re
 import shlex
@@ -151,6 +152,26 @@ def errors_and_notices_come_from_the_database(site):
     site.compare(
         [extended(BY_ID, 40000, types=[21]), extended(BY_ID, b"\0", formats=[1]), BY_ID, [bind(name="x"), SYNC]]
     )
+
+
+@also_stored
+def simple_queries_between_an_error_and_its_sync_are_skipped(site):
+    def play(wire, first, skipped, last):
+        wire.run(first)
+        wire.send(parse("SELEC"), query("BEGIN"), query(NAME))
+        error = wire.receive()
+        wire.send(*skipped, SYNC)
+        return error, wire.until_ready(), wire.run(last)
+
+    site.warm(NAME, extended(COUNTER))
+    for steps in [
+        (NAME, [query("UPDATE counters SET n = 7")], COUNTER),
+        (extended(COUNTER), [], [bind(), execute(), SYNC]),
+    ]:
+        with site.connect() as wire, site.direct() as direct:
+            until("the read is a hit", functools.partial(is_hit, site.proxy, wire, NAME))
+            until("the first step is a hit", functools.partial(is_hit, site.proxy, wire, steps[0]))
+            assert play(wire, *steps) == play(direct, *steps)
 
 
 @scenario

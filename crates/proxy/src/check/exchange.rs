@@ -297,7 +297,8 @@ pub(crate) struct Replies {
 
 impl Replies {
     pub(crate) fn add(&mut self, purpose: Purpose, kind: u8, body: &[u8]) {
-        self.has_any |= kind != b'Z';
+        // The client's error can be followed by a notice.
+        self.has_any |= !matches!(kind, b'Z' | b'N');
         match (kind, purpose) {
             (b't', _) => self.parameters = body.into(),
             (b'T', Purpose::Describe | Purpose::Rewritten) => {

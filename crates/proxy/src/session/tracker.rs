@@ -87,6 +87,15 @@ impl Tracker {
         self.is_batch_open
     }
 
+    /// Whether the server could skip the next request, even a simple query. Only a `Sync` ends that, or the success of
+    /// the extended requests before it.
+    pub(super) fn may_skip(&self) -> bool {
+        use Request as R;
+        let mut requests = self.pending.iter().rev().map(|(it, _)| it);
+        let last = requests.find(|it| !matches!(it, R::Query | R::FunctionCall | R::CopyEnd));
+        self.is_batch_open || last.is_some_and(|it| !matches!(it, R::Sync))
+    }
+
     pub(super) fn is_skipping(&self) -> bool {
         self.is_skipping
     }

@@ -139,7 +139,7 @@ impl Relay {
         let is_query = input[0] == b'Q';
         let may_hold = matches!(statement, Statement::Read(_))
             && self.tracker.is_quiet()
-            && !(is_query && self.tracker.is_batch_open());
+            && !(is_query && self.tracker.may_skip());
         let lone = match may_hold.then(|| batch::extent(input)) {
             Some(Extent::Lone(count)) => Some(&input[..count]),
             Some(Extent::Incomplete) if self.batch_wait != BatchWait::Expired => {
@@ -221,9 +221,8 @@ impl Relay {
             _ => return,
         };
         // The server never skips the first request of a batch.
-        if request.replaces_unnamed() && !self.tracker.is_batch_open() {
-            self.reads.names.lent_unnamed = None;
-        }
+        (self.reads.names.lent_unnamed)
+            .take_if(|_| request.replaces_unnamed() && !self.tracker.may_skip());
         self.tracker.send(request, None);
     }
 }

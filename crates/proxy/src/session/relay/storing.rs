@@ -46,7 +46,7 @@ impl Relay {
         };
         let state = self.state();
         let is_read = match kind {
-            b'Q' => !state.is_batch_open && may_be_read(body),
+            b'Q' => state.is_quiet && !self.tracker.may_skip() && may_be_read(body),
             b'P' => body.starts_with(&[0]) && Reader(&body[1..]).string().is_some_and(may_be_read),
             _ => read.is_some(),
         };
