@@ -1,6 +1,7 @@
 """A gcache process: its addresses, readiness, metrics and operator commands."""
 
 import contextlib
+import itertools
 import json
 import random
 import socket
@@ -15,6 +16,8 @@ sys.path.append(str(ROOT / "ecs"))
 
 from check.exposition import parse
 
+# In turn, because a port that has been given out looks unused until its process has bound it.
+_CANDIDATE_PORTS = itertools.cycle(random.sample(range(10000, 32000), 22000))
 DEFAULT_PORTS = {"admin-port": 2112, "port": 9999, "resp-port": 9379, "grpc-port": 8001, "raft-port": 7000}
 PORT_FLAGS = {
     "serve": list(DEFAULT_PORTS),
@@ -41,7 +44,7 @@ def series(admin: str, metric: str, **labels: str) -> list[float]:
 def free_ports(count: int) -> list[int]:
     """Unused ports of HOST below the ephemeral range, so that no outgoing connection takes one before it is bound."""
     ports = []
-    for port in random.sample(range(10000, 32000), count + 20):
+    for port in itertools.islice(_CANDIDATE_PORTS, count + 20):
         with contextlib.suppress(OSError), socket.create_server((HOST, port)):
             ports.append(port)
     return ports[:count]
